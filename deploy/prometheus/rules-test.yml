@@ -203,3 +203,16 @@ tests:
             exp_annotations: { summary: "no backup has succeeded for 1d 13h 0m 0s" }
       - alertname: KvstoreBackupOld
         eval_time: 39h
+  - name: history gives way to a filling disk
+    interval: 5m
+    input_series:
+      - series: kvstore_history_shortfall_seconds{instance="a:1"}
+        values: "0x11 7200x11"
+    alert_rule_test:
+      - alertname: KvstoreHistoryShort
+        eval_time: 70m
+      - alertname: KvstoreHistoryShort
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 lacks 2h 0m 0s of history; keep a fifth of its disk free" }

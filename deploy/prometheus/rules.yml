@@ -144,6 +144,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use a file of tokens, certificates or prefix rules; see its node.log"
 
+      - alert: KvstoreHistoryShort
+        expr: kvstore_history_shortfall_seconds > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lacks {{ $value | humanizeDuration }} of history; keep a fifth of its disk free"
+
       # This suits daily backups. A node forgets its downloads when it restarts. Without any backup, the time counts
       # from the first attempt.
       - alert: KvstoreBackupOld

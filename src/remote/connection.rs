@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use super::{RESPONSE_BYTES_MAX, Request, Server};
+use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
 use crate::http::request::Method;
@@ -29,6 +30,18 @@ pub struct Connection {
     take_chunk: Option<fn(&mut ResponseParser) -> Vec<u8>>,
     /// True if the last result was a chunk of a streamed response, so that more of that response follows.
     is_mid_response: bool,
+    pub(crate) last_fields: LastFields,
+}
+
+/// Header fields of the last complete response, whatever its status.
+#[derive(Default)]
+pub(crate) struct LastFields {
+    /// The value of `X-KV-Version`.
+    pub version: Option<Version>,
+    /// The value of `X-KV-At`.
+    pub read_time: Option<Version>,
+    /// The value of `X-KV-Cursor`.
+    pub cursor: Option<Vec<u8>>,
 }
 
 /// A response, with the headers that clients of kvstore use.
@@ -64,6 +77,7 @@ impl Connection {
             buffer: vec![0; BUFFER_BYTES],
             take_chunk: None,
             is_mid_response: false,
+            last_fields: LastFields::default(),
         })
     }
 
@@ -191,6 +205,7 @@ impl Connection {
                 let (response, more, consumed) = match self.parser.next(&self.input, method) {
                     ParsedResponse::Answer { answer, consumed } => {
                         let response = Response::of(&answer).map_err(invalid)?;
+                        self.last_fields = LastFields::of(&answer);
                         (Some((response, answer.keep_alive)), false, consumed)
                     }
                     ParsedResponse::Interim { consumed } => (None, true, consumed),
@@ -216,6 +231,7 @@ impl Connection {
             if read == 0 {
                 let last = self.parser.closed();
                 let last = last.ok_or(ErrorKind::UnexpectedEof)?;
+                self.last_fields = LastFields::of(&last);
                 return Ok(Some((Response::of(&last).map_err(invalid)?, false)));
             }
         }
@@ -236,6 +252,17 @@ impl Response {
             next: answer.field("x-kv-next").map(|next| String::from_utf8_lossy(next).into_owned()),
             body: answer.body.to_vec(),
         })
+    }
+}
+
+impl LastFields {
+    fn of(answer: &Answer<'_>) -> LastFields {
+        let read_time = match answer.field("x-kv-at").and_then(ReadTime::parse) {
+            Some(ReadTime::Fixed(at)) => Some(at),
+            _ => None,
+        };
+        let version = answer.field("x-kv-version").and_then(Version::parse);
+        LastFields { version, read_time, cursor: answer.field("x-kv-cursor").map(Vec::from) }
     }
 }
 

@@ -10,6 +10,7 @@ mod browser;
 mod cluster_status;
 mod conda;
 mod corruption;
+mod history_commands;
 mod integrations;
 mod load;
 mod lock;

@@ -170,6 +170,7 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
     (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
+    (r#"{"history_shortfall_seconds":7200}"#, "The history of c:1 lacks 2"),
     (r#"{"prefix_rules_hash":7}"#, "The prefix rules of c:1 differ from those of a:1"),
     (r#"{"l0_files":99}"#, "c:1 writes faster than it compacts"),
     (r#"{"dirty_slices":5}"#, "c:1 is sending writes that others have missed"),

@@ -14,6 +14,7 @@ use crate::client::{Answer, Connection};
 use crate::process::{Node, command, output, scratch};
 use crate::three_nodes::{get, peer_list, wait_for_health, wait_until};
 
+mod history;
 mod key_groups;
 mod reshard;
 mod transactions;
@@ -283,8 +284,12 @@ fn lock_ports() -> TcpListener {
 }
 
 fn members(dir: &Path, replication_factor: &str) -> [Node; 3] {
+    members_with(dir, ("CLUSTER_REPLICATION_FACTOR", replication_factor))
+}
+
+fn members_with(dir: &Path, setting: (&str, &str)) -> [Node; 3] {
     let peers = peer_list(&PORTS);
-    let own = [("KVSTORE_PEERS", peers.as_str()), ("CLUSTER_REPLICATION_FACTOR", replication_factor)];
+    let own = [("KVSTORE_PEERS", peers.as_str()), setting];
     let settings = [&SETTINGS[..], &own].concat();
     let nodes = [0, 1, 2].map(|at| {
         let cwd = dir.join((at + 1).to_string());

@@ -43,6 +43,14 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("GET /get?key=a", "", 200),
     ("GET /get?key=d", "", 404),
     ("GET /mget?key=a&key=b", "", 200),
+    ("GET /mget?key=a&at=now", "", 200),
+    ("GET /scan?at=now&limit=1", "", 200),
+    ("GET /get?key=a&at=now", "", 200),
+    ("GET /get?key=d&at=now", "", 404),
+    ("GET /kv/a?at=-2h", "", 410),
+    ("GET /kv/a?at=yesterday", "", 400),
+    ("GET /history?key=n&limit=2", "", 200),
+    ("GET /history?key=d&format=ndjson", "", 200),
     ("GET /mget?key=a&key=c&format=ndjson", "", 200),
     ("POST /mget", r#"{"keys":["a","b"],"r":1}"#, 200),
     ("POST /mget", r#"{"key":["a"]}"#, 400),
@@ -180,7 +188,7 @@ impl OpenApiSpec {
 #[test]
 fn every_operation_answers_as_it_is_described() {
     let dir = scratch();
-    let node = Node::start(dir.path(), &[], &[]);
+    let node = Node::start(dir.path(), &[("HISTORY", "1h")], &[]);
     let spec = OpenApiSpec::of(&node);
     let mut tried = BTreeSet::new();
     let paths = &spec.0["paths"];

@@ -58,6 +58,18 @@ pub(crate) fn has_io_uring() -> bool {
     memlock.is_none_or(|bytes| bytes >= 512 << 10) && io_uring::IoUring::new(2).is_ok()
 }
 
+/// Whether enough of the disk is free that nodes keep history tables.
+#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
+pub(crate) fn has_room_for_history() -> bool {
+    let printed = output(Command::new("stat").args(["-f", "-c", "%a %b", env!("CARGO_TARGET_TMPDIR")])).stdout;
+    let blocks: Vec<u64> = String::from_utf8_lossy(&printed).split_whitespace().flat_map(str::parse).collect();
+    let has_room = blocks[0] > blocks[1] / 100 * 22;
+    if !has_room {
+        println!("skipped: history needs more than a fifth of the disk free");
+    }
+    has_room
+}
+
 /// Runs the program to its end: for starts that fail and for `-help`.
 pub(crate) fn output(command: &mut Command) -> Output {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");

@@ -1,5 +1,6 @@
 //! Pure. The time of a read of the past, as clients write it.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::base::time::{millis, timestamp};
@@ -45,6 +46,16 @@ impl ReadTime {
     }
 }
 
+impl fmt::Display for ReadTime {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            ReadTime::Now => out.write_str("now"),
+            ReadTime::Ago(age) => write!(out, "-{}ms", millis(age)),
+            ReadTime::Fixed(at) => out.write_str(&show_read_time(at)),
+        }
+    }
+}
+
 /// Parses a duration with a unit, which may be days.
 pub(crate) fn parse_age(text: &str) -> Option<Duration> {
     match text.strip_suffix('d') {
@@ -62,7 +73,8 @@ fn parse_date(text: &str) -> Option<u64> {
 
 /// Formats a time so that [`ReadTime::parse`] returns exactly the same.
 pub(crate) fn show_read_time(at: Version) -> String {
-    if at == Version::end_of_ms(at.wall_ms()) { show_ms(at.wall_ms()) } else { at.to_string() }
+    let date = show_ms(at.wall_ms());
+    if parse_date(&date).map(Version::end_of_ms) == Some(at) { date } else { at.to_string() }
 }
 
 /// Formats milliseconds since 1970 as a UTC time in the form of RFC 3339.

@@ -22,13 +22,15 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 29] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 31] = [
     command("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
     command("put", "kvstore put KEY [VALUE]", "store a value", &["set", "write", "store", "add", "insert"]),
     command("del", "kvstore del KEY..", "delete keys", &["delete", "remove", "rm", "unset", "erase"]),
     command("scan", "kvstore scan [PREFIX]", "list keys and values", &["list", "keys", "range", "find"]),
     command("ls", "kvstore ls [PREFIX]", "list one level of keys", &["dir"]),
     command("du", "kvstore du [PREFIX]", "show which keys take the space", &["size", "bigkeys"]),
+    command("history", "kvstore history KEY", "list the earlier values of a key", &["log", "revisions"]),
+    command("revert", "kvstore revert -to TIME KEY", "undo the writes to a key or a prefix", &["undo", "rollback"]),
     command("watch", "kvstore watch [PREFIX]", "print changes as they happen", &["follow", "subscribe", "tail"]),
     command("incr", "kvstore incr KEY", "add to a counter", &["increment", "incrby", "decr", "decrement"]),
     command("expire", "kvstore expire KEY TTL", "set or remove the expiry of a key", &["ttl", "touch", "persist"]),

@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use super::ndjson::ExportLine;
 use super::nodes::Nodes;
 use super::options::{CommonOptions, Range};
-use super::pages::Pages;
+use super::pages::{Pages, fix_time};
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
 use crate::base::condition::record::{Record, RecordState};
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::history::read_time::show_read_time;
 use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved_key};
 use crate::base::row_meta::TransactionId;
@@ -64,6 +65,10 @@ pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), S
     }
     let mut nodes = Nodes::new(options)?.for_bulk();
     let mut output = Output::open(&mut export, quiet)?;
+    if nodes.options().as_of.is_some() {
+        let at = fix_time(&mut nodes, &export.range)?;
+        output.progress.note(&format!("exporting with -as-of {}", show_read_time(at)));
+    }
     let mut pages = Pages::new(&export.range, None, false);
     loop {
         match pages.next(&mut nodes) {

@@ -2,7 +2,7 @@
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
 //! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
 //! lock. `txn` sends a transaction. `du` shows what takes the disk space, and `compact` frees it. `repair` compares
-//! the replicas.
+//! the replicas. `history` lists the earlier values of a key, and `revert` writes earlier values back.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -21,6 +21,7 @@ mod delete;
 mod du;
 mod export;
 mod flags;
+mod history;
 pub(super) mod import;
 pub(super) mod lock;
 mod members;
@@ -32,6 +33,7 @@ mod per_node;
 pub(super) mod progress;
 mod repair;
 mod response;
+mod revert;
 pub(super) mod syntax;
 mod top;
 mod txn;
@@ -71,6 +73,8 @@ pub(super) enum Command {
     Scan,
     Ls,
     Du,
+    History,
+    Revert,
     Watch,
     Export,
     Import,
@@ -82,7 +86,7 @@ pub(super) enum Command {
 }
 
 impl Command {
-    const ALL: [Command; 18] = [
+    const ALL: [Command; 20] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -94,6 +98,8 @@ impl Command {
         Command::Scan,
         Command::Ls,
         Command::Du,
+        Command::History,
+        Command::Revert,
         Command::Watch,
         Command::Export,
         Command::Import,
@@ -115,6 +121,8 @@ impl Command {
             Command::Scan => "scan",
             Command::Ls => "ls",
             Command::Du => "du",
+            Command::History => "history",
+            Command::Revert => "revert",
             Command::Watch => "watch",
             Command::Export => "export",
             Command::Import => "import",
@@ -172,6 +180,8 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
         Action::Delete(keys, write_options) => delete::keys(&mut Nodes::new(options)?, &keys, write_options)?,
         Action::DeletePrefix(prefix, mode) => delete::prefix(options, prefix, mode)?,
         Action::Du(du) => du::du(&mut Nodes::new(options)?, &du)?,
+        Action::History { key, entries_max } => history::history(&mut Nodes::new(options)?, &key, entries_max)?,
+        Action::Revert(revert) => revert::revert(&revert, &options)?,
         Action::Scan { range, rows_max, keys } => {
             print_pages(&mut Nodes::new(options)?, Pages::new(&range, rows_max, keys), keys)?
         }
@@ -223,7 +233,8 @@ fn get(nodes: &mut Nodes, key: &[u8], version: bool, after: Option<Version>) -> 
             return print(b"absent\n").map(|_| NOT_FOUND);
         }
         Err(failure) if failure.exit == NOT_FOUND => {
-            let error = format!("{:?} has no value", String::from_utf8_lossy(key));
+            let state = if nodes.options().as_of.is_some() { "had no value at that time" } else { "has no value" };
+            let error = format!("{:?} {state}", String::from_utf8_lossy(key));
             return Err(StartError { error, ..failure });
         }
         response => response?,

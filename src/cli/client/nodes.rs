@@ -14,13 +14,15 @@ use super::response::{
 };
 use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
+use crate::base::history::read_time::ReadTime;
 use crate::base::limits::WATCH_HEARTBEAT;
+use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::config::local_node;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::node::api::monitor::subject::PREFIX_LENGTH_FIELD;
-use crate::remote::connection::{ClientError, Connection, Response};
+use crate::remote::connection::{ClientError, Connection, LastFields, Response};
 use crate::remote::{Request, Server, resolve};
 use crate::rt::linux::random_u64;
 use crate::rt::threaded::Clock;
@@ -188,11 +190,29 @@ impl Nodes {
         self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
     }
 
-    /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version.
-    pub(super) fn read(&mut self, target: String, after: Option<&str>) -> Result<Response, StartError> {
+    /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version. With
+    /// `-as-of`, the first read fixes the time of all later ones.
+    pub(super) fn read(&mut self, mut target: String, after: Option<&str>) -> Result<Response, StartError> {
+        if let Some(time) = self.options.as_of {
+            put_parameter(&mut target, "at", time.to_string().as_bytes());
+        }
         let target = self.with_consistency(target, "r", self.options.r);
         let request = Request::new(Method::Get, target).with("X-KV-After", after);
-        self.call(request, RequestKind::Read)
+        let response = self.call(request, RequestKind::Read)?;
+        if self.options.as_of.is_some() {
+            self.options.as_of = Some(ReadTime::Fixed(self.read_time()?));
+        }
+        Ok(response)
+    }
+
+    /// Returns the time that the last read of the past has shown.
+    pub(super) fn read_time(&self) -> Result<Version, StartError> {
+        let missing = || not_done(StartError::new("the response names no time", "a proxy must pass on X-KV-At"));
+        self.last_fields().read_time.ok_or_else(missing)
+    }
+
+    pub(super) fn last_fields(&self) -> &LastFields {
+        &self.connection.last_fields
     }
 
     pub(super) fn put(
@@ -214,12 +234,13 @@ impl Nodes {
         write_options: WriteOptions,
     ) -> Result<Response, StartError> {
         if let Some(ttl) = write_options.ttl {
-            let ttl = match ttl {
-                Ttl::After(ttl) => format_ttl(ttl),
-                Ttl::Keep => "keep".to_owned(),
-                Ttl::Remove => "none".to_owned(),
+            let (name, value) = match ttl {
+                Ttl::After(ttl) => ("ttl", format_ttl(ttl)),
+                Ttl::EndsAt(ends_ms) => ("ends", ends_ms.to_string()),
+                Ttl::Keep => ("ttl", "keep".to_owned()),
+                Ttl::Remove => ("ttl", "none".to_owned()),
             };
-            put_parameter(&mut target, "ttl", ttl.as_bytes());
+            put_parameter(&mut target, name, value.as_bytes());
         }
         let idempotency_key = write_options.condition.map(|condition| {
             let present = if write_options.if_present { "present," } else { "" };
@@ -313,9 +334,11 @@ impl Nodes {
 
     /// True if members are down, and the node's zone could still serve `request` with `local_quorum`.
     fn would_local_quorum_serve(&mut self, request: &Request) -> bool {
-        // A conditional write always needs a majority of all replicas.
+        // A conditional write and a read of the past always need a majority of all replicas.
         let mut parameters = request.target.split(['?', '&']).skip(1);
-        if parameters.any(|parameter| parameter.starts_with("if=") || parameter == "consistency=local_quorum") {
+        if self.options.as_of.is_some()
+            || parameters.any(|parameter| parameter.starts_with("if=") || parameter == "consistency=local_quorum")
+        {
             return false;
         }
         let Ok((_, response)) = self.request_once(Request::new(Method::Get, "/cluster")) else {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::base::condition::Condition;
+use crate::base::history::read_time::ReadTime;
 
 /// The optional condition and TTL of a write to one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(super) struct WriteOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ttl {
     After(Duration),
+    /// An absolute time, in milliseconds since 1970.
+    EndsAt(u64),
     Keep,
     Remove,
 }
@@ -42,6 +45,8 @@ pub(super) struct CommonOptions {
     pub(super) r: Option<u8>,
     /// The name of the consistency level, which is given instead of `w` and `r`.
     pub(super) consistency: Option<String>,
+    /// The time of all reads, or `None` for the present.
+    pub(super) as_of: Option<ReadTime>,
     pub(super) timeout: Duration,
     pub(super) quiet: bool,
 }

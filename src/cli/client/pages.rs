@@ -5,6 +5,7 @@ use serde::Deserialize;
 use super::nodes::{Nodes, put_parameter};
 use super::options::Range;
 use super::{ndjson, not_done};
+use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::http::client::put_query_value;
 
@@ -116,7 +117,13 @@ impl Page {
     }
 }
 
-fn malformed_page() -> StartError {
+/// Turns the time of a client that reads the past into an absolute one, by the clock of the nodes, and returns it.
+pub(super) fn fix_time(nodes: &mut Nodes, range: &Range) -> Result<Version, StartError> {
+    Pages::new(range, Some(1), true).next(nodes)?;
+    nodes.read_time()
+}
+
+pub(super) fn malformed_page() -> StartError {
     not_done(StartError::new(
         "the response to a scan is malformed",
         "a proxy must pass on the body and X-Kv-Next as they are",

@@ -48,7 +48,7 @@ impl Progress {
         }
     }
 
-    fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         !self.quiet && self.clock.now() >= self.printed_at + INTERVAL
     }
 
@@ -65,10 +65,7 @@ impl Progress {
 
     /// Prints the final line: the verb `done`, the totals, and the suffix `more`.
     pub(in crate::cli) fn end(&mut self, done: &str, more: &str) {
-        self.clear_line();
-        if !self.quiet {
-            print_to(&mut std::io::stderr(), &format!("{done} {}{more}\n", self.totals()));
-        }
+        self.note(&format!("{done} {}{more}", self.totals()));
     }
 
     fn totals(&self) -> String {
@@ -77,7 +74,15 @@ impl Progress {
         format!("{} {rows}, {}, {rate:.0} rows/s", self.rows, megabytes(self.bytes))
     }
 
-    fn clear_line(&mut self) {
+    /// Prints a line that stays.
+    pub(super) fn note(&mut self, line: &str) {
+        self.clear_line();
+        if !self.quiet {
+            print_to(&mut std::io::stderr(), &format!("{line}\n"));
+        }
+    }
+
+    pub(super) fn clear_line(&mut self) {
         if std::mem::take(&mut self.has_open_line) {
             print_to(&mut std::io::stderr(), "\r\x1b[K");
         }

@@ -12,6 +12,8 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Scan => key_command(scan()),
         Command::Ls => key_command(ls()),
         Command::Du => du(),
+        Command::History => history(),
+        Command::Revert => revert(),
         Command::Incr => incr(),
         Command::Expire => key_command(expire()),
         Command::Txn => txn(),
@@ -38,6 +40,9 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
 
 const START: Flag = flag("start", "key", "", "start at this key").single_valued();
 const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
+const AS_OF: Flag =
+    flag("as-of", "time", "", "read a snapshot from history: 2026-03-01T09:30:00Z, -10m, a version, or now")
+        .single_valued();
 const DELIMITER: Flag = flag("delimiter", "text", "/", "the text that separates the levels of a key");
 const CONSISTENCY: Flag = flag(
     "consistency",
@@ -48,6 +53,8 @@ const CONSISTENCY: Flag = flag(
 const YES: Flag = switch("yes", "do not ask for confirmation");
 const NO_PROGRESS: Flag = switch("q", "print no progress, errors or hints; check the exit code");
 const URLS: Flag = flag("url", "url,..", "", "the same as URL.. [KVSTORE_URL, or the node that is configured here]");
+const URLS_IN_TURN: Flag =
+    flag("url", "url,..", "", "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]");
 const ADMIN_TOKEN_NOTE: &str =
     "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.";
 const TOKEN_NOTE: &str = "The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.";
@@ -110,6 +117,7 @@ fn get() -> Syntax {
                 "read this version or a newer one, whatever -r is; \"absent\" accepts any version",
             )
             .single_valued(),
+            AS_OF,
         ],
         ..Syntax::default()
     }
@@ -152,6 +160,7 @@ fn scan() -> Syntax {
             flag("limit", "number", "", "print at most this many keys"),
             START,
             END,
+            AS_OF,
             switch("reverse", "print the same range in descending order"),
         ],
         ..Syntax::default()
@@ -169,6 +178,7 @@ fn ls() -> Syntax {
             flag("limit", "number", "", "print at most this many lines"),
             START,
             END,
+            AS_OF,
             switch("reverse", "print the same range in descending order"),
         ],
         ..Syntax::default()
@@ -196,6 +206,47 @@ fn du() -> Syntax {
             NO_PROGRESS,
         ],
         notes: vec![TOKEN_NOTE, "Exit codes: 0 done, 2 usage, 3 refused, or no answer"],
+        ..Syntax::default()
+    }
+}
+
+fn history() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore history [flags] KEY", "")],
+        about: "Prints the values and deletions of a key that has history, newest first, one line of JSON each.",
+        flags: vec![
+            flag("limit", "number", "", "print at most this many lines"),
+            URLS_IN_TURN,
+            flag("timeout", "duration", "60s", "how long to wait for each answer"),
+            switch("q", "print no errors or hints; check the exit code"),
+        ],
+        notes: vec![TOKEN_NOTE, "Exit codes: 0 done, 1 the list is empty, 2 usage, 3 refused, or no answer"],
+        ..Syntax::default()
+    }
+}
+
+fn revert() -> Syntax {
+    Syntax {
+        usage: vec![
+            ("kvstore revert [flags] -to TIME KEY", ""),
+            ("kvstore revert [flags] -to TIME -prefix PREFIX", ""),
+        ],
+        about: "Makes keys that have history what they were at TIME. It writes back changed and deleted values with \
+                their expiry, and deletes newer keys. It can be repeated with the absolute times that it prints.",
+        flags: vec![
+            flag("to", "time", "", "the time to go back to: 2026-03-01T09:30:00Z, -15m, or a version").single_valued(),
+            flag("until", "time", "", "spare and list the keys that were written after this time").single_valued(),
+            flag("prefix", "prefix", "", "revert all keys with this prefix").single_valued(),
+            switch("dry-run", "list what would change, and write nothing"),
+            URLS_IN_TURN,
+            flag("timeout", "duration", "60s", "how long to wait for an answer, and to retry a request"),
+            NO_PROGRESS,
+        ],
+        notes: vec![
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 1 done except for keys that were written meanwhile, 2 usage,\n\
+             3 not done or only partly done, 4 also, the last writes may have been applied",
+        ],
         ..Syntax::default()
     }
 }
@@ -240,12 +291,7 @@ fn txn() -> Syntax {
                 POST /txn: {\"items\":[{\"key\":\"a\",\"by\":-5,\"min\":0},{\"key\":\"b\",\"by\":5}]}. An item has \
                 value, base64, delete or by, or else reads its key; any item may have an if.",
         flags: vec![
-            flag(
-                "url",
-                "url,..",
-                "",
-                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
-            ),
+            URLS_IN_TURN,
             flag("w", "number", "", "number of replicas needed for each key [at least a majority]"),
             flag("consistency", "level", "", "instead of -w: quorum or all"),
             // The default leaves the node time to retry conflicts.
@@ -276,12 +322,7 @@ fn lock() -> Syntax {
                 "length of the lease, at least 2s; the lock of a dead holder is free after this time",
             ),
             flag("wait", "duration", "", "give up if the lock is not free within this time; 0 tries once [no limit]"),
-            flag(
-                "url",
-                "url,..",
-                "",
-                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
-            ),
+            URLS_IN_TURN,
             flag("timeout", "duration", "5s", "how long to wait for an answer"),
             switch("q", "print no warnings, errors or hints"),
         ],
@@ -305,12 +346,7 @@ fn watch() -> Syntax {
             flag("state", "yes|no", "yes", "whether to print the current keys first"),
             flag("after", "token", "", "resume from the last \"next\" token that an earlier run printed")
                 .single_valued(),
-            flag(
-                "url",
-                "url,..",
-                "",
-                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
-            ),
+            URLS_IN_TURN,
             flag("timeout", "duration", "5s", "how long to wait for an overdue line before reconnecting"),
             switch("q", "print no warnings, errors or hints"),
         ],
@@ -337,6 +373,7 @@ fn export() -> Syntax {
             flag("prefix", "prefix", "", "export only keys with this prefix").single_valued(),
             START,
             END,
+            AS_OF,
             flag(
                 "continue",
                 "file",

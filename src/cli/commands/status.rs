@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::base::units::{show_duration, show_size};
+use crate::base::time::show_time;
+use crate::base::units::{show_bytes, show_duration, show_size};
 use crate::cli::args::flag::{Syntax, switch};
 use crate::cli::args::url;
 use crate::cli::config::{local_node, tls, tokens};
@@ -263,6 +264,13 @@ impl NodeReport {
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
+    /// Says how large history is and how far back it reaches. Returns `None` if the node keeps none.
+    fn history_summary(&self) -> Option<String> {
+        let since = self.count("history_since").filter(|since| *since > 0)?;
+        let size = show_bytes(self.count("history_bytes")?);
+        Some(format!("history takes {size} and reaches back to {}", show_time(since.saturating_mul(1000))))
+    }
+
     /// Returns one sentence for each problem of the node.
     fn problems(&self) -> Vec<String> {
         let reasons = self.ready["reasons"].as_array().into_iter().flatten();
@@ -302,6 +310,10 @@ impl NodeReport {
                 "{size} of indexes and filters do not fit in memory: a higher MEMORY_LIMIT would speed up reads"
             ));
         }
+        if let Some(seconds @ 1..) = self.count("history_shortfall_seconds") {
+            let missing = show_duration(Duration::from_secs(seconds));
+            problems.push(format!("history lacks {missing} of its window, because of damage or too little free space"));
+        }
         if self.count("reload_failed") == Some(1) {
             problems.push("a file of tokens, certificates or prefix rules cannot be used: its log says why".to_owned());
         }
@@ -323,6 +335,7 @@ fn format_table(reports: &[NodeReport]) -> String {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
         lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
         lines.extend(node.repair_summary().map(|summary| format!("{}: {summary}", node.node)));
+        lines.extend(node.history_summary().map(|summary| format!("{}: {summary}", node.node)));
         let problems = node.problems().into_iter();
         lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
     }

@@ -78,6 +78,9 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
             "Copies:", replication.copies, settings.replication_factor
         ));
     }
+    if !settings.history.is_zero() {
+        text.push_str(&format!("{:<18}{}\n", "History:", show_duration(settings.history)));
+    }
     if settings.token.is_set() {
         text.push_str(&format!("{:<18}with a token\n", "Clients:"));
     }

@@ -203,6 +203,28 @@ fn a_conflict_writes_nothing_and_keeps_the_draft(user: &mut User) {
     assert_eq!(user.row("many/00")["value"], "theirs");
 }
 
+fn an_earlier_value_is_put_back(user: &mut User) {
+    user.sees("#members", "of history");
+    user.store("past", b"\xff\0");
+    let first = user.row("past");
+    (0..50).for_each(|_| user.store("past", MARKUP.as_bytes()));
+    user.open("past");
+    user.on("#history", "click()");
+    user.sees("#changes", MARKUP);
+    assert_no_overflow(&mut user.browser);
+    user.post("/delete?key=past", "");
+    user.click("#changes button", "Conflict");
+
+    user.list("past");
+    user.sees("#listed", "History of this key");
+    user.on("#deleted", "click()");
+    user.sees("#changes", "deleted");
+    user.click("#older", "no earlier writes");
+    user.click("#changes li:last-child button", "Put back.");
+    let row = user.row("past");
+    assert_eq!((&row["base64"], &row["ends"]), (&first["base64"], &first["ends"]));
+}
+
 fn hot_keys_and_named_clients_are_shown_as_text(user: &mut User) {
     // Requests are sampled, and the page shows only the busiest keys.
     wait_until("the hot key is shown", || {
@@ -221,6 +243,9 @@ fn tokens_get_only_their_rights(user: &mut User) {
     user.sees("#keys form", "This token may only read.");
     user.sees("#top", "Hot keys");
     assert_eq!(user.on("#keys", "querySelectorAll('#create, #save, #delete, #value:read-write').length"), 0);
+    user.store("app/k", b"newer");
+    user.click("#history", "no earlier writes");
+    assert_eq!(user.on("#changes", "querySelectorAll('button').length"), 0);
     user.lose_token();
     user.log_in(PREFIX_TOKEN);
     user.sees("#entries", "app/ prefix b\"]/ prefix");
@@ -241,7 +266,7 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
     let dir = scratch();
     let tokens = format!("{TOKEN} name=billing\n{PREFIX_TOKEN} prefix=app/ prefix=b%22%5D/\n");
     replace(&dir.path().join("tokens"), &tokens);
-    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("CLIENT_READ_TOKEN", READ_TOKEN)];
+    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("CLIENT_READ_TOKEN", READ_TOKEN), ("HISTORY", "1h")];
     let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
     let user = &mut User { browser, node };
     let keys = (0..60).map(|n| format!("many/{n:02}")).chain(["app/k".into()]);
@@ -254,6 +279,7 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
     unusual_keys_stay_text_and_reach_no_other_key(user);
     an_edit_keeps_the_other_bytes_and_the_expiry(user);
     a_conflict_writes_nothing_and_keeps_the_draft(user);
+    an_earlier_value_is_put_back(user);
     hot_keys_and_named_clients_are_shown_as_text(user);
     tokens_get_only_their_rights(user);
     for status in [401, 403, 412] {

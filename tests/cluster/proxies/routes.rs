@@ -48,6 +48,7 @@ pub(super) const CASES: &[Case] = &[
     case("DELETE /kv/written", "", &[200], "Deleted"),
     get("GET /mget?key=fixed&key=absent", r#"{"fixed":"constant"}"#),
     case("POST /mget", r#"{"keys":["fixed"]}"#, &[200], r#"{"fixed":"constant"}"#),
+    case("GET /history?key=fixed", "", &[410], "without history"),
     get("GET /watch?key=fixed", ""),
     get("GET /tfstate/fixed", "constant"),
     case("POST /tfstate/state", "{}", &[200], "OK"),

@@ -137,6 +137,24 @@ pub(super) const PAGES: &[Page] = &[
         recipe("cargo test --test tidy", NotRun("runs these tests")),
     ]),
     page("docs/guarantees.md", 3, &[recipe("kvstore verify", Procedure).prints(&["all promises kept"])]),
+    page("docs/history.md", 0, &[
+        Recipe {
+            prepare: "HISTORY=24h start_node 1; kvstore put shop/1 book",
+            ..recipe("kvstore history shop/price", Procedure).prints(&["10", "book", "\"value\":\"12\""])
+        },
+        Recipe {
+            prepare: "kvstore put -version mark 1 >good; kvstore del -prefix shop/; kvstore put -version mark 2 >bad
+                      kvstore put shop/2 pen",
+            edits: &[("-15m", "$(<good)"), ("2026-03-01T09:30:00Z", "$(<good)"), ("2026-03-01T09:35:00Z", "$(<bad)")],
+            ..recipe("revert -prefix", Procedure).prints(&["delete shop/2", "spare shop/2"])
+        },
+        Recipe {
+            prepare: "kvstore put -version infra/prod '{}' >good; kvstore put infra/prod bad",
+            edits: &[("2026-03-01T09:30:00.123Z", "$(<good)"), ("terraform state push -force", "kvstore put pushed <")],
+            ..recipe("old.tfstate", Procedure).prints(&["bad"])
+        },
+        Recipe { edits: &[("808{1,2,3}", "8081")], ..recipe("kvstore compact", Procedure) },
+    ]),
     page("docs/install.md", 0, &[
         recipe("systemctl enable", Stubbed(ROOT)),
         recipe("deploy/arm64.sh", NotRun("installs a cross compiler, as root")),

@@ -55,8 +55,8 @@ fn records(input: &[u8]) {
     assert_eq!(Ops::new(&out).collect::<Result<Vec<_>, _>>(), Ok(rows));
 }
 
-fn edit_seeds() -> Vec<Vec<u8>> {
-    let table = TableMeta {
+pub(super) fn table() -> TableMeta {
+    TableMeta {
         id: 1,
         bytes: 8192,
         smallest: b"a".to_vec(),
@@ -66,9 +66,12 @@ fn edit_seeds() -> Vec<Vec<u8>> {
         min_version: Version::ZERO,
         max_version: Version::ZERO,
         thins_ms: Some(1),
-    };
+    }
+}
+
+fn edit_seeds() -> Vec<Vec<u8>> {
     let edit = Edit {
-        added: vec![(1, table)],
+        added: vec![(1, table())],
         removed: vec![(0, 2)],
         flushed_seq: Some(3),
         promises: Some(vec![([b'k'].into(), Version::ZERO)]),

@@ -28,6 +28,8 @@ GET /kv/a?wait=1m30.5s&r=2
 GET /mget?key=a&key=b&format=ndjson
 GET /scan?start=a&end=b&limit=3&reverse=true&keys=true&cursor=AWE
 GET /scan?prefix=a&delimiter=/&sizes=true&count=false&format=ndjson
+GET /get?key=a&at=2026-03-01T09:30:00+01:00
+GET /history?key=a&limit=2&format=ndjson
 GET /watch?prefix=a&after=1AAAAAAAAAAABAg&state=no
 GET /backup?name=b&part=checksums
 GET /metrics?format=prometheus
@@ -117,7 +119,7 @@ fn policy(request: &Request<'_>) -> &'static AccessPolicy {
     &POLICIES[usize::from(request.authorization.is_some())]
 }
 
-fn requests(input: &[u8]) {
+pub(super) fn requests(input: &[u8]) {
     let uncached = parse_requests(input.get(1..).unwrap_or_default().chunks(usize::MAX), None);
     assert_split_independent(input, |pieces| {
         let cached = parse_requests(pieces, Some(FieldCache::default()));

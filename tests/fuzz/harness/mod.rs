@@ -8,6 +8,7 @@ mod allocator;
 mod archive;
 mod config;
 mod formats;
+mod history;
 mod http;
 mod peer;
 mod shard;
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 pub use self::allocator::CountingAllocator;
 use super::client::import::fuzz as import;
 
-pub const HTTP: Target = Target(&[http::REQUESTS, http::BODIES, http::RESPONSES]);
+pub const HTTP: Target = Target(&[http::REQUESTS, http::BODIES, http::RESPONSES, history::CURSORS]);
 pub const PEER: Target = Target(&[peer::FRAMES, peer::MESSAGE, peer::HANDSHAKE]);
 pub const STORED: Target = Target(&[
     formats::RECORDS,
@@ -29,8 +30,11 @@ pub const STORED: Target = Target(&[
     shard::SALVAGE,
     archive::ARCHIVE,
     archive::LABEL_FILE,
+    history::INDEX,
+    history::KEY,
 ]);
-pub const TEXT: Target = Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES]);
+pub const TEXT: Target =
+    Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES, history::TIMES]);
 
 /// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
 const MEMORY_PER_BYTE_MAX: usize = 256;

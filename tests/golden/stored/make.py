@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format11
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format12
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -461,6 +461,33 @@ def three_groups(place):
     return "three members with the group separator ::, changed from three copies to two, stopped by SIGTERM", lines
 
 
+def three_history(place):
+    nodes = members(place, {"HISTORY": "3650d", "KVSTORE_SHARDS": "1", "REPAIR_INTERVAL": "200ms"})
+    client = Client(PORTS[0])
+    wanted = fill(PORTS, random.Random(21), "three", 100)
+    for value in [b"first", b"second"]:
+        items = dict.fromkeys([b"txn:a", b"txn:b"], value)
+        client.batch(items, "/txn")
+    client.write(b"expires", b"soon", "?ttl=10")
+    wanted |= items | {b"expires": b"soon"}
+    past = found(PORTS[0], certain(wanted))
+    with open(os.path.join(FOLDER, "three-history-past.txt"), "w") as listing:
+        listing.writelines([f"# at={int(time.time() * 1000)}\n", *past])
+    until("the value has expired", lambda: client.ask("GET", "/kv/expires")[0] == 404)
+    wanted[b"expires"] = DELETED
+    items = dict.fromkeys(items, b"third")
+    client.batch(items, "/txn")
+    wanted |= items
+    add_fields(PORTS[0], wanted)
+    subprocess.run([PROGRAM, "compact", *(f"localhost:{port}" for port in PORTS)], check=True)
+    until("repair has left its files", lambda: len(glob.glob(f"{place}/*/data/shards/0000/REPAIR")) == 3)
+    lines = found(PORTS[0], certain(wanted))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    assert glob.glob(f"{place}/1/data/shards/0000/history/**/*.sst", recursive=True)
+    return "three members with HISTORY=3650d, compacted, and stopped by SIGTERM", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
@@ -468,7 +495,7 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in ones + threes:
+    for make in [*ones, *threes, three_history]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

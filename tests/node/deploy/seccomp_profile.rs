@@ -22,6 +22,8 @@ const ONLINE: &[&str] = &[
     "scan",
     "ls",
     "du",
+    "history k",
+    "revert -to now k",
     "incr n",
     "expire n 1h",
     "del n",
@@ -82,7 +84,7 @@ fn load_profile() -> bool {
 }
 
 fn run_all_commands(dir: &Path) {
-    let node = Node::start(dir, &[], &["-cores", "1"]);
+    let node = Node::start(dir, &[("HISTORY", "1h")], &["-cores", "1"]);
     let url = format!("http://localhost:{}", node.port);
     let program = |line: &str| {
         let mut program = command(dir);

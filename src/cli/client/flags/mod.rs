@@ -2,6 +2,7 @@
 
 mod bulk_args;
 mod cluster_args;
+mod history_args;
 mod update_args;
 
 use std::ffi::OsString;
@@ -18,6 +19,7 @@ use super::import::Import;
 use super::lock::Lock;
 use super::members::ClusterAction;
 use super::options::{CommonOptions, Range, Ttl, WriteOptions};
+use super::revert::Revert;
 use super::syntax::syntax;
 use super::top::TopOptions;
 use super::update::Increment;
@@ -60,6 +62,11 @@ pub(super) enum Action {
     Delete(Vec<Vec<u8>>, WriteOptions),
     DeletePrefix(Vec<u8>, DeleteMode),
     Du(Du),
+    History {
+        key: Vec<u8>,
+        entries_max: u64,
+    },
+    Revert(Revert),
     Scan {
         range: Range,
         rows_max: Option<u64>,
@@ -225,6 +232,8 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
         (Command::Ls, words) => list(words, raw),
         (Command::Du, words) => du(words, raw).map(Action::Du),
+        (Command::History, words) => history_args::history(words, raw),
+        (Command::Revert, words) => history_args::revert(words, raw).map(Action::Revert),
         (Command::Incr, words) => update_args::incr(words, raw),
         (Command::Expire, words) => update_args::expire(words, raw),
         (Command::Txn, []) if raw.bytes("r").is_none() => Ok(Action::Txn),
@@ -373,6 +382,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
         consistency: parse_consistency(raw)?,
+        as_of: history_args::as_of(action, raw)?,
         timeout: raw.value("timeout", timeout)?.expect("the flag has a default"),
         quiet: raw.is_on("q")?,
     })
@@ -436,6 +446,7 @@ mod tests {
             w: Some(2),
             r: Some(3),
             consistency: None,
+            as_of: None,
             timeout: Duration::from_millis(10),
             quiet: true,
         };
@@ -481,6 +492,14 @@ mod tests {
             ("lock -ttl 1s job -- true", "-ttl \"1s\""),
             ("lock -wait soon job -- true", "-wait \"soon\""),
             ("import -if any", "-if \"any\""),
+            ("get -as-of 2026-03-01T09:30:00 a", "-as-of \"2026"),
+            ("get -as-of now -after 0000000000000001.00000001 a", "with -after"),
+            ("export -as-of now -dir a", "with -dir"),
+            ("export -as-of -1m -continue a", "absolute time"),
+            ("history", "one KEY"),
+            ("revert a", "needs -to"),
+            ("revert -to -1m -prefix a b", "either one KEY or -prefix"),
+            ("revert -to -1m -prefix=", "that would be every key"),
             ("scan a b", "one PREFIX"),
             ("du a b", "one PREFIX"),
             ("du -delimiter= a", "-delimiter is empty"),

@@ -2,11 +2,12 @@
 
 import { NOTATIONS, parseKey, preview, showKey } from "./notation.js";
 import { digits, el, size, small, span } from "./page.js";
-import { createKey, deleteKey, readKey, updateKey } from "./requests.js";
+import { createKey, deleteKey, hasExpired, listHistory, putBack, readKey, updateKey } from "./requests.js";
 
 /** Longer values make a text area slow, so only their beginning is shown. */
 const EDIT_BYTES_MAX = 128 << 10;
 const PREVIEW_BYTES = 4096;
+const HISTORY_PREVIEW_BYTES = 512;
 const VERBATIM = { autocomplete: "off", autocapitalize: "off", autocorrect: "off", spellcheck: false };
 const CONFLICT = "Conflict: the key has changed or expired since you opened it, so nothing was written. Copy your changes, and choose Reload.";
 
@@ -20,6 +21,16 @@ function facts({ bytes: { length }, version, ttl }) {
   const expiry = ttl ? `${new Date(Date.now() + ttl * 1000).toLocaleString()} (in ${span(ttl)})` : "never";
   return el("div", { class: "row facts" }, fact("Version", version),
     fact("Size", length < 1024 ? size(length) : `${size(length)} (${digits(length)} bytes)`), fact("Expires", expiry));
+}
+
+/** Shows a value or a deletion. A value that has not expired gets a button if there is an `onclick`. */
+function historyItem(entry, onclick) {
+  const { time, version, bytes, deleted } = entry;
+  const head = (what) => small(`${time} · ${version} · ${what}`);
+  if (deleted) return el("li", {}, head("deleted"));
+  const isLive = !hasExpired(entry);
+  return el("li", {}, head(isLive ? size(bytes.length) : "expired"), el("pre", {}, preview(bytes, HISTORY_PREVIEW_BYTES)),
+    isLive && onclick && Object.assign(el("button", {}, "Put back"), { onclick }));
 }
 
 /** A text area with a choice of notation. Changing the notation never changes the bytes. */
@@ -126,7 +137,34 @@ export class Editor {
     this.#show([el("h3", {}, showKey(row.key)), facts(row), ...value], [
       mayWrite && isShort && button("save", "Save", () => this.#save(row)),
       mayWrite && button("delete", "Delete", () => this.#delete(row)),
+      button("history", "History", () => this.openHistory(row.key)),
       button("reload", "Reload", () => this.open(row.key))]);
+  }
+
+  /** Shows one page of a key's history. `newest` is the first entry of the earlier pages. */
+  async openHistory(key, cursor, newest) {
+    if (!this.#clear()) return;
+    const view = this.#views;
+    say(this.#message, "Reading …");
+    this.element.focus();
+    try {
+      const [{ entries, next }, mayWrite] = await Promise.all([listHistory(key, cursor), this.mayWrite]);
+      if (view !== this.#views) return;
+      newest ??= entries[0];
+      const items = entries.map((it) => historyItem(it, mayWrite && it !== newest && (() => this.#putBack(key, it, newest))));
+      this.#show([el("h3", {}, showKey(key)), el("ul", { id: "changes", "aria-label": "History" }, items)], [
+        next && button("older", "Older", () => this.openHistory(key, next, newest)),
+        button("reload", "Reload", () => this.openHistory(key))]);
+      say(this.#message, next ? "" : "History has no earlier writes of this key.");
+    } catch (error) {
+      if (view === this.#views) say(this.#message, error.message, "bad");
+    }
+  }
+
+  async #putBack(key, entry, newest) {
+    const conflict = "Conflict: the key has changed since this list was read, so nothing was written. Choose Reload.";
+    if (!confirm(`Put back the value that ${showKey(key)} had at ${entry.time}?`)) return;
+    if (await this.#write(() => putBack(key, entry, newest), conflict)) this.open(key, "Put back.");
   }
 
   /** Shows the form for a new key that begins with `prefix`. */

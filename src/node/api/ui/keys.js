@@ -84,6 +84,10 @@ class KeyBrowser {
     this.#showEntries(page.entries, levels.join(""));
     const none = place.cursors.length ? "There are no further keys." : "There are no keys here.";
     say(this.#message, page.warning ?? (page.entries.length ? "" : none), page.warning && "warn");
+    // A deleted key is in no list, so its name is typed as the prefix.
+    const isUnlisted = place.prefix && !place.cursors.length && page.entries[0]?.key !== place.prefix;
+    const isLevel = page.entries.length && place.prefix === levels.join("");
+    if (isUnlisted && !isLevel) this.#message.append(" ", button("deleted", "History of this key", () => this.editor.openHistory(place.prefix)));
   }
 
   #showError(error) {

@@ -230,6 +230,7 @@ function* ofMember(member, cluster) {
       ? ["warn", `The certificate of ${name} ends in ${span(seconds)}: replace its files, which needs no restart.`]
       : ["bad", `The certificate of ${name} has ended: replace its files, which needs no restart.`];
   }
+  if (member.history_shortfall_seconds) yield ["warn", `The history of ${name} lacks ${span(member.history_shortfall_seconds)} of its window: keep a fifth of its disk free.`];
   if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, log(), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
   if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
@@ -373,10 +374,11 @@ function how(member) {
     member.state !== "up" && member.why && small(member.why), !isFresh(member) && small(age)];
 }
 
-function disk({ data_bytes, disk_bytes, disk_free_bytes }) {
+function disk({ data_bytes, disk_bytes, disk_free_bytes, history_bytes, history_since }) {
   const free = disk_free_bytes / disk_bytes;
   const room = disk_bytes > 0 ? [bar(1 - free, free < DISK_FREE_MIN ? "warn" : ""), small(`${size(disk_free_bytes)} free (${percent(free)})`)] : [];
-  return [line(`${size(data_bytes)} of data`), ...room];
+  const past = history_since ? [line(`${size(history_bytes)} of history`), small(`since ${new Date(history_since * 1000).toLocaleString()}`)] : [];
+  return [line(`${size(data_bytes)} of data`), ...room, ...past];
 }
 
 function requests(member, rates, at) {

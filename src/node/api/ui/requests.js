@@ -34,10 +34,14 @@ async function read(path, parameters) {
 /** Lists one page of a level. Each entry has a `prefix`, or a `key` with its `bytes`. `next` is a cursor or null. */
 export async function listLevel(prefix, delimiter, cursor) {
   const { response, warning } = await read("scan", { prefix, delimiter, cursor, limit: PAGE_ENTRIES, format: "ndjson", sizes: true });
+  return { ...(await pageOf(response)), warning };
+}
+
+async function pageOf(response) {
   const lines = (await response.text()).split("\n").filter(Boolean).map((it) => JSON.parse(it));
   const next = response.headers.get("X-KV-Cursor");
   if (!next && !lines.at(-1)?.end) throw new Error("The list is incomplete: a proxy must pass on X-KV-Cursor.");
-  return { entries: lines.filter((it) => !it.end), next, warning };
+  return { entries: lines.filter((it) => !it.end), next };
 }
 
 /** Returns the prefixes of the token that an `outside_prefix` error names, except those whose escapes are not JSON. */
@@ -62,3 +66,16 @@ export const createKey = (key, bytes, ttl) => request("put", { if: "absent", ttl
 // An expired value keeps its version, so without `present` an edit would bring it back for ever.
 export const updateKey = ({ key, version }, bytes) => request("put", { if: `present,${version}`, ttl: "keep" }, { key, base64: base64(bytes) });
 export const deleteKey = ({ key, version }) => request("delete", { if: `present,${version}` }, { key });
+
+/** Lists one page of the values and deletions of a key, newest first. A value has `bytes`. */
+export async function listHistory(key, cursor) {
+  const { entries, next } = await pageOf(await request("history", { key, cursor, limit: PAGE_ENTRIES, format: "ndjson" }));
+  const bytesOf = (entry) => (entry.base64 ? Uint8Array.from(atob(entry.base64), (it) => it.charCodeAt(0)) : new TextEncoder().encode(entry.value));
+  return { entries: entries.map((it) => (it.deleted ? it : { ...it, bytes: bytesOf(it) })), next };
+}
+
+export const hasExpired = ({ ends }) => ends <= Date.now();
+
+/** Writes an entry of the history again with its expiry, if `newest` still describes the key. A tombstone may have been purged. */
+export const putBack = (key, { bytes, ends }, newest) =>
+  request("put", { if: newest.deleted || hasExpired(newest) ? "absent" : newest.version, ends, ttl: !ends && "none" }, { key, base64: base64(bytes) });
