@@ -185,7 +185,7 @@ fn an_edit_keeps_the_other_bytes_and_the_expiry(user: &mut User) {
     user.click("#save", "two hexadecimal digits");
     user.store("large", &vec![0xff; 129 << 10]);
     user.open("large");
-    user.sees("#editor", "kvstore put. Delete Reload");
+    user.sees("#editor", "kvstore put. Delete History Reload");
 }
 
 fn a_conflict_writes_nothing_and_keeps_the_draft(user: &mut User) {

@@ -71,8 +71,15 @@ impl Page {
 }
 
 /// These pages have tests of their own, so that they run side by side.
-const SEPARATE: [&str; 6] =
-    ["docs/api.md", "docs/backup.md", "docs/cluster.md", "docs/members.md", "docs/commands.md", "docs/conditions.md"];
+const SEPARATE: [&str; 7] = [
+    "docs/api.md",
+    "docs/backup.md",
+    "docs/cluster.md",
+    "docs/members.md",
+    "docs/history.md",
+    "docs/commands.md",
+    "docs/conditions.md",
+];
 
 fn run_pages(is_wanted: impl Fn(&str) -> bool) {
     let wanted = PAGES.iter().filter(|page| is_wanted(page.path));
@@ -119,8 +126,14 @@ fn a_reader_follows_the_members_page() {
 
 #[test]
 #[ignore = "long run"]
+fn a_reader_follows_the_history_page() {
+    run_pages(|path| path == SEPARATE[4]);
+}
+
+#[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_commands_and_conditions_pages() {
-    run_pages(|path| SEPARATE[4..].contains(&path));
+    run_pages(|path| SEPARATE[5..].contains(&path));
 }
 
 #[test]
