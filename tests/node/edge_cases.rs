@@ -41,7 +41,7 @@ const KEYS_AND_VALUES: &[Case] = &[
     ("GET", "/get", b"", 400, NO_KEY),
     ("GET", "/get?key=", b"", 400, NO_KEY),
     ("GET", "/get?key=a&key=b", b"", 400, "query parameter key is given more than once\n"),
-    ("GET", "/get?key=a&k%0ay=b", b"", 400, "unknown parameter k%0ay; known here: key, consistency, r\n"),
+    ("GET", "/get?key=a&k%0ay=b", b"", 400, "unknown parameter k%0ay; known here: key, consistency, r, at\n"),
     ("POST", "/delete", b"", 400, NO_KEY),
     ("POST", "/delete?key=", b"", 400, NO_KEY),
     ("POST", "/delete?key=absent", b"", 200, "Deleted"),

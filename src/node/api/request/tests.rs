@@ -92,7 +92,7 @@ fn parameters_without_effect_are_refused() {
     let both = "400 consistency is one, quorum or all, or local_quorum; instead of it, w (writes) or r (reads) may be a number of replicas";
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
-    assert_eq!(get("/get?Key=a"), "400 unknown parameter Key; known here: key, consistency, r");
+    assert_eq!(get("/get?Key=a"), "400 unknown parameter Key; known here: key, consistency, r, at");
     assert_eq!(get("/health?x=1"), "Health");
     assert!(get("/put?key=a").starts_with("405 "));
 }
@@ -223,6 +223,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     // A transaction that writes is refused once its body is decoded.
     ("POST", "/txn", Some(Right::Read)),
     ("GET", "/scan", Some(Right::Read)),
+    ("GET", "/history", Some(Right::Read)),
     ("GET", "/watch", Some(Right::Read)),
     ("GET PROPFIND", "/kv/", Some(Right::Read)),
     ("GET", "/tfstate/", Some(Right::Read)),
