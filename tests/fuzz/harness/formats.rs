@@ -24,6 +24,7 @@ pub(super) fn rows(count: u8) -> Vec<OwnedRow> {
         let plain = |state: State<'_>| Entry { version, state }.to_owned();
         let metadata = Metadata {
             ends_ms: Some(1 << 42),
+            expired_ms: None,
             mark: Some(1),
             lineage: Some(Lineage::default()),
             intent: (n > 4).then_some(TransactionId { started_ms: 1, record: 2, attempt: 3 }),
@@ -48,7 +49,7 @@ fn record_seeds() -> Vec<Vec<u8>> {
 fn records(input: &[u8]) {
     let rows: Vec<Row<'_>> = Ops::new(input).map_while(Result::ok).collect();
     for row in &rows {
-        black_box((row.entry.client_view(1), row.entry.expiry_tombstone(u64::MAX), Hint::decode(*row)));
+        black_box((row.entry.client_view(1), row.entry.tombstone_if_expired(u64::MAX), Hint::decode(*row)));
     }
     let mut out = Vec::new();
     record::encode(&rows, &mut out);
