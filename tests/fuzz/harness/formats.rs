@@ -24,6 +24,7 @@ pub(super) fn rows(count: u8) -> Vec<OwnedRow> {
         let plain = |state: State<'_>| Entry { version, state }.to_owned();
         let metadata = Metadata {
             ends_ms: Some(1 << 42),
+            expired_ms: None,
             mark: Some(1),
             lineage: Some(Lineage::default()),
             intent: (n > 4).then_some(TransactionId { started_ms: 1, record: 2, attempt: 3 }),
@@ -48,15 +49,15 @@ fn record_seeds() -> Vec<Vec<u8>> {
 fn records(input: &[u8]) {
     let rows: Vec<Row<'_>> = Ops::new(input).map_while(Result::ok).collect();
     for row in &rows {
-        black_box((row.entry.client_view(1), row.entry.expiry_tombstone(u64::MAX), Hint::decode(*row)));
+        black_box((row.entry.client_view(1), row.entry.tombstone_if_expired(u64::MAX), Hint::decode(*row)));
     }
     let mut out = Vec::new();
     record::encode(&rows, &mut out);
     assert_eq!(Ops::new(&out).collect::<Result<Vec<_>, _>>(), Ok(rows));
 }
 
-fn edit_seeds() -> Vec<Vec<u8>> {
-    let table = TableMeta {
+pub(super) fn table() -> TableMeta {
+    TableMeta {
         id: 1,
         bytes: 8192,
         smallest: b"a".to_vec(),
@@ -66,9 +67,12 @@ fn edit_seeds() -> Vec<Vec<u8>> {
         min_version: Version::ZERO,
         max_version: Version::ZERO,
         thins_ms: Some(1),
-    };
+    }
+}
+
+fn edit_seeds() -> Vec<Vec<u8>> {
     let edit = Edit {
-        added: vec![(1, table)],
+        added: vec![(1, table())],
         removed: vec![(0, 2)],
         flushed_seq: Some(3),
         promises: Some(vec![([b'k'].into(), Version::ZERO)]),
