@@ -31,6 +31,14 @@ pub struct Space {
 }
 
 impl Rt {
+    /// Returns the space on the file system of `dir` that is unused, but not available to unprivileged users.
+    pub(crate) fn reserved_bytes(&self, dir: &Path) -> u64 {
+        match &self.0 {
+            Inner::Linux(_) => linux::reserved_bytes(dir),
+            Inner::Sim(_) => 0,
+        }
+    }
+
     /// `disk` is the file system of `dir`. All zeroes in simulation, and where the kernel does not answer.
     #[must_use]
     pub fn usage(&self, dir: &Path) -> Usage {

@@ -61,9 +61,10 @@ pub(crate) fn has_io_uring() -> bool {
 /// Whether enough of the disk is free that nodes keep history tables.
 #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 pub(crate) fn has_room_for_history() -> bool {
-    let printed = output(Command::new("stat").args(["-f", "-c", "%a %b", env!("CARGO_TARGET_TMPDIR")])).stdout;
+    let printed = output(Command::new("stat").args(["-f", "-c", "%a %b %f", env!("CARGO_TARGET_TMPDIR")])).stdout;
     let blocks: Vec<u64> = String::from_utf8_lossy(&printed).split_whitespace().flat_map(str::parse).collect();
-    let has_room = blocks[0] > blocks[1] / 100 * 22;
+    let (available, used) = (blocks[0], blocks[1] - blocks[2]);
+    let has_room = available > (available + used) / 4;
     if !has_room {
         println!("skipped: history needs more than a fifth of the disk free");
     }

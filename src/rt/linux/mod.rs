@@ -67,9 +67,9 @@ pub(super) use reactor_yield::task_time;
 pub(crate) use signals::handle_signals;
 pub use signals::raise_on_signals;
 pub(crate) use uring::check_io_uring;
-pub(crate) use usage::known_space;
 pub use usage::space;
 pub(super) use usage::{file_bytes_max, usage};
+pub(crate) use usage::{known_space, reserved_bytes};
 
 use super::file::Mode;
 use super::memory_pool::MemoryPool;

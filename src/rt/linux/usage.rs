@@ -27,24 +27,30 @@ pub(in crate::rt) fn usage(dir: &Path) -> Usage {
 
 /// Space on the file system of `path`.
 pub fn space(path: &Path) -> io::Result<Space> {
+    let found = statvfs(path)?;
+    Ok(Space {
+        free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
+        total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
+        free_inodes: match found.f_files {
+            // The file system has no fixed number of inodes.
+            0 => u64::MAX,
+            _ => found.f_favail,
+        },
+    })
+}
+
+pub(crate) fn reserved_bytes(path: &Path) -> u64 {
+    statvfs(path).map_or(0, |found| found.f_bfree.saturating_sub(found.f_bavail).saturating_mul(found.f_frsize))
+}
+
+fn statvfs(path: &Path) -> io::Result<libc::statvfs> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: the path ends with a zero and both live across the call; an all-zero struct is valid.
     let (result, found) = unsafe {
         let mut found: libc::statvfs = std::mem::zeroed();
         (libc::statvfs(path.as_ptr(), &raw mut found), found)
     };
-    match result {
-        0 => Ok(Space {
-            free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-            total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
-            free_inodes: match found.f_files {
-                // The file system has no fixed number of inodes.
-                0 => u64::MAX,
-                _ => found.f_favail,
-            },
-        }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    if result == 0 { Ok(found) } else { Err(io::Error::last_os_error()) }
 }
 
 /// [`space`], unless the file system reports no size at all, which must not be taken for a full disk.

@@ -239,8 +239,13 @@ impl Store {
         self.bytes_over_history_limit() == 0 || self.history.can_free_space()
     }
 
+    /// As in the percentage that `df` shows, reserved blocks do not count towards the size of the disk.
     fn bytes_over_history_limit(&self) -> u64 {
-        self.disk_space().map_or(0, |disk| (disk.total_bytes / HISTORY_FREE_DIVISOR).saturating_sub(disk.free_bytes))
+        let Some(disk) = self.disk_space() else {
+            return 0;
+        };
+        let usable_bytes = disk.total_bytes.saturating_sub(self.rt.reserved_bytes(&self.dir));
+        (usable_bytes / HISTORY_FREE_DIVISOR).saturating_sub(disk.free_bytes)
     }
 }
 
