@@ -120,6 +120,8 @@ pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
 /// The maximum number of rules in `PREFIX_RULES_FILE`, because a scan may look at all of them. With more, the file is
 /// refused.
 pub(crate) const PREFIX_RULES_MAX: usize = 1024;
+/// The maximum number of rules with `max-size`. Each takes memory, and all sizes must fit into one member's status.
+pub(crate) const SIZE_LIMITS_MAX: usize = 256;
 
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.

@@ -1,20 +1,29 @@
 //! Loads `PREFIX_RULES_FILE`. Errors quote no part of the file, because the setting may name a token file by mistake.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::Settings;
 use super::tokens::parse_prefix;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::PREFIX_RULES_MAX;
+use crate::base::limits::{PREFIX_RULES_MAX, SIZE_LIMITS_MAX};
 use crate::base::text;
+use crate::base::units::parse_size;
 use crate::cli::StartError;
 use crate::node::api::prefix_rules::{PrefixRules, Rule};
 use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 use crate::rt::blocking_fs;
 
-const HINT: &str = "name a file with lines such as prefix=cache/ ttl=30d consistency=quorum; \
+const HINT: &str = "name a file with lines such as prefix=cache/ ttl=30d consistency=quorum max-size=10GB; \
     write a space in a prefix as %20, and a percent sign as %25";
+
+/// One line of the file.
+struct Line {
+    prefix: String,
+    /// `None` if the line has only a size limit, so that it hides no rule of a shorter prefix.
+    rule: Option<Rule>,
+    max_bytes: Option<u64>,
+}
 
 /// Returns the rules, or `None` if the setting is absent.
 pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, StartError> {
@@ -26,54 +35,68 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
         Ok(None) => Err(format!("{path} does not exist")),
         Err(error) => Err(format!("{path} cannot be used: {error}")),
     };
-    let rules = rules.map_err(|why| StartError::new(format!("PREFIX_RULES_FILE: {why}"), HINT))?;
-    Ok(Some(PrefixRules::new(&rules)))
+    rules.map(Some).map_err(|why| StartError::new(format!("PREFIX_RULES_FILE: {why}"), HINT))
 }
 
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.
-fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Rule>, (usize, String)> {
+fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
+    let mut prefixes = BTreeSet::new();
     let mut rules = BTreeMap::new();
+    let mut size_limits = BTreeMap::new();
     for (number, line) in (1..).zip(text::decode(bytes).text.lines()) {
         let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         if words.clone().next().is_none() {
             continue;
         }
-        let (prefix, rule) = parse_rule(words).map_err(|why| (number, why))?;
-        if rules.insert(prefix, rule).is_some() {
+        let Line { prefix, rule, max_bytes } = parse_line(words).map_err(|why| (number, why))?;
+        if !prefixes.insert(prefix.clone()) {
             return Err((number, "repeats the prefix of an earlier line".to_owned()));
         }
-        if rules.len() > PREFIX_RULES_MAX {
+        if prefixes.len() > PREFIX_RULES_MAX {
             return Err((number, format!("exceeds the limit of {PREFIX_RULES_MAX} rules")));
         }
+        rules.extend(rule.map(|rule| (prefix.clone(), rule)));
+        size_limits.extend(max_bytes.map(|bytes| (prefix, bytes)));
+        if size_limits.len() > SIZE_LIMITS_MAX {
+            return Err((number, format!("exceeds the limit of {SIZE_LIMITS_MAX} rules with max-size=")));
+        }
     }
-    Ok(rules)
+    Ok(PrefixRules::new(&rules).with_size_limits(size_limits))
 }
 
-fn parse_rule<'a>(words: impl Iterator<Item = &'a str>) -> Result<(String, Rule), String> {
+fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> {
     let mut prefix = None;
     let mut ttl = None;
     let mut level = None;
+    let mut max_bytes = None;
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or_default();
         let is_repeated = match name {
             "prefix" => prefix.replace(parse_prefix(word)?).is_some(),
             "ttl" => ttl.replace(value).is_some(),
             "consistency" => level.replace(value).is_some(),
-            _ => return Err("has another word than prefix=, ttl= and consistency=".to_owned()),
+            "max-size" => max_bytes.replace(parse_max_size(value)?).is_some(),
+            _ => return Err("has another word than prefix=, ttl=, consistency= and max-size=".to_owned()),
         };
         if is_repeated {
             return Err(format!("has {name}= twice"));
         }
     }
-    if ttl.or(level).is_none() {
-        return Err("has neither ttl= nor consistency=".to_owned());
+    let has_rule = ttl.or(level).is_some();
+    if !has_rule && max_bytes.is_none() {
+        return Err("has neither ttl= nor consistency= nor max-size=".to_owned());
     }
     let bad_ttl = || format!("has a bad ttl: {BAD_TTL}; or none");
     let bad_level = || format!("has another consistency than {}", ConsistencyLevel::NAMES);
     let ttl = ttl.filter(|text| *text != "none").map(|text| parse_ttl(text.as_bytes()).ok_or_else(bad_ttl));
     let level = level.map(|text| ConsistencyLevel::parse(text.as_bytes()).ok_or_else(bad_level));
     let rule = Rule { ttl: ttl.transpose()?, level: level.transpose()?.unwrap_or_default() };
-    Ok((prefix.ok_or("has no prefix=")?, rule))
+    Ok(Line { prefix: prefix.ok_or("has no prefix=")?, rule: has_rule.then_some(rule), max_bytes })
+}
+
+fn parse_max_size(text: &str) -> Result<u64, &'static str> {
+    let bytes = parse_size(text).filter(|bytes| *bytes > 0);
+    bytes.ok_or("has a bad max-size: it is a whole number above 0, of bytes or with KB, MB, GB or TB")
 }
 
 #[cfg(test)]
@@ -87,14 +110,29 @@ mod tests {
         let file = "\u{feff}# rules\r\n\r\n prefix=a%20#/\tttl=1m consistency=all # why\r\nttl=none prefix=b";
         let rule = Rule { ttl: Some(Duration::from_secs(60)), level: ConsistencyLevel::All };
         let want = [("a #/".to_owned(), rule), ("b".to_owned(), Rule::default())];
-        assert_eq!(parse(file.as_bytes()), Ok(want.into()));
-        assert_eq!(parse(b""), Ok(BTreeMap::new()));
+        assert_eq!(parse(file.as_bytes()), Ok(PrefixRules::new(&want.into())));
+        assert_eq!(parse(b""), Ok(PrefixRules::new(&BTreeMap::new())));
+    }
+
+    #[test]
+    fn a_line_with_only_a_size_limit_hides_no_rule() {
+        let without_limits = parse(b"prefix=a/ ttl=1m").unwrap();
+        let parsed = parse(b"prefix=a/ ttl=1m max-size=10GB\nmax-size=2kb prefix=a/b/").unwrap();
+        assert_ne!(parsed.fingerprint(), without_limits.fingerprint());
+        let limits = [("a/".to_owned(), 10 << 30), ("a/b/".to_owned(), 2048)];
+        assert_eq!(parsed, without_limits.with_size_limits(limits.into()));
     }
 
     #[test]
     fn an_error_names_its_line() {
         for (line, part) in [
             ("prefix=%61 ttl=2", "repeats"),
+            ("prefix=a max-size=1", "repeats"),
+            ("prefix=b max-size=0", "bad max-size"),
+            ("prefix=b max-size=1.5GB", "bad max-size"),
+            ("prefix=b max-size=99999999999TB", "bad max-size"),
+            ("prefix=b max-size=10 GB", "another word"),
+            ("prefix=b max-size=1 max-size=2", "max-size= twice"),
             ("prefix=b", "neither"),
             ("prefix=b,ttl=1", "neither"),
             ("ttl=1", "no prefix"),
@@ -110,5 +148,7 @@ mod tests {
         }
         let many: Vec<_> = (0..2000).map(|n| format!("prefix={n} ttl=1")).collect();
         assert_eq!(parse(many.join("\n").as_bytes()).unwrap_err().0, PREFIX_RULES_MAX + 1);
+        let limits = many.join("\n").replace("ttl", "max-size");
+        assert_eq!(parse(limits.as_bytes()).unwrap_err().0, SIZE_LIMITS_MAX + 1);
     }
 }

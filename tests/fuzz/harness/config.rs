@@ -22,7 +22,8 @@ CORS_ORIGINS=https://bücher.example:443,http://[::1]:80
 NET_PROT=1"#;
 const TOKEN_LINES: &str =
     "0123456789abcdef0123456789abcdef name=billing prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
-const RULE_LINES: &str = "# comment\nprefix=a%25/ ttl=30d consistency=quorum\r\nprefix=a%25/b ttl=none # comment\n";
+const RULE_LINES: &str =
+    "# comment\nprefix=a%25/ ttl=30d consistency=quorum max-size=1GB\r\nprefix=a%25/b ttl=none # comment\n";
 
 fn in_both_encodings(text: &str) -> Vec<Vec<u8>> {
     vec![text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()]

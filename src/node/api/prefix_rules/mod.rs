@@ -1,4 +1,5 @@
-//! Pure. The rules of `PREFIX_RULES_FILE`: a default time to live and consistency level for the keys with a prefix.
+//! Pure. The rules of `PREFIX_RULES_FILE`: a default time to live, a default consistency level and a size limit for
+//! the keys with a prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -37,6 +38,8 @@ struct Interval {
 pub(crate) struct PrefixRules {
     /// The intervals in ascending order. The first begins with the empty key.
     intervals: Vec<Interval>,
+    /// The most bytes for each prefix. Unlike the other rules, those of all prefixes of a key apply.
+    pub size_limits: BTreeMap<String, u64>,
 }
 
 impl PrefixRules {
@@ -54,7 +57,11 @@ impl PrefixRules {
             let hash = KeyHash::of(format!("{:?} {prefix}", rule.level).as_bytes()).fingerprint();
             Interval { start, rule, prefix, id: RuleId(NonZeroU32::MIN | hash as u32) }
         };
-        PrefixRules { intervals: starts.into_iter().map(with_rule).collect() }
+        PrefixRules { intervals: starts.into_iter().map(with_rule).collect(), size_limits: BTreeMap::new() }
+    }
+
+    pub(crate) fn with_size_limits(self, size_limits: BTreeMap<String, u64>) -> PrefixRules {
+        PrefixRules { size_limits, ..self }
     }
 
     /// Says which level a rule sets, for an error message. Returns `None` if a reload has removed the rule.
@@ -66,7 +73,7 @@ impl PrefixRules {
 
     /// Returns true if the rules change no request.
     pub(crate) fn is_empty(&self) -> bool {
-        self.intervals.iter().all(|interval| interval.rule == Rule::default())
+        self.size_limits.is_empty() && self.intervals.iter().all(|interval| interval.rule == Rule::default())
     }
 
     /// Returns the number by which members compare their rules, or 0 without rules. It depends only on their effect,
@@ -82,6 +89,9 @@ impl PrefixRules {
             let level = rule.level.name().unwrap_or_default();
             bytes.extend(format!("{ttl_ms} {level} {} ", start.len()).bytes());
             bytes.extend(start);
+        }
+        for (prefix, max_bytes) in &self.size_limits {
+            bytes.extend(format!("max-size {max_bytes} {} {prefix}", prefix.len()).bytes());
         }
         (KeyHash::of(&bytes).fingerprint() as u32).max(1)
     }
