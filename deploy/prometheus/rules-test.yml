@@ -184,6 +184,25 @@ tests:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations:
               summary: "a:1 has no memory for 1MiB of indexes and filters; a higher MEMORY_LIMIT would speed up reads"
+  - name: a prefix reaches 90 % of its limit, and another node has no limits
+    interval: 1m
+    input_series:
+      - series: kvstore_prefix_used_bytes{job="kvstore", instance="a:1", prefix="team-a/"}
+        values: "89x4 90x4"
+      - series: kvstore_prefix_limit_bytes{job="kvstore", instance="a:1", prefix="team-a/"}
+        values: "100x9"
+      - series: kvstore_prefix_used_bytes{job="other", instance="b:1"}
+        values: "0x9"
+      - series: kvstore_prefix_limit_bytes{job="other", instance="b:1"}
+        values: "0x9"
+    alert_rule_test:
+      - alertname: KvstorePrefixFilling
+        eval_time: 4m
+      - alertname: KvstorePrefixFilling
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: kvstore, prefix: team-a/ }
+            exp_annotations: { summary: "the prefix team-a/ uses 90% of its max-size" }
   - name: a backup is downloaded, the node restarts, and the next backup is late
     interval: 5m
     input_series:

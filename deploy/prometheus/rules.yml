@@ -81,6 +81,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full or fails"
 
+      # Every member reports the size in the whole cluster.
+      - alert: KvstorePrefixFilling
+        expr: max by (job, prefix) (kvstore_prefix_used_bytes / (kvstore_prefix_limit_bytes > 0)) >= 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its max-size"
+
       # At 20 such tables the writers of a shard wait, if MAX_L0_FILES is 4, its default.
       - alert: KvstoreCompactionBehind
         expr: kvstore_l0_files / kvstore_shards > 12

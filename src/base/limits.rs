@@ -122,6 +122,18 @@ pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
 pub(crate) const PREFIX_RULES_MAX: usize = 1024;
 /// The maximum number of rules with `max-size`. Each takes memory, and all sizes must fit into one member's status.
 pub(crate) const SIZE_LIMITS_MAX: usize = 256;
+/// A core counts the size of a prefix exactly up to this many rows, and samples the rows beyond that.
+pub(crate) const SIZE_EXACT_ROWS_MAX: usize = 2048;
+/// A prefix at its size limit has at least this many sampled rows, which gives a standard error of 1.6 %.
+pub(crate) const SIZE_SAMPLE_ROWS_MIN: usize = 4096;
+/// The most sampled rows of one prefix on one core. Only a prefix far above its limit has that many.
+pub(crate) const SIZE_SAMPLE_ROWS_MAX: usize = 4 * SIZE_SAMPLE_ROWS_MIN;
+/// The share of a core's time that the reads for size limits may take, in percent.
+pub(crate) const SIZE_READ_PERCENT_MAX: u32 = 3;
+/// For this long after a start, those reads may take half of the time, because no limit holds without them.
+pub(crate) const SIZE_STARTUP_TIME: Duration = Duration::from_secs(5);
+/// The interval at which cores and members report the sizes of prefixes.
+pub(crate) const SIZE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.
@@ -430,6 +442,8 @@ const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 const _: () = assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
+// The sizes of all prefixes fit a member's status. Each takes two numbers and a boolean.
+const _: () = assert!(SIZE_LIMITS_MAX * 56 <= MEMBER_STATUS_BYTES_MAX);
 // A row of the maximum length fits a frame.
 const _: () = assert!(STORED_VALUE_BYTES_MAX <= ROW_VALUE_BYTES_MAX);
 const _: () = assert!(ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);

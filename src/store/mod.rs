@@ -44,6 +44,7 @@ pub mod recovery;
 pub(crate) mod repair_state;
 pub(crate) mod scan;
 pub mod shared;
+pub(crate) mod sizes;
 pub mod space;
 mod table;
 #[cfg(test)]

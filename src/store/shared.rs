@@ -16,6 +16,7 @@ use super::compaction::scheduler;
 use super::completions::Completions;
 use super::format::compress::Compression;
 use super::options::Options;
+use super::sizes::SizeSamples;
 use super::space::disk_space;
 use super::table::cache::Cache;
 use super::table::memory::TableMemory;
@@ -31,6 +32,7 @@ use crate::rt::usage::Space;
 pub struct Shared {
     pub(crate) tunables: Tunables,
     completions: Completions,
+    pub(crate) sizes: SizeSamples,
     pub(super) table_memory: Rc<TableMemory>,
     /// True once the operator has been warned that the tables exceed their memory.
     warned_of_memory_limit: Cell<bool>,
@@ -74,6 +76,7 @@ impl Shared {
         let shared = Rc::new(Shared {
             tunables,
             completions: Completions::default(),
+            sizes: SizeSamples::default(),
             table_memory: TableMemory::new(rt, cache_bytes),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
@@ -101,6 +104,13 @@ impl Shared {
     /// because their writes have reserved memory from that budget, or are small.
     pub fn use_request_memory_for_wal_queues(&self, rt: &Rt) {
         self.queue_bytes_max.set(rt.memory_pool().size() as usize);
+    }
+
+    /// Returns the open shard with the lowest number that is at least `shard`.
+    pub(super) fn first_store_from(&self, shard: u16) -> Option<Rc<Store>> {
+        let stores = self.stores.borrow();
+        let open = stores.iter().filter_map(Weak::upgrade).filter(|store| !store.closing.get());
+        open.filter(|store| store.options.shard >= shard).min_by_key(|store| store.options.shard)
     }
 
     /// Returns the WAL queue limit for a store that is opened now.
@@ -266,6 +276,7 @@ impl Shared {
 
     /// Registers an opened store, so that its background work is scheduled.
     pub(crate) fn add(&self, store: &Rc<Store>) {
+        self.sizes.rescan();
         let queue_bytes_max = self.queue_bytes_max.get();
         store.wal.set_queue_bytes_max(queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));

@@ -173,6 +173,7 @@ impl Store {
         let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
         let mut rows = 0;
+        let has_size_limits = !self.shared.sizes.is_empty();
         let mut oldest = self.partial_record.take();
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
@@ -181,6 +182,9 @@ impl Store {
             }
             self.state.borrow_mut().insert(row, group.seq, &mut promises);
             rows += 1;
+            if has_size_limits {
+                self.shared.sizes.on_insert(self, row);
+            }
             let version = row.entry.version;
             oldest = (!ops.is_between_records()).then(|| version.min(oldest.unwrap_or(version)));
             if rows >= rows_min && (oldest.is_none() || rows >= rows_max) {

@@ -28,6 +28,7 @@ mod relisted;
 mod repair;
 mod reshard;
 mod retries;
+mod sharing;
 mod six_nodes;
 mod startup;
 mod tls;

@@ -3,7 +3,7 @@
 //! Memory grows with the lines of the result, not with the keys. Nothing is printed unless the whole range was read.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::io::IsTerminal;
 
 use serde_json::json;
@@ -12,11 +12,15 @@ use super::ndjson::escape_separators;
 use super::nodes::Nodes;
 use super::options::Range;
 use super::pages::{KeySize, Pages};
-use super::print;
 use super::progress::Progress;
+use super::response::RequestKind;
+use super::{print, warn};
 use crate::base::quote::escape_invisible;
 use crate::base::units::show_bytes;
 use crate::cli::StartError;
+use crate::http::request::Method;
+use crate::node::shared::prefix_usage::PrefixUsage;
+use crate::remote::Request;
 
 /// The arguments of `kvstore du`.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,8 +43,8 @@ struct Group {
 
 pub(super) fn du(nodes: &mut Nodes, du: &Du) -> Result<(), StartError> {
     let text = match (du.largest, du.json) {
-        (None, false) => group_table(&groups(nodes, du)?),
-        (None, true) => group_lines(&groups(nodes, du)?, &du.prefix),
+        (None, false) => group_table(&groups(nodes, du)?) + &limit_table(&limits(nodes, &du.prefix)),
+        (None, true) => group_lines(&groups(nodes, du)?, &du.prefix) + &limit_lines(&limits(nodes, &du.prefix)),
         (Some(count), false) => key_table(&largest_keys(nodes, &du.prefix, count)?),
         (Some(count), true) => key_lines(&largest_keys(nodes, &du.prefix, count)?),
     };
@@ -97,6 +101,41 @@ fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySi
     })?;
     let sorted = kept.into_sorted_vec().into_iter();
     Ok(sorted.map(|(Reverse(bytes), key)| KeySize { key, bytes }).collect())
+}
+
+/// Returns the size limits that apply to any key with this prefix.
+fn limits(nodes: &mut Nodes, prefix: &str) -> Vec<PrefixUsage> {
+    let metrics: BTreeMap<String, u64> = match nodes.call(Request::new(Method::Get, "/metrics"), RequestKind::Read) {
+        Ok(response) => serde_json::from_slice(&response.body).unwrap_or_default(),
+        Err(failure) => {
+            warn(nodes.options().quiet, &format!("size limits are not shown: {}", failure.error));
+            return Vec::new();
+        }
+    };
+    let all = metrics.iter().filter_map(|(name, &max_bytes)| {
+        let prefix = name.strip_prefix("prefix_limit_bytes:")?.to_owned();
+        Some(PrefixUsage { used_bytes: *metrics.get(&format!("prefix_used_bytes:{prefix}"))?, prefix, max_bytes })
+    });
+    all.filter(|usage| usage.overlaps(prefix)).collect()
+}
+
+fn limit_table(limits: &[PrefixUsage]) -> String {
+    if limits.is_empty() {
+        return String::new();
+    }
+    let line = |usage: &PrefixUsage| {
+        let [used, limit] = [usage.used_bytes, usage.max_bytes].map(show_bytes);
+        let percent = 100.0 * usage.used_bytes as f64 / usage.max_bytes as f64;
+        format!("{used:>9}  {limit:>10}  {percent:>3.0}%  {}\n", escape_invisible(&usage.prefix))
+    };
+    format!("\n{:>9}  {:>10}  USE%  PREFIX\n", "USED", "LIMIT") + &limits.iter().map(line).collect::<String>()
+}
+
+fn limit_lines(limits: &[PrefixUsage]) -> String {
+    let line = |PrefixUsage { prefix, used_bytes, max_bytes }: &PrefixUsage| {
+        format!("{}\n", json!({"limit": prefix, "max_bytes": max_bytes, "used_bytes": used_bytes}))
+    };
+    limits.iter().map(line).collect()
 }
 
 fn group_table(groups: &[Group]) -> String {

@@ -30,7 +30,7 @@ impl<'a> WatchMessage<'a> {
             Current::Status { json: vitals } => Self::Told { vitals },
             Current::FeedRequest(request) => Self::Follow(request),
             Current::FeedResponse(response) => Self::Followed(response),
-            Current::TopRequest | Current::Top { .. } => return None,
+            Current::TopRequest | Current::Top { .. } | Current::SizesRequest(_) => return None,
         })
     }
 }

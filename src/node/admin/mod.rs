@@ -10,6 +10,7 @@ mod downloads;
 pub(super) mod holds;
 mod mixed_restore;
 mod node_status;
+mod sizes;
 pub(super) mod status;
 pub(super) mod top;
 
@@ -17,6 +18,7 @@ use self::backup::Backups;
 use self::cluster_status::ClusterStatusQuery;
 use self::context::{AdminContext, Answer};
 use self::node_status::{Collected, StatusCollector, StatusRecipient, check_other_cores};
+use self::sizes::SizeLimits;
 use self::status::{StatusPurpose, status_report};
 use self::top::TopQueries;
 use super::shared::counters::Snapshot;
@@ -31,6 +33,7 @@ pub(crate) struct Admin {
     node_status: StatusCollector,
     pub cluster_status: ClusterStatusQuery,
     pub top: TopQueries,
+    pub sizes: SizeLimits,
 }
 
 impl Admin {
@@ -40,6 +43,7 @@ impl Admin {
             node_status: StatusCollector::new(started),
             cluster_status: ClusterStatusQuery::default(),
             top: TopQueries::new(started),
+            sizes: SizeLimits::new(),
         }
     }
 
@@ -50,11 +54,12 @@ impl Admin {
 
     /// When [`Admin::poll_timers`] has work next.
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        self.node_status.wake_at()
+        self.node_status.wake_at().into_iter().chain(self.sizes.wake_at).min()
     }
 
-    /// Answers the status requests that have timed out.
+    /// Answers the status requests that have timed out, and reports the sizes of prefixes.
     pub(super) fn poll_timers(&mut self, core: &mut AdminContext<'_>, now: Instant) {
+        self.sizes.poll(core, now);
         while let Some(collected) = self.node_status.next_overdue(core, now) {
             self.deliver_status(core, collected);
         }

@@ -77,6 +77,7 @@ use super::shards::Shards;
 use super::shared::epoch_msg::DrainStep;
 use super::shared::mailbox::{PeerRequestId, RequestId};
 use super::shared::mesh::{Failure, FreeSpace, MsgKind, Reply, broadcast};
+use super::shared::prefix_usage::PrefixUsage;
 use super::sources::planner::SourcePlanner;
 use super::watch::{WatchContext, Watches};
 use crate::base::slab::Slab;
@@ -244,6 +245,12 @@ impl Coordinator {
     #[inline]
     pub(crate) fn sampler(&mut self) -> &mut Sampler {
         &mut self.admin.top.sampler
+    }
+
+    /// The prefixes that are beyond their size limits.
+    #[inline]
+    pub(crate) fn exceeded_limits(&self) -> &[PrefixUsage] {
+        &self.admin.sizes.exceeded
     }
 
     /// Begins a full anti-entropy pass on all cores. Returns false if this node has no anti-entropy.

@@ -47,6 +47,7 @@ impl Coordinator {
             CoreRequest::ClusterStatus => self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to)),
             CoreRequest::Change(change) => self.with_admin(|_, core| change_membership(core, reply_to, change)),
             CoreRequest::Top => self.with_admin(|admin, core| admin.top.answer_core(core, reply_to)),
+            CoreRequest::Sizes(slices) => self.with_admin(|admin, core| admin.sizes.answer(core, reply_to, slices)),
             CoreRequest::Snapshot => {
                 let snapshot = Box::new(self.with_admin(|_, core| core.snapshot()));
                 self.reply(reply_to, Reply::Snapshot(snapshot));
@@ -255,6 +256,7 @@ impl Coordinator {
             RequestKind::Top => {
                 self.with_admin(|admin, core| admin.top.on_member_response(core, ticket, node, &response))
             }
+            RequestKind::Sizes => self.admin.sizes.on_member_response(node, ticket, &response),
             RequestKind::QuorumQuery => self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response)),
             RequestKind::Cas => self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response)),
             RequestKind::SuccessorSearch => {

@@ -3,6 +3,7 @@
 use super::EventLoop;
 use crate::node::api::auth::tokens::Tokens;
 use crate::node::shared::counters::Metric;
+use crate::node::shared::prefix_usage::SizeMessage;
 use crate::rt::reload::Latest;
 use crate::rt::tls::Tls;
 
@@ -24,7 +25,14 @@ impl EventLoop<'_> {
         if self.rt.core() == 0 {
             self.counters.set(Metric::PrefixRulesHash, new.fingerprint().into());
         }
+        self.coordinator.with_admin(|admin, core| admin.sizes.set_limits(core.shards, &new.size_limits));
         self.clients.encoder.prefix_rules = (!new.is_empty()).then_some(new);
+    }
+
+    pub(super) fn on_size_message(&mut self, from: usize, message: SizeMessage) {
+        // The sender may have seen newer rules, and does not repeat a size.
+        self.reload_prefix_rules();
+        self.coordinator.with_admin(|admin, _| admin.sizes.on_message(from, message));
     }
 
     /// Applies new credentials, if there are any. Called in each iteration before requests are read.

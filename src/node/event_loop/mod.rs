@@ -278,6 +278,7 @@ impl<'r> EventLoop<'r> {
                 | MsgKind::ViewChanged(_)
                 | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
                 kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),
+                MsgKind::Sizes(message) => self.on_size_message(from, message),
                 // Both belong to startup, which is over.
                 MsgKind::Opened(..) | MsgKind::Listen => {}
             }

@@ -98,6 +98,7 @@ impl EventLoop<'_> {
             self.coordinator.with_admin(|admin, core| match kind {
                 StatusKind::Node => admin.send_status_to_peer(core, request_id),
                 StatusKind::Top => admin.top.answer_member(core, request_id),
+                StatusKind::Sizes(slices) => admin.sizes.answer(core, ReplyTo::Peer(request_id), slices),
             });
         }
         for (request_id, cas) in cas_requests {

@@ -12,6 +12,7 @@ use std::io;
 use super::requests::with_message;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
+use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
 use crate::node::peer::membership::Membership;
@@ -47,6 +48,7 @@ pub(crate) struct LinkContext<'a> {
 pub(crate) enum StatusKind {
     Node,
     Top,
+    Sizes(Box<Slices>),
 }
 
 impl LinkContext<'_> {
@@ -58,6 +60,7 @@ impl LinkContext<'_> {
             }
             WatchMessage::StatusRequest => StatusKind::Node,
             WatchMessage::TopRequest => StatusKind::Top,
+            WatchMessage::SizesRequest(slices) => StatusKind::Sizes(slices.clone()),
             _ => return Err(RefusalReason::Unsupported),
         };
         self.status_requests.push((request_id, kind));

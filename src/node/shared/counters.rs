@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
+use super::prefix_usage::PrefixUsage;
 use super::repair_status::RepairStatus;
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
@@ -54,6 +55,8 @@ pub(crate) struct Counters {
     reads: Cell<LatencyHistogram>,
     /// By [`WorkClass`].
     busy: [Cell<Duration>; WORK_CLASSES],
+    /// The prefixes that have a size limit. Only core 0 has them.
+    pub prefixes: RefCell<Vec<PrefixUsage>>,
 }
 
 impl Default for Counters {
@@ -63,6 +66,7 @@ impl Default for Counters {
             writes: RefCell::default(),
             reads: Cell::default(),
             busy: Default::default(),
+            prefixes: RefCell::default(),
         }
     }
 }
@@ -115,6 +119,7 @@ impl Counters {
             busy: self.busy.each_ref().map(Cell::get),
             peers: Vec::new(),
             repair: None,
+            prefixes: self.prefixes.borrow().clone(),
         }
     }
 }
@@ -135,6 +140,7 @@ pub(crate) struct Snapshot {
     pub peers: Vec<LatencyReport>,
     /// `None` without anti-entropy.
     pub repair: Option<RepairStatus>,
+    pub prefixes: Vec<PrefixUsage>,
 }
 
 impl Snapshot {
@@ -161,6 +167,7 @@ impl Snapshot {
         for (mine, theirs) in self.busy.iter_mut().zip(other.busy) {
             *mine += theirs;
         }
+        self.prefixes.extend_from_slice(&other.prefixes);
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);

@@ -12,6 +12,7 @@ use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
 use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
+use super::prefix_usage::SizeMessage;
 use super::purge_status::PurgeMessage;
 use super::send_buffer::SendBuffer;
 use super::top::Top;
@@ -25,6 +26,7 @@ use crate::base::member::NodeId;
 use crate::base::member::history::History;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
+use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
@@ -64,6 +66,7 @@ pub(crate) enum MsgKind {
     /// From core 0: the state of rollback detection.
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),
+    Sizes(SizeMessage),
     /// An operator has requested a full anti-entropy pass.
     BeginFullPass,
     /// The sender's current view of the cluster.
@@ -98,6 +101,8 @@ pub(crate) enum CoreRequest {
     Snapshot,
     /// Return the busiest keys and clients of the receiving core.
     Top,
+    /// To core 0: report the sizes of the limited prefixes in these slices.
+    Sizes(Box<Slices>),
     /// To core 0: describe the cluster.
     ClusterStatus,
     /// To core 0: start a membership change or, with `None`, cancel the one in progress.

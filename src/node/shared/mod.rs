@@ -10,6 +10,7 @@ pub(super) mod mailbox;
 pub(super) mod memory;
 pub(crate) mod mesh;
 pub(super) mod metrics;
+pub(crate) mod prefix_usage;
 pub(super) mod purge_status;
 pub(super) mod quota;
 pub(crate) mod repair_status;

@@ -224,6 +224,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
                 needed: Needed::AtLeast(2),
             },
         }),
+        Message::Watch(WatchMessage::SizesRequest(Box::new(Slices::ALL))),
         Message::Watch(WatchMessage::TopRequest),
         Message::Watch(WatchMessage::Top { json: b"{}" }),
         result(Ok(Output::Integer(-1))),

@@ -4,6 +4,7 @@
 //! 18 StatusRequest                                                       98 Status        varint length, a JSON object
 //! 19 FeedRequest  flags u8, shard u16, position, prefix, [slices 512]    99 FeedResponse  flags u8, position, rows
 //! 1e TopRequest                                                          9e Top           varint length, a JSON object
+//! 1f SizesRequest slices 512                                             98 Status
 //!
 //! position = feed u64, number u64      flags = FeedRequest: 1 EXACT, 2 WAITS, 4 SLICES    FeedResponse: 1 MORE, 2 LOST
 //! ```
@@ -15,6 +16,7 @@ use std::borrow::Cow;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
+use crate::base::slices::Slices;
 use crate::wire::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 
 /// A status or change feed message.
@@ -33,6 +35,9 @@ pub(crate) enum WatchMessage<'a> {
     TopRequest,
     /// The reply to `TopRequest`: the responder's `GET /top`.
     Top { json: &'a [u8] },
+    /// Requests the sizes of the responder's limited prefixes within these slices. The reply is a `Status` that maps
+    /// the hash of each prefix to its bytes, and to whether all have been counted.
+    SizesRequest(Box<Slices>),
 }
 
 const STATUS_REQUEST: u8 = 0x18;
@@ -41,6 +46,7 @@ const FEED_REQUEST: u8 = 0x19;
 const FEED_RESPONSE: u8 = 0x99;
 const TOP_REQUEST: u8 = 0x1e;
 const TOP: u8 = 0x9e;
+const SIZES_REQUEST: u8 = 0x1f;
 
 impl<'a> WatchMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
@@ -51,6 +57,7 @@ impl<'a> WatchMessage<'a> {
             WatchMessage::FeedResponse(_) => FEED_RESPONSE,
             WatchMessage::TopRequest => TOP_REQUEST,
             WatchMessage::Top { .. } => TOP,
+            WatchMessage::SizesRequest(_) => SIZES_REQUEST,
         }
     }
 
@@ -58,6 +65,7 @@ impl<'a> WatchMessage<'a> {
         match self {
             WatchMessage::StatusRequest | WatchMessage::TopRequest => {}
             WatchMessage::Status { json } | WatchMessage::Top { json } => put_prefixed(out, json),
+            WatchMessage::SizesRequest(slices) => out.extend(slices.to_bytes()),
             WatchMessage::FeedRequest(request) => {
                 out.push(
                     u8::from(request.keys.exact)
@@ -86,6 +94,7 @@ impl<'a> WatchMessage<'a> {
             STATUS => WatchMessage::Status { json: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)? },
             TOP_REQUEST => WatchMessage::TopRequest,
             TOP => WatchMessage::Top { json: read_bytes(cursor, TOP_BYTES_MAX)? },
+            SIZES_REQUEST => WatchMessage::SizesRequest(read_slices(cursor, true)?.ok_or(Malformed)?),
             FEED_REQUEST => {
                 let flags = read_flags(cursor, 7)?;
                 WatchMessage::FeedRequest(Box::new(FeedRequest {

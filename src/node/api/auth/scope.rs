@@ -1,6 +1,7 @@
 //! Pure. The keys that a token with prefixes may reach.
 
 use crate::base::quote::quoted;
+use crate::node::shared::counters::Snapshot;
 
 /// The most bytes of a key, and the most prefixes, that an error message shows.
 const KEY_BYTES_SHOWN: usize = 100;
@@ -33,6 +34,12 @@ impl Scope {
     /// Fails unless one prefix has all keys between two inclusive bounds. `None` is unbounded.
     pub(in crate::node::api) fn check_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), OutsideScope> {
         if self.contains_range(from, to) { Ok(()) } else { Err(self.refuse("the range of the scan")) }
+    }
+
+    /// Removes the metrics that would tell a token with this scope about other clients.
+    #[cold]
+    pub(in crate::node::api) fn restrict(&self, metrics: &mut Snapshot) {
+        metrics.prefixes.retain(|usage| self.prefixes.iter().any(|prefix| usage.overlaps(prefix)));
     }
 
     fn refuse(&self, subject: &str) -> OutsideScope {

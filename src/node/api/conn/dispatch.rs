@@ -103,8 +103,10 @@ impl Responder {
             Op::Top { of_cluster } => top(context, request_id, of_cluster),
             Op::Health => node_status(context, request_id, StatusPurpose::Health),
             Op::Root { endpoints } => node_status(context, request_id, StatusPurpose::FrontPage { endpoints }),
-            Op::Metrics { prometheus: true } => node_status(context, request_id, StatusPurpose::Prometheus),
-            Op::Metrics { prometheus: false } => node_status(context, request_id, StatusPurpose::Metrics),
+            Op::Metrics { prometheus, scope } => {
+                let purpose = if prometheus { StatusPurpose::Prometheus } else { StatusPurpose::Metrics };
+                node_status(context, request_id, purpose).map(|_| State::Admin(scope))
+            }
             Op::Ready => return self.ready(context, options),
             Op::OpenApi => return self.push_response(context, options, |out| encoder.openapi(out, options)),
             Op::Collection(prefix) => {
@@ -275,7 +277,7 @@ fn write_batch(
 /// Asks for the status of the manual compaction, after starting one if `starts` is true.
 fn compaction(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
     context.coordinator.shards.request_compaction(starts, ReplyTo::Client(request_id))?;
-    Ok(State::Admin)
+    Ok(State::Admin(None))
 }
 
 /// Asks for the status of anti-entropy, after starting a full pass if `starts` is true.
@@ -290,7 +292,7 @@ fn repair(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Res
 fn cluster_status(context: &mut Context<'_>, request_id: RequestId) -> Result<State, ApiError> {
     context.coordinator.shards.check_capacity(0)?;
     context.coordinator.with_admin(|admin, core| admin.query_cluster_status(core, ReplyTo::Client(request_id)));
-    Ok(State::Admin)
+    Ok(State::Admin(None))
 }
 
 /// Starts a membership change or, without a request, cancels the one in progress.
@@ -301,19 +303,19 @@ fn reconfigure(
 ) -> Result<State, ApiError> {
     context.coordinator.shards.check_capacity(0)?;
     context.coordinator.with_admin(|_, core| change_membership(core, ReplyTo::Client(request_id), request));
-    Ok(State::Admin)
+    Ok(State::Admin(None))
 }
 
 /// Asks for the busiest keys and clients.
 fn top(context: &mut Context<'_>, request_id: RequestId, of_cluster: bool) -> Result<State, ApiError> {
     context.coordinator.with_admin(|admin, core| admin.top.start(core, ReplyTo::Client(request_id), of_cluster))?;
-    Ok(State::Admin)
+    Ok(State::Admin(None))
 }
 
 /// Asks all cores for their part of the node's status.
 fn node_status(context: &mut Context<'_>, request_id: RequestId, purpose: StatusPurpose) -> Result<State, ApiError> {
     context.coordinator.with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?;
-    Ok(State::Admin)
+    Ok(State::Admin(None))
 }
 
 /// Starts the write of one key.

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use crate::base::hash::KeyHash;
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
+use crate::node::api::auth::scope::Scope;
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
@@ -76,8 +77,8 @@ pub(crate) enum State {
     /// A read in progress whose conditional headers list several versions, or include `If-Range`.
     ReadWithTagLists(Box<TagLists>),
     /// A request for the status of the node or the cluster, or for a membership change. It counts as a read, so that a
-    /// later write does not show in its response.
-    Admin,
+    /// later write does not show in its response. With a scope, the status leaves out what concerns other tokens.
+    Admin(Option<Box<Scope>>),
     /// A request that has not started: a read behind writes, a write behind reads, or a request to a node that has not
     /// reached its peers yet. It is always the last slot.
     Held(Op<'static>),
@@ -116,7 +117,7 @@ impl State {
             State::Write(..)
             | State::Read(_)
             | State::ReadWithTagLists(_)
-            | State::Admin
+            | State::Admin(_)
             | State::Held(_)
             | State::Scan(_)
             | State::PrefixDeletion(_)
@@ -212,7 +213,7 @@ impl Pipeline {
         self.has_barrier = self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
         self.writes += u32::from(matches!(slot.state, State::Write(..)) || slot.state.is_exclusive());
         self.reads += u32::from(
-            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_) | State::Admin)
+            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_))
                 || slot.state.is_read_until_removed(),
         );
         self.buffered_bytes += slot.state.bytes();
@@ -232,14 +233,20 @@ impl Pipeline {
     }
 
     /// Stores an outcome in the slot of request `seq`. Returns false if no such request is waiting.
-    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) -> bool {
+    pub(crate) fn fill(&mut self, seq: u32, mut outcome: Outcome) -> bool {
         let index = seq.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(index) else {
             return false;
         };
         match &slot.state {
             State::Write(..) => self.writes -= 1,
-            State::Read(_) | State::Admin => self.reads -= 1,
+            State::Read(_) | State::Admin(None) => self.reads -= 1,
+            State::Admin(Some(scope)) => {
+                self.reads -= 1;
+                if let Outcome::Status(_, status) = &mut outcome {
+                    scope.restrict(&mut status.sum);
+                }
+            }
             State::ReadWithTagLists(tags) => {
                 self.reads -= 1;
                 if let Outcome::Found(found) = &outcome {
@@ -362,7 +369,7 @@ impl Pipeline {
     /// Returns true if a request for keys has started and will end by itself, so that a leaving node waits for it.
     pub(crate) fn delays_drain(&self) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            State::Admin | State::Backup(_) | State::Held(_) | State::Finished(_) | State::Encoded(_) => false,
+            State::Admin(_) | State::Backup(_) | State::Held(_) | State::Finished(_) | State::Encoded(_) => false,
             State::Watch(watch) => watch.is_long_poll(),
             _ => true,
         })

@@ -17,6 +17,7 @@ use crate::base::limits::{
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
+use crate::node::api::prefix_rules::size_check::violated_limit;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
@@ -161,6 +162,9 @@ impl Responder {
     #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
         if let Some(rules) = context.prefix_rules {
+            if !context.coordinator.exceeded_limits().is_empty() && self.refuse_beyond_limit(context, options, op) {
+                return;
+            }
             options.rule = rules.apply(op, context.coordinator.admission().default_levels());
         }
         if options.frame.http10 && op.is_streamed() {
@@ -176,6 +180,17 @@ impl Responder {
             return;
         }
         self.execute(context, options, op);
+    }
+
+    /// Refuses an operation that a size limit forbids. Returns true if it has.
+    #[cold]
+    fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &Op<'_>) -> bool {
+        let Some(usage) = violated_limit(context.coordinator.exceeded_limits(), op) else {
+            return false;
+        };
+        let error = ApiError::QuotaExceeded(Box::new(usage.clone()));
+        self.refuse(context, options, &error);
+        true
     }
 
     /// Responds to a request with an error.
@@ -270,7 +285,7 @@ impl Responder {
                 State::Write(..)
                 | State::Read(_)
                 | State::ReadWithTagLists(_)
-                | State::Admin
+                | State::Admin(_)
                 | State::Held(_)
                 | State::MultiGetKey(_) => {
                     return ConnAction::Keep;

@@ -16,6 +16,7 @@ use crate::node::admin::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
 use crate::node::shared::counters::{READS_PER_TIMED, Snapshot, WORK_CLASSES};
 use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
+use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::node::shared::purge_status::PurgeWarning;
 use crate::node::shared::repair_status::RepairStatus;
 use crate::rt::linux::Backend;
@@ -51,10 +52,20 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
         let io_uring = u8::from(backend == Backend::IoUring);
         out.extend_from_slice(format!("\"io_uring\":{io_uring},").as_bytes());
     }
+    for usage in &status.sum.prefixes {
+        put_labelled_field(out, "prefix_used_bytes", &usage.prefix, usage.used_bytes);
+        put_labelled_field(out, "prefix_limit_bytes", &usage.prefix, usage.max_bytes);
+    }
     let cores = status.cores;
     let shards = status.shards;
     let uptime = status.uptime.as_secs();
     out.extend_from_slice(format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes());
+}
+
+/// Appends the JSON field `name:label`, and a comma.
+fn put_labelled_field(out: &mut Vec<u8>, name: &str, label: &str, value: u64) {
+    let name = serde_json::Value::from(format!("{name}:{label}"));
+    out.extend_from_slice(format!("{name}:{value},").as_bytes());
 }
 
 /// Appends all metrics in the Prometheus text format.
@@ -67,6 +78,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
     put_busy(out, &status.sum);
     put_histograms(out, &status.sum);
     put_node(out, status);
+    put_prefixes(out, &status.sum.prefixes);
     if let Some(members) = &status.members {
         put_members(out, members);
         put_latencies(out, members, &status.sum);
@@ -120,6 +132,17 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
         let help = "The I/O backend that the node runs on.";
         put(out, "kvstore_io_backend_info", help, [(&*backend, 1.0)]);
     }
+}
+
+fn put_prefixes(out: &mut Vec<u8>, prefixes: &[PrefixUsage]) {
+    let labels: Vec<_> = prefixes.iter().map(|usage| label("prefix", &usage.prefix)).collect();
+    let mut gauge = |name, help, bytes: fn(&PrefixUsage) -> u64| {
+        let samples = labels.iter().zip(prefixes).map(|(label, usage)| (&**label, bytes(usage) as f64));
+        put(out, name, help, samples.chain(prefixes.is_empty().then_some(("", 0.0))));
+    };
+    let help = "Estimated length of the live keys and values of a limited prefix, in the whole cluster.";
+    gauge("kvstore_prefix_used_bytes", help, |usage| usage.used_bytes);
+    gauge("kvstore_prefix_limit_bytes", "The max-size of a prefix; 0 if no prefix has one.", |usage| usage.max_bytes);
 }
 
 fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {

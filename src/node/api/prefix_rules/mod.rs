@@ -10,6 +10,7 @@ use crate::base::hash::KeyHash;
 use crate::base::quote::quoted;
 
 mod apply;
+pub(super) mod size_check;
 
 /// The defaults for some keys. `Rule::default()` changes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

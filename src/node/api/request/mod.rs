@@ -141,6 +141,9 @@ fn decode_allowed<'a>(
             // A token for `a/` may use the state `a/lock`, but neither see nor release `a.lock`.
             request.locks.retain(|lock| scope.check(lock.key.as_bytes()).is_ok());
         }
+        if let Op::Metrics { scope: shown, .. } = op {
+            *shown = Some(Box::new(scope.clone()));
+        }
         scope_check::check(scope, op)?;
     }
     decoded
@@ -344,7 +347,9 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 /// Decodes a request to one of the less frequently used endpoints.
 fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     let op = match (route.target, request.method) {
-        (Target::Metrics, Method::Get | Method::Head) => Op::Metrics { prometheus: wants_prometheus(request)? },
+        (Target::Metrics, Method::Get | Method::Head) => {
+            Op::Metrics { prometheus: wants_prometheus(request)?, scope: None }
+        }
         (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);

@@ -10,6 +10,7 @@ use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::version::Version;
 use crate::cluster::change;
+use crate::node::api::auth::scope::Scope;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::api::ui;
 use crate::node::coordinator::batch::{BatchItem, Content};
@@ -73,6 +74,8 @@ pub(crate) enum Op<'a> {
     Metrics {
         /// True for the Prometheus text format, and false for JSON.
         prometheus: bool,
+        /// The prefixes of the token, if it has any.
+        scope: Option<Box<Scope>>,
     },
     /// The list of members, with the status of each.
     Cluster,
@@ -255,7 +258,7 @@ impl<'a> Op<'a> {
             Op::Collection(prefix) => Op::Collection(prefix),
             Op::Page(file) => Op::Page(file),
             Op::Peer => Op::Peer,
-            Op::Metrics { prometheus } => Op::Metrics { prometheus },
+            Op::Metrics { prometheus, scope } => Op::Metrics { prometheus, scope },
             Op::Cluster => Op::Cluster,
             Op::Top { of_cluster } => Op::Top { of_cluster },
             Op::Reconfigure(request) => Op::Reconfigure(request),

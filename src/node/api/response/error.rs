@@ -7,6 +7,8 @@ use crate::base::condition::transaction::Declined;
 use crate::base::limits::{
     BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX, TRANSACTION_READ_BYTES_MAX,
 };
+use crate::base::quote::quoted;
+use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
@@ -19,6 +21,7 @@ use crate::node::coordinator::outcome::{Denied, PartialBatch};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
 use crate::node::shared::backup_files::BackupError;
 use crate::node::shared::mesh::{Failure, FreeSpace};
+use crate::node::shared::prefix_usage::PrefixUsage;
 
 const FOREIGN_HOST: &str =
     "this Host is not a name of this node; use localhost, an IP address or a name it was started with (-host-names)";
@@ -126,6 +129,8 @@ pub(crate) enum ApiError {
     Unencrypted,
     Token(BadToken),
     OutsideScope(OutsideScope),
+    /// The request writes a value below a prefix that is beyond its size limit.
+    QuotaExceeded(Box<PrefixUsage>),
     Store(Failure),
     /// The key's row has refused a conditional write.
     Rejected {
@@ -467,6 +472,17 @@ fn too_many_keys(error: &ApiError) -> Cow<'static, str> {
     format!("one request reads up to {limit}; ask for fewer keys").into()
 }
 
+fn describe_quota(usage: &PrefixUsage) -> (Status, &'static str, Cow<'static, str>) {
+    let text = format!(
+        "the prefix {} holds about {}, and its limit is {}; delete something there, or raise its max-size; \
+         nothing was done; outcome: not_applied",
+        quoted(usage.prefix.as_bytes()),
+        show_bytes(usage.used_bytes),
+        show_bytes(usage.max_bytes)
+    );
+    (Status::InsufficientStorage, "quota_exceeded", text.into())
+}
+
 fn describe_wrong_method(allow: &str) -> (Status, &'static str, Cow<'static, str>) {
     let text = format!("method not allowed; allowed: {allow}");
     (Status::MethodNotAllowed, "method_not_allowed", text.into())
@@ -532,6 +548,7 @@ impl ApiError {
             ApiError::ForeignHost => (misdirected, "foreign_host", FOREIGN_HOST.into()),
             ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
             ApiError::Token(bad) => bad.describe(),
+            ApiError::QuotaExceeded(usage) => describe_quota(usage),
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::Declined(declined) => describe_declined(declined),
@@ -599,6 +616,7 @@ impl ApiError {
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Rejected { .. }
             | ApiError::Declined(_)
+            | ApiError::QuotaExceeded(_)
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }

@@ -24,8 +24,8 @@ impl Encoder {
     pub(in crate::node::api) fn report_failure(&self, error: &ApiError, problem: &Problem<'_>) {
         let Problem { status, code, text } = problem;
         let is_unsupported = matches!(status, Status::NotImplemented | Status::VersionNotSupported);
-        // A client can ask for a version that has never existed, and a stop is intended.
-        let is_expected = ["stale", "stopping"].contains(code) || matches!(error, ApiError::Peer(_));
+        // A client can ask for a version that has never existed, and a stop or a size limit is intended.
+        let is_expected = ["stale", "stopping", "quota_exceeded"].contains(code) || matches!(error, ApiError::Peer(_));
         if status.code() < 500 || is_unsupported || is_expected {
             return;
         }

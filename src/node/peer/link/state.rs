@@ -156,6 +156,8 @@ pub(crate) enum RequestKind {
     NodeStatus,
     /// The peer's busiest keys and clients.
     Top,
+    /// The sizes of the prefixes that have a limit.
+    Sizes,
     /// The peer's status, for the purge report that it contains. The ticket is the time at which the request was sent.
     PurgeReport,
     /// A page or changes for a watch. Such requests may wait for a long time, and count towards no limit of the link.

@@ -1,5 +1,7 @@
 //! Tests of a cluster with a rule for the prefix `k`.
 
+mod size_limits;
+
 use super::*;
 use crate::base::consistency::ConsistencyLevel;
 use crate::node::api::prefix_rules::{PrefixRules, Rule};

@@ -1,0 +1,53 @@
+//! Tests of a cluster that several teams share, and of the answers in docs/security.md.
+
+mod size_limits;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::client::{Answer, Connection};
+use crate::process::{Node, command};
+
+/// A write token. Nodes without tokens ignore it.
+const WRITER: &str = "the-token-that-writes";
+
+/// Replaces a file that only its owner may read, and returns its path.
+fn write_private(dir: &Path, name: &str, text: &str) -> String {
+    let new = dir.join("new");
+    fs::write(&new, text).expect("scratch is writable");
+    fs::set_permissions(&new, Permissions::from_mode(0o600)).expect("it is ours");
+    fs::rename(new, dir.join(name)).expect("it is ours");
+    dir.join(name).display().to_string()
+}
+
+fn request(connection: &mut Connection, token: &str, line: &str, body: &str) -> Answer {
+    let fields = format!("Host: localhost\r\nAccept: application/json\r\nAuthorization: Bearer {token}");
+    let request = format!("{line} HTTP/1.1\r\n{fields}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    connection.send(request.as_bytes()).and_then(|()| connection.answer()).expect("an answer")
+}
+
+fn send(node: &Node, line: &str, body: &str) -> Answer {
+    request(&mut node.connect(), WRITER, line, body)
+}
+
+fn json(answer: &Answer) -> Value {
+    serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("{} {}", answer.status, answer.text()))
+}
+
+#[track_caller]
+fn assert_not_applied(answer: &Answer, status: u16, code: &str) {
+    let error = json(answer);
+    assert!(answer.status == status && error["error"] == code && error["outcome"] == "not_applied", "{error}");
+}
+
+/// Runs a command that must succeed against a node, and returns its output.
+fn run_ok(node: &Node, token: &str, line: &str) -> Vec<u8> {
+    let mut command = command(&node.cwd);
+    command.env("CLIENT_TOKEN", token).env("KVSTORE_URL", format!("localhost:{}", node.port));
+    let output = command.args(line.split(' ')).output().expect("it starts");
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
