@@ -116,6 +116,12 @@ pub const CLIENT_TOKENS_MAX: usize = 64;
 /// The maximum number of prefixes of one token, because each key of a request is compared with all of them. With more,
 /// the token file is refused.
 pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
+/// The highest `rate` of a token, in requests per second.
+pub(crate) const TOKEN_RATE_MAX: u64 = 10_000_000;
+/// A token with a rate can save up the allowance of this time.
+pub(crate) const TOKEN_RATE_BURST: Duration = Duration::from_secs(1);
+/// The number of items of a batch, a multi-get or a transaction that count as one request towards a rate.
+pub(crate) const TOKEN_RATE_ITEMS_PER_REQUEST: usize = 100;
 
 /// The maximum number of rules in `PREFIX_RULES_FILE`, because a scan may look at all of them. With more, the file is
 /// refused.

@@ -12,6 +12,10 @@ use crate::rt::threaded::net::Sockets;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The first and the longest pause before a request is repeated that was beyond the rate of its token.
+const RATE_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RATE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// The index of the connection's socket, which is the only one in its `Sockets`.
 const SOCKET: usize = 0;
 
@@ -136,6 +140,26 @@ impl Connection {
         }
     }
 
+    /// Like [`Connection::send`], but repeats the request for up to `wait_max` while it is beyond the rate of its
+    /// token. A node has executed no part of such a request.
+    pub(crate) fn send_within_rate(
+        &mut self,
+        server: &Server,
+        request: &Request,
+        timeout: Duration,
+        wait_max: Duration,
+    ) -> Result<Response, ClientError> {
+        let deadline = self.clock.now() + wait_max;
+        let mut pause = RATE_PAUSE_MIN;
+        loop {
+            let response = self.send(server, request, timeout)?;
+            if !response.is_rate_limited() || self.clock.now() + pause >= deadline || self.wait_idle(pause).is_err() {
+                return Ok(response);
+            }
+            pause = RATE_PAUSE_MAX.min(2 * pause);
+        }
+    }
+
     /// Reuses the open connection, or opens a new one. Replacing a connection that the server has closed is safe,
     /// because no request was in flight on it.
     fn connect(&mut self, server: &Server) -> io::Result<()> {
@@ -223,6 +247,11 @@ impl Connection {
 }
 
 impl Response {
+    /// True for the 429 of a node. A proxy may have replaced its `Server` header.
+    fn is_rate_limited(&self) -> bool {
+        self.status == 429 && memchr::memmem::find(&self.body, b"not_applied").is_some()
+    }
+
     /// Converts a parsed HTTP response. Fails if it has an invalid `X-KV-Version`, which no node sends.
     pub fn of(answer: &Answer<'_>) -> Result<Response, &'static str> {
         let version = match answer.field("x-kv-version") {

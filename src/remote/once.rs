@@ -75,6 +75,6 @@ pub fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
 fn send_get(server: &Server, path: &str, authorization: Option<&str>, timeout: Duration) -> io::Result<Response> {
     let request =
         Request::new(Method::Get, path).with("Connection", Some("close")).with("Authorization", authorization);
-    let response = Connection::new(Clock::start())?.send(server, &request, timeout);
+    let response = Connection::new(Clock::start())?.send_within_rate(server, &request, timeout, timeout);
     response.map_err(|failure| failure.error)
 }

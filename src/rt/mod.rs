@@ -27,6 +27,7 @@ pub mod memory_pool;
 pub mod mesh;
 pub mod net;
 pub mod notify;
+pub(crate) mod rate_limit;
 pub mod read_handle;
 pub mod reload;
 pub mod resolve;

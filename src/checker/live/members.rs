@@ -1,6 +1,7 @@
 //! Probes the nodes for their cluster's membership and replication factor before the clients start.
 
 use std::io;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -90,7 +91,7 @@ pub fn replication_factor_of(node: &Node, authorization: Option<&str>, clock: Cl
     for r in 1..=REPLICAS_MAX + 1 {
         let request = Request::new(Method::Get, format!("/get?key=kvstore-verify&r={r}"));
         let request = request.with("Authorization", authorization);
-        match connection.send(node, &request, REQUEST_TIMEOUT) {
+        match connection.send_within_rate(node, &request, REQUEST_TIMEOUT, Duration::MAX) {
             Ok(response) if response.status == 400 && r > 1 => return Ok(Some(r - 1)),
             Ok(response) if matches!(response.status, 200 | 404 | 503 | 504) => {}
             _ => return Ok(None),

@@ -54,7 +54,7 @@ impl<'p> TimedClient<'p> {
     pub(super) fn send(&mut self, node: &Node, request: Request) -> TimedReply {
         let request = request.with("Authorization", self.authorization);
         let invoke = self.clock.now();
-        let reply = self.connection.send(node, &request, REQUEST_TIMEOUT).into();
+        let reply = self.connection.send_within_rate(node, &request, REQUEST_TIMEOUT, Duration::MAX).into();
         TimedReply { invoke, complete: self.clock.now(), reply }
     }
 

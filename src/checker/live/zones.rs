@@ -2,6 +2,7 @@
 //! tells which zone's guarantee applies to its records.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -87,7 +88,7 @@ fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u
             .with("Accept", Some("application/json"))
             .with("Authorization", authorization);
         let mut connection = Connection::new(Clock::start()).map_err(|error| error.to_string())?;
-        let response = connection.send(node, &request, REQUEST_TIMEOUT);
+        let response = connection.send_within_rate(node, &request, REQUEST_TIMEOUT, Duration::MAX);
         response.map_err(|failure| failure.error.to_string())
     };
     let status: Value = serde_json::from_slice(&get("/cluster")?.body).unwrap_or_default();

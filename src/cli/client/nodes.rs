@@ -350,7 +350,7 @@ impl Nodes {
             let node = self.current().to_owned();
             let failure = match self.send_authorized(&node, &mut request) {
                 Ok(response) => {
-                    let is_transient = matches!(response.status, 502..=504);
+                    let is_transient = matches!(response.status, 429 | 502..=504);
                     match check_response(response, RequestKind::Read, &node) {
                         Err(failure) if is_transient => failure,
                         checked => return Ok(checked?.body),
@@ -442,8 +442,10 @@ impl Nodes {
             }
         };
         let mut why = unsent(ErrorKind::AddrNotAvailable.into());
+        // The parallel batches of an import can keep each other waiting for longer than any timeout.
+        let wait_max = if self.is_bulk { Duration::MAX } else { self.options.timeout };
         for server in servers {
-            match self.connection.send(&server, request, self.options.timeout) {
+            match self.connection.send_within_rate(&server, request, self.options.timeout, wait_max) {
                 Ok(response) => {
                     self.server = Some(server);
                     self.has_reached_node = true;

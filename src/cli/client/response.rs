@@ -71,6 +71,7 @@ pub(super) fn check_response(response: Response, kind: RequestKind, node: &str) 
         ("out_of_bounds", _) => failed(NOT_FOUND, error, VALUE_HINT),
         ("not_an_integer" | "overflow", _) => failed(NOT_DONE, error, VALUE_HINT),
         ("quota_exceeded", _) => failed(NOT_DONE, error, "kvstore du PREFIX shows what takes the space"),
+        ("rate_limited", _) => failed(NOT_DONE, error, "raise -timeout to wait longer, or the rate of the token"),
         ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS_HINT),
         ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS_HINT),
         // The message lists all endpoints.

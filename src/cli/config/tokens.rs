@@ -8,8 +8,8 @@
 //!
 //! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
 //! new token can be added before the old one is removed. `prefix=` after a token limits the token to the keys with that
-//! prefix, and `name=` names it in the logs. A word that looks like a prefix, a name or a comment is still a valid
-//! token, as in the releases, but causes a warning.
+//! prefix, `name=` names it in the logs, and `rate=` limits its requests. A word that looks like one of these or like a
+//! comment is still a valid token, as in the releases, but causes a warning.
 //!
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.
@@ -23,13 +23,14 @@ use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
 use super::settings::TokenSource;
-use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_PREFIXES_MAX};
+use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_PREFIXES_MAX, TOKEN_RATE_MAX};
 use crate::base::text;
 use crate::cli::{StartError, invalid_setting};
 use crate::http::query::decode_path;
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::{Right, Tokens};
 use crate::rt::blocking_fs;
+use crate::rt::rate_limit::RateLimit;
 
 /// The characters of a name besides letters and digits. Without `=`, a name cannot swallow a `prefix=`.
 const NAME_PUNCTUATION: &str = "-_.:/@+";
@@ -41,11 +42,17 @@ struct ListedToken {
     forms: Vec<String>,
     scope: Option<Scope>,
     name: Option<String>,
+    rate: Option<RateLimit>,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
 }
 
 impl ListedToken {
+    /// True if another line with the same token would contradict this one.
+    fn must_be_unique(&self) -> bool {
+        self.scope.is_some() || self.rate.is_some()
+    }
+
     /// Returns a warning if the token was probably not meant as one, and so allows more than its author expects.
     fn warning(&self) -> Option<String> {
         let place = &self.place;
@@ -61,6 +68,12 @@ impl ListedToken {
             return Some(format!(
                 "{place} looks like a name, but the whole word is accepted as a token for {keys}, and it names no \
                  other token; to name a token, write TOKEN name=billing on one line of a token file"
+            ));
+        }
+        if token.to_ascii_lowercase().contains("rate=") {
+            return Some(format!(
+                "{place} looks like a rate, but the whole word is accepted as a token, and it limits no other token; \
+                 write TOKEN rate=500 on one line of a token file"
             ));
         }
         token.starts_with('#').then(|| {
@@ -109,6 +122,9 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
             check_scope(&listed, right, &earlier)?;
             for form in &listed.forms {
                 tokens.add_with_scope(form, right, listed.scope.clone());
+                for grant in tokens.grants_mut(form) {
+                    grant.rate.clone_from(&listed.rate);
+                }
             }
             earlier.push(listed);
         }
@@ -127,13 +143,13 @@ fn name_tokens(tokens: &mut Tokens, all: &[ListedToken]) -> Result<(), StartErro
             return Err(StartError::new(error, "choose another name: the logs show it"));
         }
         for form in &listed.forms {
-            tokens.set_name(form, name);
+            tokens.grants_mut(form).for_each(|grant| grant.name.clone_from(name));
         }
     }
     Ok(())
 }
 
-/// Refuses prefixes that would not limit their token: on an admin token, or on a token that is listed twice.
+/// Refuses limits that would not hold: prefixes on an admin token, and any on a token that is listed twice.
 fn check_scope(listed: &ListedToken, right: Right, earlier: &[ListedToken]) -> Result<(), StartError> {
     if listed.scope.is_some() && right == Right::Admin {
         return Err(StartError::new(
@@ -142,13 +158,14 @@ fn check_scope(listed: &ListedToken, right: Right, earlier: &[ListedToken]) -> R
         ));
     }
     let conflicts = |other: &&ListedToken| {
-        (listed.scope.is_some() || other.scope.is_some()) && other.forms.iter().any(|form| listed.forms.contains(form))
+        (listed.must_be_unique() || other.must_be_unique())
+            && other.forms.iter().any(|form| listed.forms.contains(form))
     };
     match earlier.iter().find(conflicts) {
         None => Ok(()),
         Some(other) => Err(StartError::new(
             format!("{} repeats the token of {}", listed.place, other.place),
-            "list a token with prefix= only once, with all its prefixes on one line",
+            "list a token with more than a name only once, with all its words on one line",
         )),
     }
 }
@@ -199,6 +216,7 @@ fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<
                 forms: accepted_forms(value),
                 scope: None,
                 name: None,
+                rate: None,
                 place: name.to_owned(),
             }]);
         }
@@ -236,10 +254,10 @@ fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<
     }
 }
 
-/// Parses one line of a token file: nothing, or a token with any `prefix=` and `name=`. An error quotes no part of the
+/// Parses one line of a token file: nothing, or a token with the words that describe it. An error quotes no part of the
 /// line, because any word of a malformed line may be a token.
 fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartError> {
-    const LINE_HINT: &str = "a line is TOKEN, or TOKEN name=billing prefix=app1/ with prefix= repeated for several; \
+    const LINE_HINT: &str = "a line is TOKEN, or TOKEN name=billing rate=500 prefix=app1/ with any number of prefix=; \
         write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
     let bad = |why: &str, hint: String| StartError::new(format!("{place} {why}"), hint);
     let mut words = line.split_whitespace().peekable();
@@ -260,6 +278,9 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
     let name = parse_name(&names).map_err(|why| {
         bad(why, format!("a name has 1 to {TOKEN_NAME_BYTES_MAX} bytes: letters, digits and any of {NAME_PUNCTUATION}"))
     })?;
+    let (rates, words): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| word.starts_with("rate="));
+    let rate_hint = || format!("a rate is a whole number of requests per second, from 1 to {TOKEN_RATE_MAX}");
+    let rate = parse_rate(&rates).map_err(|why| bad(why, rate_hint()))?;
     let prefixes: Result<Vec<_>, _> = words.into_iter().map(parse_prefix).collect();
     let prefixes = prefixes.map_err(|why| bad(why, LINE_HINT.to_owned()))?;
     if prefixes.len() > TOKEN_PREFIXES_MAX {
@@ -270,6 +291,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         forms: accepted_forms(&token),
         scope: (!prefixes.is_empty()).then_some(Scope { prefixes }),
         name,
+        rate,
         place,
     }))
 }
@@ -289,11 +311,23 @@ fn parse_name(words: &[&str]) -> Result<Option<String>, &'static str> {
     }
 }
 
+/// Parses the words of a line that begin with `rate=`. The error completes a sentence about the line.
+fn parse_rate(words: &[&str]) -> Result<Option<RateLimit>, &'static str> {
+    match words {
+        [] => Ok(None),
+        [word] => match word["rate=".len()..].parse() {
+            Ok(per_second @ 1..=TOKEN_RATE_MAX) => Ok(Some(RateLimit::new(per_second))),
+            _ => Err("has a bad rate"),
+        },
+        _ => Err("has several rates"),
+    }
+}
+
 /// Parses `prefix=` and its percent-encoded value. The error completes a sentence about the line.
 pub(super) fn parse_prefix(word: &str) -> Result<String, &'static str> {
     const NOT_TEXT: &str = "has a prefix that is not UTF-8";
     let written = word.strip_prefix("prefix=");
-    let written = written.ok_or("is not a token, or has another word than prefix= or name= after its token")?;
+    let written = written.ok_or("is not a token, or has another word than prefix=, name= or rate= after its token")?;
     if written.starts_with(['"', '\'']) {
         return Err("has a prefix in quotes");
     }
@@ -374,6 +408,11 @@ mod tests {
             (b"name=hush,prefix=a/", "a name that"),
             (b"name=hush\x1b", "a name that"),
             (b"name=hush name=b", "several names"),
+            (b"rate=0", "a bad rate"),
+            (b"rate=5/s", "a bad rate"),
+            (b"rate=10000001", "a bad rate"),
+            (b"rate=1 rate=2", "several rates"),
+            (b"Rate=1", "another word"),
             (b"hush/", "another word"),
             (b"prefix=a/ # hush", "another word"),
             (GOOD.as_bytes(), "another word"),
@@ -397,6 +436,7 @@ mod tests {
             ([&format!("\"{GOOD}\"\n{scoped}"), other, other], ":2 repeats the token"),
             ([&format!("{scoped}\r\n{GOOD}\tprefix=b/"), other, other], ":2 repeats the token"),
             ([&scoped, other, GOOD], ":1 repeats the token"),
+            ([&format!("{GOOD} rate=1"), GOOD, other], ":1 repeats the token"),
             ([&scoped, GOOD, other], ":1 repeats the token"),
             ([other, other, &scoped], "cannot change the cluster"),
         ] {
@@ -424,6 +464,7 @@ mod tests {
             ("\"prefix=hush/hush/\"", "a prefix"),
             ("prefixes:hush/,hush/", "a prefix"),
             ("hush-hush-hush-hush,prefix=a/", "a prefix"),
+            ("hush-hush-hush-hush,rate=5", "a rate"),
             ("name=hush-hush-hush", "a name"),
             ("name=hush-hush-hush prefix=a/", "a name"),
             ("#hush-hush-hush-hush", "a comment"),

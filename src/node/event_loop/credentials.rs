@@ -40,6 +40,7 @@ impl EventLoop<'_> {
         let Some(new) = self.credentials.as_mut().and_then(Latest::changed) else {
             return;
         };
+        self.counters.tokens.set_tokens(new.tokens.metric_names());
         self.clients.access_policy.tokens = new.tokens;
         // Open watches check their tokens when they are woken.
         self.coordinator.writable.extend(self.clients.conns.keys());

@@ -4,12 +4,14 @@
 //! see are defined in [`super::metrics`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;
 use super::repair_status::RepairStatus;
+use super::token_counters::{TokenCounters, TokenCounts};
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
 use crate::cluster::latency::LatencyReport;
@@ -57,6 +59,7 @@ pub(crate) struct Counters {
     busy: [Cell<Duration>; WORK_CLASSES],
     /// The prefixes that have a size limit. Only core 0 has them.
     pub prefixes: RefCell<Vec<PrefixUsage>>,
+    pub tokens: TokenCounters,
 }
 
 impl Default for Counters {
@@ -67,6 +70,7 @@ impl Default for Counters {
             reads: Cell::default(),
             busy: Default::default(),
             prefixes: RefCell::default(),
+            tokens: TokenCounters::default(),
         }
     }
 }
@@ -120,6 +124,7 @@ impl Counters {
             peers: Vec::new(),
             repair: None,
             prefixes: self.prefixes.borrow().clone(),
+            tokens: self.tokens.by_name(),
         }
     }
 }
@@ -141,6 +146,8 @@ pub(crate) struct Snapshot {
     /// `None` without anti-entropy.
     pub repair: Option<RepairStatus>,
     pub prefixes: Vec<PrefixUsage>,
+    /// The requests by the name of their token.
+    pub tokens: BTreeMap<String, TokenCounts>,
 }
 
 impl Snapshot {
@@ -168,6 +175,9 @@ impl Snapshot {
             *mine += theirs;
         }
         self.prefixes.extend_from_slice(&other.prefixes);
+        for (name, counts) in &other.tokens {
+            self.tokens.entry(name.clone()).or_default().merge(*counts);
+        }
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);

@@ -21,7 +21,7 @@ NET_HOST_NAMES=bücher.example,a.
 CORS_ORIGINS=https://bücher.example:443,http://[::1]:80
 NET_PROT=1"#;
 const TOKEN_LINES: &str =
-    "0123456789abcdef0123456789abcdef name=billing prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
+    "0123456789abcdef0123456789abcdef name=ci rate=5 prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
 const RULE_LINES: &str =
     "# comment\nprefix=a%25/ ttl=30d consistency=quorum max-size=1GB\r\nprefix=a%25/b ttl=none # comment\n";
 

@@ -39,6 +39,7 @@ impl Scope {
     /// Removes the metrics that would tell a token with this scope about other clients.
     #[cold]
     pub(in crate::node::api) fn restrict(&self, metrics: &mut Snapshot) {
+        metrics.tokens.clear();
         metrics.prefixes.retain(|usage| self.prefixes.iter().any(|prefix| usage.overlaps(prefix)));
     }
 

@@ -18,6 +18,7 @@ use super::scope::Scope;
 use crate::base::hash::KeyHash;
 use crate::http::server::status::Status;
 use crate::node::shared::quota::Tenant;
+use crate::rt::rate_limit::RateLimit;
 
 /// What a token permits. Each right includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,13 +87,16 @@ pub struct Tokens(Vec<Grant>);
 
 /// What the clients with one token may do.
 #[derive(Clone)]
-struct Grant {
+pub(crate) struct Grant {
     digest: CtOutput<Sha256>,
     right: Right,
     /// The keys to which the right is limited, or `None` for all keys.
     scope: Option<Scope>,
     /// The name that the logs show, or nothing.
-    name: String,
+    pub name: String,
+    pub rate: Option<RateLimit>,
+    /// The position among all tokens, by which each core counts the requests.
+    pub index: usize,
 }
 
 impl Tokens {
@@ -104,15 +108,18 @@ impl Tokens {
     /// Like [`Tokens::add`], for the keys in `scope`. A token that has a scope must be added only once.
     pub(crate) fn add_with_scope(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.push(Grant { digest, right, scope, name: String::new() });
+        self.0.push(Grant { digest, right, scope, name: String::new(), rate: None, index: self.0.len() });
     }
 
-    /// Names a token that has been added.
-    pub(crate) fn set_name(&mut self, token: &str, name: &str) {
+    /// Returns the grants of a token that has been added.
+    pub(crate) fn grants_mut(&mut self, token: &str) -> impl Iterator<Item = &mut Grant> {
         let digest = CtOutput::new(Sha256::digest(token));
-        for grant in self.0.iter_mut().filter(|grant| grant.digest == digest) {
-            name.clone_into(&mut grant.name);
-        }
+        self.0.iter_mut().filter(move |grant| grant.digest == digest)
+    }
+
+    /// Returns the name under which the metrics show each token. They leave out one with neither a name nor a rate.
+    pub(in crate::node) fn metric_names(&self) -> impl Iterator<Item = Option<&str>> {
+        self.0.iter().map(|grant| (!grant.name.is_empty() || grant.rate.is_some()).then_some(&*grant.name))
     }
 
     pub(in crate::node::api) fn is_empty(&self) -> bool {
@@ -131,25 +138,25 @@ impl Tokens {
         authorization: Option<&[u8]>,
         needed: Right,
     ) -> Result<Option<&Scope>, BadToken> {
-        self.identify(authorization, needed, &mut "")
+        self.identify(authorization, needed, &mut None)
     }
 
-    /// Like [`Tokens::authorize`], and sets `name` to that of a known token, even if it lacks the right.
+    /// Like [`Tokens::authorize`], and sets `known` to the grant of a known token, even if it lacks the right.
     #[inline(always)]
     pub(in crate::node::api) fn identify<'t>(
         &'t self,
         authorization: Option<&[u8]>,
         needed: Right,
-        name: &mut &'t str,
+        known: &mut Option<&'t Grant>,
     ) -> Result<Option<&'t Scope>, BadToken> {
-        if self.0.is_empty() { Ok(None) } else { self.find_grant(authorization, needed, name) }
+        if self.0.is_empty() { Ok(None) } else { self.find_grant(authorization, needed, known) }
     }
 
     fn find_grant<'t>(
         &'t self,
         authorization: Option<&[u8]>,
         needed: Right,
-        name: &mut &'t str,
+        known: &mut Option<&'t Grant>,
     ) -> Result<Option<&'t Scope>, BadToken> {
         let presented = authorization.and_then(presented_token).ok_or(BadToken::Missing)?;
         let digest = CtOutput::new(Sha256::digest(presented));
@@ -159,7 +166,7 @@ impl Tokens {
             if grant.digest == digest {
                 found = found.max(Some(grant.right));
                 scope = scope.or(grant.scope.as_ref());
-                *name = &grant.name;
+                *known = Some(grant);
             }
         }
         match found {

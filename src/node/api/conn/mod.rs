@@ -25,6 +25,7 @@ mod body_reservation;
 pub(in crate::node) mod context;
 mod dispatch;
 pub(in crate::node) mod pipeline;
+mod rate;
 mod responder;
 pub(in crate::node) mod scan_queue;
 mod tracing;
@@ -321,6 +322,9 @@ impl Conn {
                     options.frame.cors = policy.cross_origin_fields(request);
                     let mut caller = request::Caller::default();
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
+                    if let Some(grant) = caller.grant {
+                        context.charge(grant, &mut decoded);
+                    }
                     let responder = &mut self.responder;
                     let received = (request, &caller);
                     match &mut decoded {

@@ -48,7 +48,7 @@ impl Responder {
             Some(key) => {
                 let is_pipelined = self.pipeline.len() > 1;
                 let arrival = Arrival { is_pipelined, ..self.arrival(context, received, true) };
-                let id = self.begin_trace(context, arrival, received.1.name, key);
+                let id = self.begin_trace(context, arrival, received.1.name(), key);
                 self.pipeline.trace_last(id);
             }
             None => self.end_trace_if_answered(context, trace, from),
@@ -124,7 +124,7 @@ impl Responder {
             self.count(context, received, op, subject.accesses());
         }
         let key = if let Subject::Key(key) = subject { key } else { b"" };
-        let id = self.begin_trace(context, arrival, received.1.name, key);
+        let id = self.begin_trace(context, arrival, received.1.name(), key);
         if !matches!(op, Op::Get { .. } | Op::Write(_)) || context.monitor.logs(arrival.writes) {
             context.monitor.note_op(id, op, received.0.fields);
         }
@@ -137,7 +137,7 @@ impl Responder {
             let partitioner = context.coordinator.shards.partitioner();
             context.coordinator.sampler().sample(
                 context.now,
-                (context.monitor.proxies.client(self.client, request.fields), caller.name),
+                (context.monitor.proxies.client(self.client, request.fields), caller.name()),
                 accesses,
                 |at| access_at(op, at),
                 |at| group_at(partitioner, op, at),

@@ -56,6 +56,10 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
         put_labelled_field(out, "prefix_used_bytes", &usage.prefix, usage.used_bytes);
         put_labelled_field(out, "prefix_limit_bytes", &usage.prefix, usage.max_bytes);
     }
+    for (name, counts) in &status.sum.tokens {
+        put_labelled_field(out, "token_requests", name, counts.requests);
+        put_labelled_field(out, "token_refusals", name, counts.refusals);
+    }
     let cores = status.cores;
     let shards = status.shards;
     let uptime = status.uptime.as_secs();
@@ -78,6 +82,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
     put_busy(out, &status.sum);
     put_histograms(out, &status.sum);
     put_node(out, status);
+    put_tokens(out, &status.sum);
     put_prefixes(out, &status.sum.prefixes);
     if let Some(members) = &status.members {
         put_members(out, members);
@@ -132,6 +137,14 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
         let help = "The I/O backend that the node runs on.";
         put(out, "kvstore_io_backend_info", help, [(&*backend, 1.0)]);
     }
+}
+
+fn put_tokens(out: &mut Vec<u8>, sum: &Snapshot) {
+    let tokens: Vec<_> = sum.tokens.iter().map(|(name, counts)| (label("name", name), counts)).collect();
+    let requests = tokens.iter().map(|(label, counts)| (&**label, counts.requests as f64));
+    put(out, "kvstore_token_requests_total", "Requests with a token of this name, including refused ones.", requests);
+    let refusals = tokens.iter().map(|(label, counts)| (&**label, counts.refusals as f64));
+    put(out, "kvstore_token_refusals_total", "Requests beyond the rate of a token of this name.", refusals);
 }
 
 fn put_prefixes(out: &mut Vec<u8>, prefixes: &[PrefixUsage]) {

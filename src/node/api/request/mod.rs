@@ -15,7 +15,7 @@ use self::write_options::{KEEP_IN_BATCH, WriteOptions};
 use super::auth::access_policy;
 use super::auth::access_policy::AccessPolicy;
 use super::auth::scope::Scope;
-use super::auth::tokens::Right;
+use super::auth::tokens::{Grant, Right};
 use super::response::error::ApiError;
 use super::response::row_format::RowFormat;
 use super::ui;
@@ -74,12 +74,20 @@ enum DecodedHead<'a> {
 /// What decoding finds out about a request's token and route.
 #[derive(Default)]
 pub(crate) struct Caller<'p> {
-    /// The name of the token, or nothing.
-    pub name: &'p str,
+    /// The token, if it is known and the route needs one.
+    pub grant: Option<&'p Grant>,
     /// The path of the route, or nothing.
     pub route: &'static [u8],
     /// The prefixes of the token, if it has any and the route needs a token.
     scope: Option<&'p Scope>,
+}
+
+impl Caller<'_> {
+    /// Returns the name of the token, or nothing.
+    #[inline]
+    pub(crate) fn name(&self) -> &str {
+        self.grant.map_or("", |grant| &grant.name)
+    }
 }
 
 /// A body length that is allowed after any head. [`body_limit`] never returns less.
@@ -244,7 +252,7 @@ fn check_access<'p>(
     let route = route_of(request.path);
     caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
-        caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.name)?;
+        caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.grant)?;
     }
     query::check(request.query)?;
     match route {

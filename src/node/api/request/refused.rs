@@ -27,8 +27,8 @@ pub(in crate::node::api) struct Refused<'t> {
 impl<'t> Refused<'t> {
     pub(in crate::node::api) fn of(head: &RefusedHead<'_>, tokens: &'t Tokens) -> Refused<'t> {
         let route = route_of(head.path);
-        let mut name = "";
-        let identified = tokens.identify(head.field("Authorization"), Right::Read, &mut name);
+        let mut grant = None;
+        let identified = tokens.identify(head.field("Authorization"), Right::Read, &mut grant);
         let parameter = |name| query::get(head.query, name).ok().flatten();
         let key = route.and_then(|route| match route.target {
             Target::Bytes | Target::TerraformState => query::decode_path(&head.path[route.path.len()..]).ok(),
@@ -40,7 +40,7 @@ impl<'t> Refused<'t> {
         let if_valid = |key: Cow<'_, [u8]>| (1..=KEY_BYTES_MAX).contains(&key.len()).then(|| key.into_owned());
         let is_read = matches!(head.method, Some(Method::Get | Method::Head | Method::Options | Method::Propfind));
         Refused {
-            name: identified.map_or("", |_| name),
+            name: identified.ok().and(grant).map_or("", |grant| &grant.name),
             route: route.map_or(&[], |route| route.path),
             key: key.and_then(if_valid),
             prefix: prefix.and_then(if_valid),

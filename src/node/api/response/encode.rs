@@ -322,8 +322,9 @@ impl Encoder {
         }
         if error.is_overload() {
             self.counters.count(Metric::RejectedOverload);
-            extra.push(("Retry-After", b"1"));
         }
+        let retry_after = error.retry_after();
+        extra.extend(retry_after.as_ref().map(|seconds| ("Retry-After", seconds.as_bytes())));
         let frame = options.frame;
         let date = &self.date;
         if !options.json {

@@ -131,6 +131,11 @@ pub(crate) enum ApiError {
     OutsideScope(OutsideScope),
     /// The request writes a value below a prefix that is beyond its size limit.
     QuotaExceeded(Box<PrefixUsage>),
+    /// The token has no allowance for the next `seconds`.
+    RateLimited {
+        per_second: u64,
+        seconds: u64,
+    },
     Store(Failure),
     /// The key's row has refused a conditional write.
     Rejected {
@@ -483,6 +488,12 @@ fn describe_quota(usage: &PrefixUsage) -> (Status, &'static str, Cow<'static, st
     (Status::InsufficientStorage, "quota_exceeded", text.into())
 }
 
+fn describe_rate(per_second: u64) -> (Status, &'static str, Cow<'static, str>) {
+    let text =
+        format!("this token is beyond its rate of {per_second} a second; nothing was done; outcome: not_applied");
+    (Status::TooManyRequests, "rate_limited", text.into())
+}
+
 fn describe_wrong_method(allow: &str) -> (Status, &'static str, Cow<'static, str>) {
     let text = format!("method not allowed; allowed: {allow}");
     (Status::MethodNotAllowed, "method_not_allowed", text.into())
@@ -549,6 +560,7 @@ impl ApiError {
             ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
             ApiError::Token(bad) => bad.describe(),
             ApiError::QuotaExceeded(usage) => describe_quota(usage),
+            ApiError::RateLimited { per_second, .. } => describe_rate(*per_second),
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::Declined(declined) => describe_declined(declined),
@@ -617,6 +629,7 @@ impl ApiError {
             | ApiError::Rejected { .. }
             | ApiError::Declined(_)
             | ApiError::QuotaExceeded(_)
+            | ApiError::RateLimited { .. }
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }
@@ -631,7 +644,15 @@ impl ApiError {
         }
     }
 
-    /// Returns true if the client should retry soon, in which case the response has `Retry-After`.
+    /// Returns the value of the `Retry-After` field, if the response has one.
+    pub(crate) fn retry_after(&self) -> Option<Cow<'static, str>> {
+        match self {
+            ApiError::RateLimited { seconds, .. } => Some(seconds.to_string().into()),
+            _ => self.is_overload().then_some("1".into()),
+        }
+    }
+
+    /// Returns true if the node is overloaded, so that the client should retry soon.
     pub(crate) fn is_overload(&self) -> bool {
         if let ApiError::PartialDeletion { cause, .. } = self {
             return cause.is_overload();

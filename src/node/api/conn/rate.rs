@@ -1,0 +1,36 @@
+//! Counts the requests of each token, and refuses those beyond its rate.
+
+use super::context::Context;
+use crate::base::limits::TOKEN_RATE_ITEMS_PER_REQUEST;
+use crate::node::api::auth::tokens::Grant;
+use crate::node::api::request::op::Op;
+use crate::node::api::response::error::ApiError;
+
+impl Context<'_> {
+    /// Counts a request, even an invalid one. If its token has no allowance left, replaces it with the refusal.
+    #[inline(never)]
+    pub(super) fn charge(&self, grant: &Grant, decoded: &mut Result<Op<'_>, ApiError>) {
+        let counters = &self.encoder.counters.tokens;
+        counters.count_request(grant.index);
+        if let Some(rate) = &grant.rate
+            && let Err(wait) = rate.take(self.now, decoded.as_ref().map_or(1, cost))
+            // Waiting would not help an invalid request, and the log must show a lack of rights.
+            && decoded.is_ok()
+        {
+            counters.count_refusal(grant.index);
+            let seconds = wait.as_secs_f64().ceil() as u64;
+            *decoded = Err(ApiError::RateLimited { per_second: rate.per_second, seconds });
+        }
+    }
+}
+
+/// Returns the number of requests as which an operation counts.
+fn cost(op: &Op<'_>) -> u64 {
+    let items = match op {
+        Op::Batch(items, _) => items.len(),
+        Op::MultiGet { keys, .. } => keys.len(),
+        Op::Transaction(request) => request.items.len(),
+        _ => 1,
+    };
+    items.div_ceil(TOKEN_RATE_ITEMS_PER_REQUEST).max(1) as u64
+}
