@@ -61,11 +61,13 @@ fn rules_and_dashboard_name_metrics_that_exist() {
 fn settings_in_the_files_are_settings_of_the_program() {
     const OTHERS: [&str; 3] = ["POD_NAME", "POD_NAMESPACE", "POD_DOMAIN"];
     for name in [
+        "systemd/backup.env",
         "systemd/kvstore.env",
         "systemd/kvstore.service",
         "docker/Dockerfile",
         "docker/compose.yaml",
         "docker/compose.io-uring.yaml",
+        "k8s/components/backup/kustomization.yaml",
         "k8s/components/io-uring/kustomization.yaml",
         "k8s/components/qualified-names/kustomization.yaml",
         "k8s/components/tls/kustomization.yaml",

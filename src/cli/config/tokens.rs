@@ -43,6 +43,8 @@ struct ListedToken {
     scope: Option<Scope>,
     name: Option<String>,
     rate: Option<RateLimit>,
+    /// True if the line has the word `backup`.
+    may_back_up: bool,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
 }
@@ -50,7 +52,7 @@ struct ListedToken {
 impl ListedToken {
     /// True if another line with the same token would contradict this one.
     fn must_be_unique(&self) -> bool {
-        self.scope.is_some() || self.rate.is_some()
+        self.scope.is_some() || self.rate.is_some() || self.may_back_up
     }
 
     /// Returns a warning if the token was probably not meant as one, and so allows more than its author expects.
@@ -124,6 +126,7 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
                 tokens.add_with_scope(form, right, listed.scope.clone());
                 for grant in tokens.grants_mut(form) {
                     grant.rate.clone_from(&listed.rate);
+                    grant.may_back_up = listed.may_back_up;
                 }
             }
             earlier.push(listed);
@@ -149,12 +152,18 @@ fn name_tokens(tokens: &mut Tokens, all: &[ListedToken]) -> Result<(), StartErro
     Ok(())
 }
 
-/// Refuses limits that would not hold: prefixes on an admin token, and any on a token that is listed twice.
+/// Refuses limits that would not hold: those on the wrong kind of token, or on a token that is listed twice.
 fn check_scope(listed: &ListedToken, right: Right, earlier: &[ListedToken]) -> Result<(), StartError> {
     if listed.scope.is_some() && right == Right::Admin {
         return Err(StartError::new(
             format!("{} has prefix=, but a token for a prefix cannot change the cluster", listed.place),
             "move the line to CLIENT_TOKEN_FILE",
+        ));
+    }
+    if listed.may_back_up && (right != Right::Read || listed.scope.is_some()) {
+        return Err(StartError::new(
+            format!("{} has the word backup, which is for a read token without prefixes", listed.place),
+            "write TOKEN backup in CLIENT_READ_TOKEN_FILE",
         ));
     }
     let conflicts = |other: &&ListedToken| {
@@ -217,6 +226,7 @@ fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<
                 scope: None,
                 name: None,
                 rate: None,
+                may_back_up: false,
                 place: name.to_owned(),
             }]);
         }
@@ -281,7 +291,8 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
     let (rates, words): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| word.starts_with("rate="));
     let rate_hint = || format!("a rate is a whole number of requests per second, from 1 to {TOKEN_RATE_MAX}");
     let rate = parse_rate(&rates).map_err(|why| bad(why, rate_hint()))?;
-    let prefixes: Result<Vec<_>, _> = words.into_iter().map(parse_prefix).collect();
+    let may_back_up = words.contains(&"backup");
+    let prefixes: Result<Vec<_>, _> = words.into_iter().filter(|word| *word != "backup").map(parse_prefix).collect();
     let prefixes = prefixes.map_err(|why| bad(why, LINE_HINT.to_owned()))?;
     if prefixes.len() > TOKEN_PREFIXES_MAX {
         let hint = format!("each key is compared with all of them: at most {TOKEN_PREFIXES_MAX}");
@@ -292,6 +303,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         scope: (!prefixes.is_empty()).then_some(Scope { prefixes }),
         name,
         rate,
+        may_back_up,
         place,
     }))
 }
@@ -327,7 +339,8 @@ fn parse_rate(words: &[&str]) -> Result<Option<RateLimit>, &'static str> {
 pub(super) fn parse_prefix(word: &str) -> Result<String, &'static str> {
     const NOT_TEXT: &str = "has a prefix that is not UTF-8";
     let written = word.strip_prefix("prefix=");
-    let written = written.ok_or("is not a token, or has another word than prefix=, name= or rate= after its token")?;
+    let written =
+        written.ok_or("is not a token, or has another word than prefix=, name=, rate= or backup after its token")?;
     if written.starts_with(['"', '\'']) {
         return Err("has a prefix in quotes");
     }
@@ -437,6 +450,9 @@ mod tests {
             ([&format!("{scoped}\r\n{GOOD}\tprefix=b/"), other, other], ":2 repeats the token"),
             ([&scoped, other, GOOD], ":1 repeats the token"),
             ([&format!("{GOOD} rate=1"), GOOD, other], ":1 repeats the token"),
+            ([&format!("{GOOD} backup"), other, other], ":1 has the word backup"),
+            ([other, &format!("{scoped} backup"), other], ":1 has the word backup"),
+            ([GOOD, &format!("{GOOD} backup"), other], ":1 repeats the token"),
             ([&scoped, GOOD, other], ":1 repeats the token"),
             ([other, other, &scoped], "cannot change the cluster"),
         ] {

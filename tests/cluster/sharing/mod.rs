@@ -1,5 +1,6 @@
 //! Tests of a cluster that several teams share, and of the answers in docs/security.md.
 
+mod backup_token;
 mod rates;
 mod size_limits;
 

@@ -43,7 +43,7 @@ spec:
             - { name: backups, persistentVolumeClaim: { claimName: kvstore-backups } }
             - name: tokens
               secret:
-                secretName: kvstore
+                secretName: kvstore-backup
                 items: [{ key: client-token, path: client-token }]
                 # 288 is mode 0440: kvstore refuses a file of tokens that everybody may read.
                 defaultMode: 288

@@ -95,6 +95,8 @@ pub(crate) struct Grant {
     /// The name that the logs show, or nothing.
     pub name: String,
     pub rate: Option<RateLimit>,
+    /// True if the token may make and remove the backups of downloads, although it may not write.
+    pub may_back_up: bool,
     /// The position among all tokens, by which each core counts the requests.
     pub index: usize,
 }
@@ -108,7 +110,15 @@ impl Tokens {
     /// Like [`Tokens::add`], for the keys in `scope`. A token that has a scope must be added only once.
     pub(crate) fn add_with_scope(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.push(Grant { digest, right, scope, name: String::new(), rate: None, index: self.0.len() });
+        self.0.push(Grant {
+            digest,
+            right,
+            scope,
+            name: String::new(),
+            rate: None,
+            may_back_up: false,
+            index: self.0.len(),
+        });
     }
 
     /// Returns the grants of a token that has been added.

@@ -1,10 +1,26 @@
 //! Pure. Decodes the requests for backups.
 
 use super::op::Op;
+use super::routes::{Route, Target};
 use super::{parameters, routes};
+use crate::http::query;
 use crate::http::server::request::{Method, Request};
+use crate::node::api::auth::tokens::Grant;
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest, DownloadState, HoldStep, Holder};
+use crate::node::shared::backup_files::{
+    BackupName, BackupPart, BackupRequest, DownloadState, HoldStep, Holder, is_download,
+};
+
+/// True if the request has a backup token, and concerns a backup of `kvstore backup -to` or `-into`.
+#[cold]
+pub(super) fn is_allowed_download(grant: Option<&Grant>, route: Option<&Route>, request: &Request<'_>) -> bool {
+    // Decoding refuses a second name.
+    let name = query::get(request.query, "name").ok().flatten().unwrap_or_default();
+    grant.is_some_and(|grant| grant.may_back_up)
+        && route
+            .is_some_and(|route| matches!(route.target, Target::Backup | Target::BackupHold | Target::BackupDownload))
+        && str::from_utf8(&name).is_ok_and(is_download)
+}
 
 pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let only_name = || {

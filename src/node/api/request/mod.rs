@@ -252,7 +252,11 @@ fn check_access<'p>(
     let route = route_of(request.path);
     caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
-        caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.grant)?;
+        match policy.tokens.identify(request.authorization, needed, &mut caller.grant) {
+            Ok(scope) => caller.scope = scope,
+            Err(_) if backup_query::is_allowed_download(caller.grant, route, request) => {}
+            Err(bad) => return Err(bad.into()),
+        }
     }
     query::check(request.query)?;
     match route {
