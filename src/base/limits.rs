@@ -394,6 +394,10 @@ pub const BACKUPS_MAX: usize = 256;
 /// The maximum length of a `BACKUP` file that commands read, which is enough to list millions of files. With a longer
 /// file, the backup counts as damaged.
 pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
+/// The most characters of a member's name that its folder in a backup has. The folder must fit into a tar header.
+pub(crate) const BACKUP_FOLDER_CHARS_MAX: usize = 140;
+/// The maximum length of the `BACKUPSET` in a stream.
+pub(crate) const BACKUP_SET_BYTES_MAX: u64 = 1 << 20;
 /// The longest time between the backups of two members that count as one backup of their cluster. Members that are
 /// restored from backups further apart get a warning in the status.
 pub(crate) const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);

@@ -76,6 +76,13 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<u64> {
     to.finish().map(|()| bytes)
 }
 
+/// Moves a file within its file system, and returns its length. The new name is not durable before [`sync`].
+pub(crate) fn move_file(from: &Path, to: &Path) -> io::Result<u64> {
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::rename(from, to)?;
+    file_len(to)
+}
+
 /// Makes a hard link to a regular file, with a name that [`create`] accepts.
 pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(from)?.is_file() {

@@ -13,6 +13,8 @@ pub(super) mod set;
 pub(super) mod staging;
 pub(super) mod start;
 mod start_command;
+pub(super) mod stream;
+mod tar_reader;
 pub(super) mod unpack;
 
 use std::io::{self, ErrorKind};

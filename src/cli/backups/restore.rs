@@ -5,6 +5,8 @@
 //!
 //! Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed.
 
+mod from_stream;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +14,7 @@ use std::process::ExitCode;
 use super::label::read_label;
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
-use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command};
+use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command, stream};
 use crate::base::checksummed;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
@@ -70,16 +72,9 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let options = parse(argv)?;
     let data_dir = &options.data_dir;
     linux::prepare_process();
-    check_disjoint(&options.dir, data_dir, HELP_HINT)?;
-    check_target(data_dir)?;
-    let Source { dir, label, entry, missing_member } = choose(&options)?;
-    let target = Target::mark(data_dir)?;
-    let list = match &missing_member {
-        Some(name) => list_for(name, &dir).map(Some),
-        None => verify(&dir),
-    };
-    // If the markers cannot be removed, the next restore accepts them.
-    let list = list.inspect_err(|_| target.undo().unwrap_or_default())?;
+    let (source, _target, list) =
+        if options.is_stream() { from_stream::prepare(&options)? } else { prepare(&options)? };
+    let Source { dir, label, entry, missing_member } = source;
     let replication = label.replication.or(entry.as_ref().and_then(|entry| entry.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
@@ -113,13 +108,27 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
+/// Chooses a member's backup in a directory, marks DATA_DIR, and verifies the backup.
+fn prepare(options: &RestoreOptions) -> Result<(Source, Target, Option<MemberList>), StartError> {
+    check_disjoint(&options.dir, &options.data_dir, HELP_HINT)?;
+    check_target(&options.data_dir)?;
+    let source = choose(options)?;
+    let target = Target::mark(&options.data_dir)?;
+    // If the markers cannot be removed, the next restore accepts them.
+    let list = source.verify().inspect_err(|_| target.undo().unwrap_or_default())?;
+    Ok((source, target, list))
+}
+
 /// The command line of `kvstore restore`.
 pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
         usage: vec![("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
         about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
         operand_help: &[
-            ("DIR", "the output of kvstore backup -to, or the backup of one node; it is not changed"),
+            (
+                "DIR",
+                "the output of kvstore backup -to, or the backup of one node; it is not changed; - is standard input",
+            ),
             ("DATA_DIR", "a new or empty directory"),
         ],
         flags: vec![
@@ -151,6 +160,15 @@ fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
 }
 
 impl RestoreOptions {
+    fn is_stream(&self) -> bool {
+        self.dir.as_os_str() == stream::ARGUMENT
+    }
+
+    /// Returns the requested member, if the set has left it out.
+    fn missing_member(&self, set: &BackupSet) -> Option<String> {
+        set.missing.iter().find(|name| self.member.is_some() && self.accepts(Some(name))).cloned()
+    }
+
     fn report(&self, line: &str) {
         if !self.quiet {
             print_to(&mut io::stderr(), &format!("{}\n", escape(line)));
@@ -197,8 +215,7 @@ fn damaged(dir: &Path, location: &str) -> StartError {
 /// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
 fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
     let set = BackupSet::read(&options.dir)?;
-    let mut missing = set.iter().flat_map(|set| &set.missing);
-    let missing_member = missing.find(|name| options.member.is_some() && options.accepts(Some(name))).cloned();
+    let missing_member = set.as_ref().and_then(|set| options.missing_member(set));
     let entry = match &set {
         Some(set) if missing_member.is_some() => Some(any_in_set(&options.dir, set)?),
         Some(set) => Some(choose_in_set(options, set)?),
@@ -244,16 +261,14 @@ fn check_holds_data(dir: &Path) -> Result<(), StartError> {
     )))
 }
 
-/// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each
-/// host may have been given only its own.
-fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBackup, StartError> {
-    let dir = &options.dir;
-    let (chosen, others): (Vec<_>, Vec<_>) = set.members.iter().partition(|entry| {
+/// Returns the member that the arguments select in the set, which messages call `dir`.
+fn find_member<'s>(options: &RestoreOptions, set: &'s BackupSet, dir: &Path) -> Result<&'s MemberBackup, StartError> {
+    let chosen = set.members.iter().filter(|entry| {
         // A standalone node has no member name, so it is identified by the address from which it was backed up.
         let address = ring_name(split_scheme(&entry.url).1);
         options.accepts(entry.member.as_deref().or(Some(&address))) || options.member.as_ref() == Some(&entry.folder)
     });
-    let [chosen] = chosen[..] else {
+    let [chosen] = chosen.collect::<Vec<_>>()[..] else {
         let mut names: Vec<&str> = set.members.iter().map(MemberBackup::name).collect();
         names.extend(set.missing.iter().map(String::as_str));
         let error = match &options.member {
@@ -266,10 +281,18 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
         };
         return Err(StartError::usage(error, hint));
     };
+    Ok(chosen)
+}
+
+/// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each
+/// host may have been given only its own.
+fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBackup, StartError> {
+    let dir = &options.dir;
+    let chosen = find_member(options, set, dir)?;
     if let Some(why) = chosen.mismatch(dir) {
         return Err(damaged(dir, &why));
     }
-    for other in others {
+    for other in set.members.iter().filter(|other| other.folder != chosen.folder) {
         let folder = dir.join(&other.folder);
         let listed = || check_listed_files(&folder).first().map(damage_report::describe_location);
         if let Some(why) = other.mismatch(dir).or_else(listed) {
@@ -296,11 +319,17 @@ fn list_for(name: &str, dir: &Path) -> Result<MemberList, StartError> {
     Ok(MemberList { me: name.to_owned(), group_separator, ..list })
 }
 
-/// Reads every file of a member's backup, and returns its member list.
-fn verify(dir: &Path) -> Result<Option<MemberList>, StartError> {
-    match first_damage(dir)? {
-        Some(location) => Err(damaged(dir, &location)),
-        None => MemberList::read(dir).map_err(|why| damaged(dir, &why)),
+impl Source {
+    /// Reads every file that the restore needs, and returns the member list.
+    fn verify(&self) -> Result<Option<MemberList>, StartError> {
+        let dir = &self.dir;
+        if let Some(name) = &self.missing_member {
+            return list_for(name, dir).map(Some);
+        }
+        match first_damage(dir)? {
+            Some(location) => Err(damaged(dir, &location)),
+            None => MemberList::read(dir).map_err(|why| damaged(dir, &why)),
+        }
     }
 }
 
@@ -430,8 +459,10 @@ fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> i
     blocking_fs::sync_dir(dir)?;
     let mut progress = Progress::start(options.quiet);
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
+    // The files of a stream are already in DATA_DIR, which need not have room for them twice.
+    let transfer = if options.is_stream() { tree::move_file } else { tree::copy };
     for (path, bytes) in &label.files {
-        if tree::copy(&source.join(path), &dir.join(path))? != *bytes {
+        if transfer(&source.join(path), &dir.join(path))? != *bytes {
             return Err(io::Error::other(format!("{path} has changed in the backup")));
         }
         progress.transfer("copied", *bytes, total);

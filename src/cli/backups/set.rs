@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::io_failure;
 use super::label::{is_plain_path, read_label, record_missing};
 use crate::base::checksummed;
+use crate::base::limits::BACKUP_FOLDER_CHARS_MAX;
 use crate::cli::StartError;
 use crate::node::shared::backup_files::Replication;
 use crate::rt::blocking_fs;
@@ -59,13 +60,16 @@ impl BackupSet {
                 "each folder beside it is the backup of one member, and can be named instead",
             )
         };
-        let set: BackupSet =
-            checksummed::decode(&bytes.unwrap_or_default(), FORMAT).map_err(|bad| damaged(bad.to_string()))?;
+        BackupSet::decode(&bytes.unwrap_or_default()).map(Some).map_err(damaged)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<BackupSet, String> {
+        let set: BackupSet = checksummed::decode(bytes, FORMAT).map_err(|bad| bad.to_string())?;
         let is_below = |member: &MemberBackup| is_plain_path(&member.folder) && !member.folder.contains('/');
         if !set.members.is_empty() && set.members.iter().all(is_below) {
-            Ok(Some(set))
+            Ok(set)
         } else {
-            Err(damaged("it does not list folders of members".to_owned()))
+            Err("it does not list folders of members".to_owned())
         }
     }
 
@@ -85,7 +89,7 @@ impl MemberBackup {
     pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberBackup]) -> String {
         let plain = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
         let name = member.unwrap_or("node").trim_start_matches(['.', '-']);
-        let mut folder: String = name.chars().map(plain).take(200).collect();
+        let mut folder: String = name.chars().map(plain).take(BACKUP_FOLDER_CHARS_MAX).collect();
         while folder.is_empty() || others.iter().any(|other| other.folder == folder) {
             folder.push('_');
         }

@@ -389,7 +389,7 @@ fn backup() -> Syntax {
                 they serve. kvstore restore restores it. With NAME, each named node only copies its data to \
                 backups/NAME in its data directory.",
         flags: vec![
-            flag("to", "dir", "", "store the backup in this new directory, which appears when the backup is complete")
+            flag("to", "dir", "", "store the backup in this new directory; - writes a tar archive to standard output")
                 .single_valued(),
             flag(
                 "into",

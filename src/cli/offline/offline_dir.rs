@@ -24,6 +24,8 @@ use crate::store::offline::{Damage, Layout, Lost, ShardFiles};
 /// The exit code for files that could not be read, regardless of their content.
 pub(super) const EXIT_UNREADABLE: u8 = 3;
 
+const EMPTY_NAME: &str = "the name of a directory is empty";
+
 /// The only entry of a newly created ext4 volume.
 pub(in crate::cli) const LOST_AND_FOUND: &str = "lost+found";
 
@@ -104,19 +106,27 @@ pub(super) fn check_empty_target(dir: &Path, new: &Path, hint: &str) -> Result<(
 
 /// Rejects `new` as the target for a copy of `dir` if either directory contains the other, or is an address.
 pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
-    let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
-    if dir.as_os_str().is_empty() || new.as_os_str().is_empty() {
-        return Err(StartError::usage("the name of a directory is empty", hint));
+    if dir.as_os_str().is_empty() {
+        return Err(StartError::usage(EMPTY_NAME, hint));
     }
     check_input_path(dir)?;
+    check_new_path(new, hint)?;
+    if blocking_fs::is_within(new, dir) || blocking_fs::is_within(dir, new) {
+        return Err(StartError::usage(format!("{}: one of the two directories is in the other", new.display()), hint));
+    }
+    Ok(())
+}
+
+/// Rejects a path that cannot be meant as the name of a directory to write.
+pub(in crate::cli) fn check_new_path(new: &Path, hint: &str) -> Result<(), StartError> {
+    if new.as_os_str().is_empty() {
+        return Err(StartError::usage(EMPTY_NAME, hint));
+    }
     check_output_path(new)?;
     // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
     let is_missing = |path: &Path| blocking_fs::list(path).is_ok_and(|names| names.is_empty());
     if new.ancestors().any(|ancestor| ancestor.ends_with("..") && is_missing(ancestor)) {
-        return Err(refused("the folder before .. does not exist"));
-    }
-    if blocking_fs::is_within(new, dir) || blocking_fs::is_within(dir, new) {
-        return Err(refused("one of the two directories is in the other"));
+        return Err(StartError::usage(format!("{}: the folder before .. does not exist", new.display()), hint));
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 pub(crate) const BLOCK_BYTES: usize = 512;
 /// The size of the path field. The paths in a data directory take 36 bytes.
 const PATH_BYTES_MAX: usize = 100;
+/// The size of the field that holds the first folder of a longer path.
+const FOLDER_BYTES_MAX: usize = 155;
 
 /// The end-of-archive marker, which follows the last file.
 pub(crate) static END: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
@@ -11,6 +13,8 @@ pub(crate) static END: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
 pub(crate) fn header(path: &str, bytes: u64, mtime_s: u64) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
     let mut put = |at: usize, field: &[u8]| block[at..at + field.len()].copy_from_slice(field);
+    let (folder, path) = path.split_once('/').filter(|_| path.len() > PATH_BYTES_MAX).unwrap_or(("", path));
+    put(345, &folder.as_bytes()[..folder.len().min(FOLDER_BYTES_MAX)]);
     put(0, &path.as_bytes()[..path.len().min(PATH_BYTES_MAX)]);
     // Mode, user, group.
     put(100, b"0000600");

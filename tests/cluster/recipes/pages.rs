@@ -8,6 +8,7 @@ const NODE: Kind = Serves("running on port");
 const ROOT: &str = "changes the host, as root";
 const KUBERNETES: &str = "needs Kubernetes; deploy/k8s-test tries the manifests";
 const INTEGRATION: &str = "needs another program; tests/cluster/integrations.rs runs it";
+const S3: &str = "needs an S3 server; tests/cluster/sharing/streams.rs runs it";
 const STOPPED_NODE: &str = "start_node 1; kvstore put a 1; stop_port 8081";
 
 const fn page(path: &'static str, nodes: u16, recipes: &'static [Recipe]) -> Page {
@@ -175,7 +176,11 @@ pub(super) const PAGES: &[Page] = &[
             ..recipe("kvstore reshard", NODE)
         },
     ]),
-    page("docs/security.md", 0, &[Recipe { prepare: STOPPED_NODE, ..recipe("chmod o-rwx", Procedure) }]),
+    page("docs/security.md", 0, &[
+        recipe("rclone rcat", NotRun(S3)),
+        recipe("rclone cat", NotRun(S3)),
+        Recipe { prepare: STOPPED_NODE, ..recipe("chmod o-rwx", Procedure) },
+    ]),
     page("docs/status-page.md", 1, &[recipe("jq -r", Procedure).prints(&["up"])]),
     page("docs/tls.md", 0, &[
         Recipe { undo: "stop_started", repair: "stop_started", ..recipe("TLS_MODE=require", Procedure).prints(&["\"status\":\"ok\""]) },

@@ -3,6 +3,7 @@
 mod backup_token;
 mod rates;
 mod size_limits;
+mod streams;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -1,15 +1,20 @@
 //! The tar archive of a backup, and the label that lists its files.
 
+use std::io::BufReader;
 use std::slice::Chunks;
 
 use super::{Case, assert_split_independent, scratch};
 use crate::base::checksummed;
+use crate::cli::backups::set::BackupSet;
+use crate::cli::backups::stream::read::StreamReader;
+use crate::cli::backups::stream::write::StreamWriter;
 use crate::cli::backups::unpack::Unpacker;
 use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL};
 use crate::node::shared::tar;
 use crate::rt::tree;
 
 pub(super) const ARCHIVE: Case = Case::new(archive_seeds, archive);
+pub(super) const STREAM: Case = Case::new(stream_seeds, stream);
 /// The first line of the label, without its checksum.
 pub(super) const LABEL_FILE: Case = Case::new(|| vec![LABEL_LINE.into()], label);
 
@@ -39,8 +44,31 @@ fn archive_seeds() -> Vec<Vec<u8>> {
     vec![out]
 }
 
-/// Repairs the checksum of each header that still has its magic word, and unpacks the archive.
+fn stream_seeds() -> Vec<Vec<u8>> {
+    let set = r#"{"format":1,"members":[{"member":"a:1","folder":"a_1","backup":"b","url":"a:1"}]}"#;
+    let set: BackupSet = serde_json::from_str(set).expect("it is a set");
+    let mut out = vec![200];
+    let written = StreamWriter::begin(&mut out, &set, 1).and_then(|mut writer| {
+        writer.feed(&set.members[0], &archive_seeds()[0][1..])?;
+        writer.finish()
+    });
+    written.expect("the archive is valid");
+    vec![out]
+}
+
+/// The size of the reads, which is the first byte, must not decide whether a stream is whole.
+fn stream(input: &[u8]) {
+    let [size, stream @ ..] = &with_header_checksums(input)[..] else { return };
+    let verify = |capacity| StreamReader::begin(BufReader::with_capacity(capacity, stream)).ok()?.0.verify().ok();
+    assert_eq!(verify(usize::from(*size) + 1), verify(input.len()));
+}
+
 fn archive(input: &[u8]) {
+    assert_split_independent(&with_header_checksums(input), unpack);
+}
+
+/// Repairs the checksum of each header that still has its magic word.
+fn with_header_checksums(input: &[u8]) -> Vec<u8> {
     let mut input = input.to_vec();
     let (blocks, _) = input.get_mut(1..).unwrap_or_default().as_chunks_mut::<{ tar::BLOCK_BYTES }>();
     for header in blocks.iter_mut().filter(|block| block[257..].starts_with(b"ustar")) {
@@ -48,7 +76,7 @@ fn archive(input: &[u8]) {
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..154].copy_from_slice(format!("{sum:06o}").as_bytes());
     }
-    assert_split_independent(&input, unpack);
+    input
 }
 
 fn unpack(mut pieces: Chunks<'_, u8>) -> Result<(), String> {

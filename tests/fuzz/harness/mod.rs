@@ -28,6 +28,7 @@ pub const STORED: Target = Target(&[
     shard::OPEN,
     shard::SALVAGE,
     archive::ARCHIVE,
+    archive::STREAM,
     archive::LABEL_FILE,
 ]);
 pub const TEXT: Target = Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES]);

@@ -5,16 +5,19 @@
 //! 3. Download all backups into a hidden directory, make them durable, and read them back.
 //! 4. Rename the directory to its final name.
 //! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there until the next run.
+//!
+//! With `-to -`, a stream on standard output replaces steps 3 and 4.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use super::discovery::{Membership, discover};
 use super::fetch::{Event, Fetch, check_not_stopped};
 use super::hold::Hold;
 use super::leftovers::{Leftovers, Reporter};
+use super::stream::write_stream;
 use super::{list, make, remove, when_free};
-use crate::cli::StartError;
 use crate::cli::backups::reuse::describe_damage;
 use crate::cli::backups::rotation::{Rotation, dated_name};
 use crate::cli::backups::set::BackupSet;
@@ -26,6 +29,7 @@ use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
 use crate::cli::config::paths::check_output_path;
 use crate::cli::server::log::escape;
+use crate::cli::{StartError, print_to};
 use crate::node::shared::backup_files::{BackupInfo, DOWNLOAD_PREFIX, DownloadState, is_download};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
@@ -42,6 +46,8 @@ const ATTEMPTS_MAX: u32 = 3;
 pub(in crate::cli::client) enum Target {
     /// In this new directory.
     New(PathBuf),
+    /// In one archive on standard output.
+    Stream,
     /// In a subdirectory of `parent` that is named after the time. `keep` is the number of such backups to retain.
     Dated { parent: PathBuf, keep: Option<usize> },
 }
@@ -70,12 +76,14 @@ struct Comparison {
 }
 
 pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
-    let (Target::New(named) | Target::Dated { parent: named, .. }) = target;
-    check_output_path(named)?;
+    if let Target::New(named) | Target::Dated { parent: named, .. } = target {
+        check_output_path(named)?;
+    }
     linux::prepare_process();
     let quiet = options.quiet;
     let dated = dated_name(wall_ms());
     let (dir, rotation) = match target {
+        Target::Stream => return download_as_stream(&dated, allow_down, options),
         Target::New(dir) => (dir.clone(), None),
         Target::Dated { parent, keep } => {
             let rotation = Rotation::begin(parent, wall_ms);
@@ -93,11 +101,11 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
         Ok(Download::Verified(comparison)) => comparison,
         Ok(Download::Damaged(damage)) => {
             reporter.end(DownloadState::Failed, Leftovers::AllButOldest);
-            return Err(run.with_leftovers(damage, &run.oldest_leftover()));
+            return Err(run.with_leftovers(damage, "nothing was stored", &run.oldest_leftover()));
         }
         Err(failure) => {
             reporter.end(DownloadState::Failed, Leftovers::AllButNewest);
-            return Err(run.with_leftovers(failure, &run.name));
+            return Err(run.with_leftovers(failure, "nothing was stored", &run.name));
         }
     };
     run.end_verified();
@@ -106,10 +114,8 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
             warn(quiet, &text);
         }
     }
-    for name in &run.set.missing {
-        warn(quiet, &format!("{name} is down and missing from the backup, as are any writes that only it has"));
-    }
-    let mut lines = vec![format!("{}  {}", dir.display(), run.summary(bytes, comparison.reused_bytes))];
+    run.warn_of_missing_members();
+    let mut lines = vec![format!("{}  {}, verified", dir.display(), run.summary(bytes, comparison.reused_bytes))];
     if let Some((rotation, keep)) = rotation {
         let warn = |text: &str| warn(quiet, text);
         if let Err(failure) = rotation.mark_latest(warn) {
@@ -128,7 +134,36 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
     Ok(())
 }
 
+fn download_as_stream(dated: &str, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
+    if std::io::stdout().is_terminal() {
+        return Err(StartError::usage("a backup is not written to a terminal", "redirect it to a file or a program"));
+    }
+    let mut nodes = Nodes::new(options)?;
+    let stop = Stop::default();
+    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(Path::new("standard output")))?;
+    let (run, bytes) = BackupRun::make(&mut nodes, dated, allow_down, &stop).map_err(not_done)?;
+    let reporter = run.reporter();
+    let written = reporter.during(Leftovers::AllButNewest, || write_stream(&run.options, &run.set, bytes, &stop));
+    if let Err(failure) = written {
+        reporter.end(DownloadState::Failed, Leftovers::AllButNewest);
+        return Err(run.with_leftovers(not_done(failure), "the stream is incomplete", &run.name));
+    }
+    run.end_verified();
+    run.warn_of_missing_members();
+    if !run.options.quiet {
+        print_to(&mut std::io::stderr(), &format!("backed up {}\n", run.summary(bytes, 0)));
+    }
+    Ok(())
+}
+
 impl BackupRun {
+    fn warn_of_missing_members(&self) {
+        for name in &self.set.missing {
+            let text = format!("{name} is down and missing from the backup, as are any writes that only it has");
+            warn(self.options.quiet, &text);
+        }
+    }
+
     fn reporter(&self) -> Reporter<'_> {
         Reporter { options: &self.options, set: &self.set }
     }
@@ -270,7 +305,7 @@ impl BackupRun {
             0 => String::new(),
             _ => format!(" ({} new)", megabytes(bytes.saturating_sub(reused))),
         };
-        format!("{members}, {}{new}, verified", megabytes(bytes))
+        format!("{members}, {}{new}", megabytes(bytes))
     }
 
     /// Removes this run's backup from the nodes, and returns for each whether that has succeeded.
@@ -307,11 +342,11 @@ impl BackupRun {
         oldest.map_or_else(|| self.name.clone(), |backup| backup.name)
     }
 
-    /// Adds to a failure's hint how to remove the backup `kept`, which remains on the nodes.
-    fn with_leftovers(&self, failure: StartError, kept: &str) -> StartError {
+    /// Adds to a failure's hint its `result`, and how to remove the backup `kept`, which remains on the nodes.
+    fn with_leftovers(&self, failure: StartError, result: &str, kept: &str) -> StartError {
         let urls: Vec<&str> = self.set.members.iter().map(|member| &*member.url).collect();
         let hint = format!(
-            "{}; nothing was stored, and the nodes keep a backup until the next run, or until: kvstore backup -rm {} {}",
+            "{}; {result}, and the nodes keep a backup until the next run, or until: kvstore backup -rm {} {}",
             failure.hint,
             kept,
             urls.join(" ")

@@ -6,6 +6,7 @@ mod download;
 mod fetch;
 mod hold;
 mod leftovers;
+mod stream;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::RawFlags;
 use crate::cli::StartError;
+use crate::cli::backups::stream;
 use crate::cli::client::backup::{Backup, Target};
 use crate::cli::client::export::Export;
 use crate::cli::client::import::{Format, Import, InputOptions, RecordKey};
@@ -128,6 +129,7 @@ fn target(raw: &RawFlags) -> Result<Option<Target>, StartError> {
             Err(raw.usage_error("the name of the directory is empty"))
         }
         (_, Some(parent)) => Ok(Some(Target::Dated { parent, keep })),
+        (Some(dir), None) if dir.as_os_str() == stream::ARGUMENT => Ok(Some(Target::Stream)),
         (dir, None) => Ok(dir.map(Target::New)),
     }
 }
