@@ -41,9 +41,8 @@ spec:
             # A pod sees all cores of its machine, however few it may use.
             - name: KVSTORE_CORES
               valueFrom: { resourceFieldRef: { resource: limits.cpu } }
-            - name: CLUSTER_SECRET
-              valueFrom: { secretKeyRef: { name: kvstore, key: cluster-secret } }
-            # The node reads the file again when the secret changes, so tokens rotate without a restart.
+            # The node reads these files again when the secret changes, so both rotate without a restart.
+            - { name: CLUSTER_SECRET_FILE, value: /secrets/cluster-secret }
             - { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }
           envFrom: [{ configMapRef: { name: kvstore-settings } }]
           # Whole cores, and requests equal to limits: a core that is taken away for 100 ms holds up all its clients.
@@ -73,7 +72,10 @@ spec:
             - { name: data, mountPath: /data }
             # Mounted without subPath, so that a changed secret reaches the running node.
             - { name: tokens, mountPath: /tokens, readOnly: true }
+            - { name: secrets, mountPath: /secrets, readOnly: true }
       volumes:
+        - name: secrets
+          secret: { secretName: kvstore, items: [{ key: cluster-secret, path: cluster-secret }], defaultMode: 288 }
         - name: tokens
           secret:
             secretName: kvstore

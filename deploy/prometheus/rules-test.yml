@@ -68,7 +68,7 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:1" }
-            exp_annotations: { summary: "a:1 cannot use a file of tokens, certificates or prefix rules; see its node.log" }
+            exp_annotations: { summary: "a:1 cannot use a file of tokens, secrets, certificates or prefix rules; see its node.log" }
       - alertname: KvstoreReloadFailed
         eval_time: 8m
       - alertname: KvstoreCertificateEnds

@@ -150,7 +150,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use a file of tokens, certificates or prefix rules; see its node.log"
+          summary: "{{ $labels.instance }} cannot use a file of tokens, secrets, certificates or prefix rules; see its node.log"
 
       # This suits daily backups. A node forgets its downloads when it restarts. Without any backup, the time counts
       # from the first attempt.

@@ -116,6 +116,8 @@ pub const CLIENT_TOKENS_MAX: usize = 64;
 /// The maximum number of prefixes of one token, because each key of a request is compared with all of them. With more,
 /// the token file is refused.
 pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
+/// The maximum number of secrets in `CLUSTER_SECRET_FILE`, because a proof is compared with each.
+pub(crate) const CLUSTER_SECRETS_MAX: usize = 8;
 /// The highest `rate` of a token, in requests per second.
 pub(crate) const TOKEN_RATE_MAX: u64 = 10_000_000;
 /// A token with a rate can save up the allowance of this time.

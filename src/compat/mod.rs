@@ -10,6 +10,7 @@ pub(crate) mod aliases;
 pub(crate) mod bodies;
 pub(crate) mod cas;
 pub(crate) mod checker;
+pub(crate) mod cluster_config;
 pub(crate) mod consistency;
 pub(crate) mod http;
 pub(crate) mod identity;

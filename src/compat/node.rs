@@ -51,7 +51,7 @@ pub async fn run(
         credentials: config.credentials,
         prefix_rules: None,
         tunables: Tunables::default(),
-        cluster: config.cluster,
+        cluster: config.cluster.map(Into::into),
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
         repair_full_interval: Some(REPAIR_FULL_INTERVAL_DEFAULT),

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::cli::config::cluster::{ClusterSetup, validate_member};
+use super::cluster_config::ClusterConfig;
+use crate::cli::config::cluster::{MemberSetup, Replication, validate_member};
 use crate::cli::config::env_file::Assignment;
 use crate::cli::config::settings::{BadValue, Join, Setting, Source, TokenSource};
 use crate::cli::config::tls::TlsSettings;
@@ -119,9 +120,18 @@ impl Settings {
     }
 }
 
+/// The cluster configuration that results from valid settings.
+#[derive(Debug)]
+pub struct ClusterSetup {
+    pub replication: Replication,
+    pub cluster: Option<ClusterConfig>,
+    pub notes: Vec<String>,
+}
+
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
 pub fn validate(settings: &Settings) -> Result<ClusterSetup, StartError> {
-    validate_member(&settings.clone().into(), false)
+    let MemberSetup { replication, cluster, notes } = validate_member(&settings.clone().into(), false)?;
+    Ok(ClusterSetup { replication, cluster: cluster.map(Into::into), notes })
 }
 
 /// Returns the first part of the banner, which is printed before the shards are opened.

@@ -89,7 +89,7 @@ use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
 use self::event_loop::start::{broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores};
 use self::peer::clock_bound;
-use self::peer::config::ClusterConfig;
+use self::peer::config::ClusterSettings;
 use self::peer::link::accept::LocalIdentity;
 use self::peer::membership::Membership;
 use self::peer::small_file::BadFile;
@@ -151,7 +151,7 @@ pub(crate) struct NodeConfig {
     /// The rules of `PREFIX_RULES_FILE`, which can be reloaded.
     pub prefix_rules: Option<Latest<PrefixRules>>,
     /// The cluster of which this node is a member, or `None` for a standalone node.
-    pub cluster: Option<ClusterConfig>,
+    pub cluster: Option<ClusterSettings>,
 }
 
 /// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.

@@ -50,6 +50,7 @@ use self::operator::Operator;
 use self::plan::Plan;
 use self::prefix_client::Workload;
 use self::recorder::Recorder;
+use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
 use self::scenarios::upgrade::Upgrade;
 use self::scenarios::{backup, large_data, restore};
@@ -182,7 +183,8 @@ fn run_phases(
     }
     let directories = added.has_prefix_client.then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));
     let made = added.has_backup.then(|| backup::start(cluster, plan, recorder));
-    let healed_ms = run_faults(cluster, plan, upgrade, recorder)?;
+    let rotation = added.rotates_secret.then(|| SecretRotation::new(plan));
+    let healed_ms = run_faults(cluster, plan, upgrade, rotation, recorder)?;
     recorder.stable_members.take();
     recorder.members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
@@ -217,6 +219,7 @@ fn run_faults(
     cluster: &mut SimCluster,
     plan: &Rc<Plan>,
     mut upgrade: Option<Upgrade>,
+    mut rotation: Option<SecretRotation>,
     recorder: &Rc<Recorder>,
 ) -> Result<u64, Violation> {
     let mut zone_cuts = ZoneCuts::new(plan);
@@ -227,6 +230,7 @@ fn run_faults(
     until_idle(cluster, recorder, |cluster| {
         nemesis.tick(cluster, recorder);
         zone_cuts.tick(cluster, recorder);
+        rotation.iter_mut().for_each(|rotation| rotation.tick(cluster));
         upgrade.iter_mut().for_each(|upgrade| upgrade.tick(cluster, recorder));
         slowness.iter_mut().for_each(|slowness| slowness.tick(cluster));
         operator.iter_mut().for_each(|operator| operator.tick(cluster));
@@ -237,6 +241,11 @@ fn run_faults(
     let healed_ms = wall_ms_at(cluster.world.now());
     if let Some(operator) = &mut operator {
         until_concluded(cluster, operator, recorder)?;
+    }
+    // Without faults, the clients are often done before the first rotation is.
+    while let Some(rotation) = rotation.as_mut().filter(|rotation| plan.faults.are_none() && !rotation.has_rotated()) {
+        rotation.tick(cluster);
+        advance(cluster, TICK)?;
     }
     Ok(healed_ms)
 }

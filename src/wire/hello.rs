@@ -69,6 +69,8 @@ pub(crate) const PROTOCOL_VERSION_HISTORY: u16 = 9;
 pub(crate) const PROTOCOL_VERSION_COMMIT_VERSIONS: u16 = 9;
 /// The first protocol version whose members report the sizes of prefixes.
 pub(crate) const PROTOCOL_VERSION_PREFIX_SIZES: u16 = 9;
+/// The first protocol version whose members expect further proofs of the secret on an open link.
+pub(crate) const PROTOCOL_VERSION_RENEWED_PROOFS: u16 = 9;
 /// The protocol version of this release.
 pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_COMMIT_VERSIONS;
 

@@ -36,6 +36,7 @@ pub mod hello;
 pub(crate) mod key_groups;
 pub mod proof;
 pub(crate) mod protocol;
+pub(crate) mod secrets;
 pub(crate) mod small_list;
 
 #[doc(hidden)]

@@ -19,10 +19,11 @@ use crate::base::member::NodeId;
 use crate::cli::StartError;
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::ring::{Member, Ring, Topology, ring_name};
-use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
+use crate::rt::reload::Latest;
 use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
 
-pub use crate::compat::settings::validate;
+pub use crate::compat::settings::{ClusterSetup, validate};
 
 /// The effective N, W and R, and the number of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +37,11 @@ pub struct Replication {
 
 /// The cluster configuration that results from valid settings.
 #[derive(Debug)]
-pub struct ClusterSetup {
+pub(crate) struct MemberSetup {
     pub replication: Replication,
     /// `None` for a standalone node. The addresses of the members are still empty, because this module does not resolve
-    /// names.
-    pub cluster: Option<ClusterConfig>,
+    /// names. Nor does it read `CLUSTER_SECRET_FILE`.
+    pub cluster: Option<ClusterSettings>,
     /// Informational messages for the operator's log.
     pub notes: Vec<String>,
 }
@@ -48,7 +49,7 @@ pub struct ClusterSetup {
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
 /// `has_voted` is true if the data directory has taken part in a membership change, in which case the flags need not
 /// list the current members.
-pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<ClusterSetup, StartError> {
+pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<MemberSetup, StartError> {
     let (mut names, own_name) = members(settings)?;
     let membership_settings = membership_settings(settings, &own_name)?;
     let may_grow = has_voted || settings.reform || settings.join != Join::No;
@@ -68,13 +69,13 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Cl
     let has_zone = !is_alone && zones.contains_key(&own_name);
     check_default_level(settings, has_zone || is_provisional)?;
     if is_alone && settings.zone_replicas.is_none() {
-        return Ok(ClusterSetup { replication, cluster: None, notes: Vec::new() });
+        return Ok(MemberSetup { replication, cluster: None, notes: Vec::new() });
     }
     let topology = build_topology(settings, &names, &zones, replication_factor)?;
     let topology = place_replicas(settings, topology, is_provisional)?;
     let me = topology.find(&own_name).unwrap_or(NodeId(0));
     let notes = notes(settings, &topology);
-    let cluster = ClusterConfig {
+    let cluster = ClusterSettings {
         me,
         addresses: names.iter().map(|_| Vec::new()).collect(),
         write_quorum: settings.write_quorum.min(quorum_max) as u16,
@@ -86,12 +87,12 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Cl
             ..AntiEntropyConfig::default()
         },
         gc_grace: settings.gc_grace,
-        secret: secret(settings)?,
+        secrets: secret(settings)?.map(|secret| Latest::new(secret.into())),
         accept: accepted(settings, &topology, me, has_voted)?,
         changes: membership_settings,
         topology,
     };
-    Ok(ClusterSetup { replication, cluster: Some(cluster), notes })
+    Ok(MemberSetup { replication, cluster: Some(cluster), notes })
 }
 
 /// Returns the effective N, W and R.
@@ -220,7 +221,8 @@ fn check_quorums(settings: &Settings, replication_factor: u32, members: u32) -> 
 /// True if all access to the data is authenticated: clients need a token and, unless the node is alone, members need
 /// the cluster secret, because a member can read everything.
 pub(in crate::cli) fn requires_auth(settings: &Settings, members: usize) -> bool {
-    settings.token.is_set() && (members == 1 || settings.cluster_secret.is_some())
+    settings.token.is_set()
+        && (members == 1 || settings.cluster_secret.is_some() || settings.cluster_secret_file.is_some())
 }
 
 /// Rejects settings that would allow unauthenticated access, unless `-insecure-no-auth` is set. In a cluster, a token

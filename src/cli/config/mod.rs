@@ -14,6 +14,7 @@ pub(super) mod memory;
 pub(super) mod parse;
 pub(super) mod paths;
 pub(super) mod prefix_rules;
+pub(super) mod secrets;
 pub mod settings;
 pub mod tls;
 mod tls_settings;

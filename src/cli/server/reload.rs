@@ -1,20 +1,22 @@
-//! Loads tokens, certificates and prefix rules at startup, and reloads them when their files change.
+//! Loads tokens, secrets, certificates and prefix rules at startup, and reloads them when their files change.
 //!
 //! Files are reloaded only after they have been unchanged for two consecutive polls, because a partly written token can
 //! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
-//! old credentials stay in use and every poll retries, because a certificate may become valid later. The three kinds
+//! old credentials stay in use and every poll retries, because a certificate may become valid later. The four kinds
 //! of files are reloaded independently.
 
 use super::log::Log;
 use crate::base::limits::RELOAD_INTERVAL;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
-use crate::cli::config::{prefix_rules, tls, tokens};
+use crate::cli::config::{prefix_rules, secrets, tls, tokens};
 use crate::node::Credentials;
 use crate::node::api::prefix_rules::PrefixRules;
+use crate::node::peer::config::ClusterSettings;
 use crate::rt::reload;
 use crate::rt::reload::{FileFingerprint, Latest};
 use crate::rt::threaded::wall_ms;
+use crate::wire::secrets::Secrets;
 
 /// The handles through which the cores read the current content of the files.
 #[derive(Clone)]
@@ -31,7 +33,9 @@ pub(in crate::cli) struct Reloader {
     tokens: FileGroup,
     certificates: FileGroup,
     rules: FileGroup,
+    secrets: FileGroup,
     latest: Reloaded,
+    latest_secrets: Option<Latest<Secrets>>,
     /// The warnings about the tokens in use that have not been logged yet.
     token_warnings: Vec<String>,
     /// The last warning about the certificate's expiry, kept so that it is not repeated.
@@ -50,7 +54,14 @@ struct FileGroup {
 }
 
 impl Reloader {
-    pub(super) fn new(settings: &Settings, member: Option<&str>) -> Result<Reloader, StartError> {
+    /// Reads the files, and gives `cluster` the secrets of `CLUSTER_SECRET_FILE`.
+    pub(super) fn new(settings: &Settings, mut cluster: Option<&mut ClusterSettings>) -> Result<Reloader, StartError> {
+        let secrets = FileGroup::new(&[&settings.cluster_secret_file]);
+        let latest_secrets = secrets::load(settings)?.map(Latest::new);
+        if let (Some(cluster), Some(latest)) = (&mut cluster, &latest_secrets) {
+            cluster.secrets = Some(latest.clone());
+        }
+        let member = cluster.as_deref().map(ClusterSettings::own_name);
         let Settings { token, read_token, admin_token, tls, .. } = settings;
         let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
@@ -63,6 +74,8 @@ impl Reloader {
             tokens,
             certificates: if first.tls.is_some() { certificates } else { FileGroup::new(&[]) },
             rules,
+            secrets,
+            latest_secrets,
             latest: Reloaded {
                 credentials: Latest::new(first),
                 prefix_rules: prefix_rules::load(settings)?.map(Latest::new),
@@ -91,8 +104,8 @@ impl Reloader {
         Ok(latest)
     }
 
-    fn groups(&self) -> [&FileGroup; 3] {
-        [&self.tokens, &self.certificates, &self.rules]
+    fn groups(&self) -> [&FileGroup; 4] {
+        [&self.tokens, &self.certificates, &self.rules, &self.secrets]
     }
 
     fn log_token_warnings(&mut self, log: &Log) {
@@ -108,11 +121,10 @@ impl Reloader {
         let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
         let tokens = tokens.map(|read| read.map(|loaded| (next.tokens, self.token_warnings) = loaded));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
-        if let (Some(Ok(Some(new))), Some(latest)) = (&rules, &self.latest.prefix_rules) {
-            latest.set(new.clone());
-        }
+        let secrets = self.secrets.poll(|| secrets::load(&self.settings));
         let outcomes = [
-            ("prefix rules", rules.map(|read| read.map(drop))),
+            ("prefix rules", rules.map(|read| publish(read, self.latest.prefix_rules.as_ref()))),
+            ("cluster secrets", secrets.map(|read| publish(read, self.latest_secrets.as_ref()))),
             ("tokens", tokens),
             ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded))),
         ];
@@ -158,6 +170,14 @@ impl FileGroup {
         let previous_error = std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
         (previous_error.is_none() || previous_error != self.last_error).then_some(outcome)
     }
+}
+
+/// Passes the content of a file to the cores, if it could be read.
+fn publish<T: Clone>(read: Result<Option<T>, String>, latest: Option<&Latest<T>>) -> Result<(), String> {
+    if let (Some(new), Some(latest)) = (read?, latest) {
+        latest.set(new);
+    }
+    Ok(())
 }
 
 fn metadata_of(paths: &[String]) -> Vec<FileFingerprint> {

@@ -23,14 +23,14 @@ use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
-use crate::cli::config::cluster::ClusterSetup;
+use crate::cli::config::cluster::MemberSetup;
 use crate::cli::config::settings::Source;
 use crate::cli::config::{cluster, cpus, env_file, memory};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
 use crate::node::api::monitor::MonitorConfig;
-use crate::node::peer::config::ClusterConfig;
+use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::membership::{epoch_file, members_file};
 use crate::node::{NodeConfig, NodeError};
 use crate::rt::linux::{Backend, Cores, RunError};
@@ -65,8 +65,8 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let dir = Path::new(&settings.dir);
     let has_voted = identity::has_voted(dir);
-    let setup = cluster::validate_member(settings, has_voted)?;
-    let reloader = Reloader::new(settings, setup.cluster.as_ref().map(ClusterConfig::own_name))?;
+    let mut setup = cluster::validate_member(settings, has_voted)?;
+    let reloader = Reloader::new(settings, setup.cluster.as_mut())?;
     linux::prepare_process();
     if settings.io_backend == Some(Backend::IoUring) {
         linux::check_io_uring()?;
@@ -180,7 +180,7 @@ fn low_space_warning(dir: &Path, shards: u16, free: u64) -> Option<String> {
 /// Runs the node, once the port, the directory lock and the log are in place.
 fn run(
     settings: &Settings,
-    setup: ClusterSetup,
+    setup: MemberSetup,
     reloader: Reloader,
     monitor: MonitorConfig,
     cpus: &[usize],
@@ -346,7 +346,7 @@ fn warn_of_slow_writes(rt: &Rt, log: &Log) {
 
 /// Starts resolving the names of the other members, now and whenever one is unreachable. A member without an address
 /// counts as down.
-fn start_peer_resolver(cluster: &ClusterConfig, log: &Log) -> Result<(), StartError> {
+fn start_peer_resolver(cluster: &ClusterSettings, log: &Log) -> Result<(), StartError> {
     let members = cluster.topology.members().iter().enumerate();
     let names = members.map(|(at, member)| (at != cluster.me.index()).then(|| member.name.clone()));
     let log = log.clone();
@@ -362,7 +362,7 @@ fn config(
     budget: Budget,
     listen: &[SocketAddr],
     reloaded: Reloaded,
-    cluster: Option<ClusterConfig>,
+    cluster: Option<ClusterSettings>,
     monitor: MonitorConfig,
 ) -> NodeConfig {
     NodeConfig {

@@ -55,6 +55,7 @@ use crate::rt::Rt;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
 use crate::store::completions::Completion;
+use crate::wire::secrets::Secrets;
 
 /// The clock is read once for this many connections or messages served, because one read costs about 25 ns.
 const ITEMS_PER_CLOCK_READ: usize = 4;
@@ -73,6 +74,7 @@ pub(crate) struct EventLoop<'r> {
     inbound_links: Map<Token, InboundLink>,
     pub(super) credentials: Option<Latest<Credentials>>,
     pub(super) prefix_rules: Option<Latest<PrefixRules>>,
+    secrets: Option<Latest<Secrets>>,
     /// The read buffer, shared by all connections and links.
     input: Box<[u8]>,
     /// Messages from other cores. Those that do not fit into one iteration wait for the next.
@@ -109,6 +111,7 @@ impl<'r> EventLoop<'r> {
             rt: rt.clone(),
             net,
             startup: Startup::new(coordinator.shards.owners.cores(), announce),
+            secrets: coordinator.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
             coordinator,
             clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
             counters,
@@ -200,6 +203,9 @@ impl<'r> EventLoop<'r> {
         self.coordinator.tick(self.now);
         self.reload_credentials();
         self.reload_prefix_rules();
+        if let Some(secrets) = self.secrets.as_mut().and_then(Latest::changed) {
+            self.set_secrets(secrets);
+        }
         self.poll_monitor();
         self.clients.encoder.date.refresh(self.coordinator.shards.wall_ms);
         self.clients.encoder.now_ms = self.coordinator.shards.now_ms();

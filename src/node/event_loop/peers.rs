@@ -16,6 +16,7 @@ use crate::node::shared::epoch_msg::DrainStep;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
 use crate::rt::net::Token;
+use crate::wire::secrets::Secrets;
 
 /// An inbound link on which nothing has arrived for this long, not even a heartbeat, is closed.
 const INBOUND_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,13 +50,23 @@ impl EventLoop<'_> {
 
     /// Starts to serve a peer's connection as an inbound link.
     pub(super) fn adopt_inbound_link(&mut self, token: Token, peer: InboundPeer) {
-        let Some(cluster) = &self.coordinator.cluster else {
+        if self.coordinator.cluster.is_none() {
             return self.net.close(token);
-        };
-        let secret = cluster.members.config.secret.as_ref();
-        let link = InboundLink::new(token, peer, secret, self.now, self.rt.memory_pool().size());
+        }
+        let link = InboundLink::new(token, peer, self.now, self.rt.memory_pool().size());
         self.inbound_links.insert(token, link);
         self.with_inbound_link(token, |link, context, _| link.begin(context));
+    }
+
+    /// Applies changed cluster secrets to all links.
+    #[cold]
+    pub(super) fn set_secrets(&mut self, secrets: Secrets) {
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            cluster.members.peers.set_secrets(&mut self.net, secrets);
+        }
+        for token in self.inbound_links.keys().copied().collect::<Vec<_>>() {
+            self.with_inbound_link(token, |link, context, _| link.on_new_secrets(context));
+        }
     }
 
     /// Runs `serve` on one inbound link, passes on the requests that it has queued, and removes the link if it has

@@ -1,4 +1,4 @@
-//! The cluster settings that every core has. They never change after the start, except for the resolved addresses.
+//! The cluster settings that every core has. They never change after the start, except for addresses and secrets.
 //!
 //! The topology gives each member its index (`NodeId`), ring name and zone. It must be equal on all members, or they
 //! reject each other's handshakes. The addresses are local to this node, and only say how it reaches the others.
@@ -12,23 +12,24 @@ use crate::base::member::NodeId;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::quorum::scale_quorums;
 use crate::cluster::ring::Topology;
+use crate::rt::reload::Latest;
 use crate::rt::resolve::AddressCache;
-use crate::rt::tls::Binding;
-use crate::wire::proof::Secret;
+use crate::wire::secrets::Secrets;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::node::in_peer_config::*;
+pub use crate::compat::cluster_config::ClusterConfig;
 
 /// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]
-pub struct ClusterConfig {
+pub(crate) struct ClusterSettings {
     /// The members, the replication factor N and the number of virtual nodes, as given in the settings. They apply
     /// until the cluster has decided on an epoch after 0.
     pub topology: Topology,
     /// This node's index in the topology.
     pub me: NodeId,
     /// The addresses at which each member is reached, indexed by [`NodeId`]. The first address that answers is used.
-    /// This is the only field that can change, because the resolver thread updates it.
+    /// The resolver thread updates them.
     pub addresses: AddressCache,
     /// W: the number of replicas that must store a write before it is acknowledged, from 1 to N.
     pub write_quorum: u16,
@@ -36,8 +37,8 @@ pub struct ClusterConfig {
     pub read_quorum: u16,
     /// `NETWORK_TIMEOUT`: how long a request may take before its outcome is reported as unknown.
     pub timeout: Duration,
-    /// `CLUSTER_SECRET`: the secret that peers must prove they know.
-    pub secret: Option<Secret>,
+    /// The secrets of which peers must prove one. Those of `CLUSTER_SECRET_FILE` can be reloaded.
+    pub secrets: Option<Latest<Secrets>>,
     /// The settings of anti-entropy.
     pub comparing: AntiEntropyConfig,
     /// `GC_GRACE`: the minimum age at which a tombstone is purged.
@@ -106,13 +107,7 @@ impl Default for AntiEntropyConfig {
     }
 }
 
-impl ClusterConfig {
-    /// Returns the secret to prove on a connection, bound to its TLS session if there is a `binding`.
-    pub(crate) fn secret_for(&self, binding: Option<Binding>) -> Option<Secret> {
-        let secret = self.secret.as_ref()?;
-        Some(binding.map_or_else(|| secret.clone(), |binding| secret.bound_to(&binding)))
-    }
-
+impl ClusterSettings {
     /// Returns W and R for keys with the given number of replicas.
     pub(crate) fn quorums(&self, replication_factor: u16) -> (u16, u16) {
         scale_quorums((self.write_quorum, self.read_quorum), self.configured_replication_factor(), replication_factor)

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::config::ClusterConfig;
+use super::config::ClusterSettings;
 use super::link::peers::Peers;
 use super::link::state::{PeerResponse, RequestKind};
 use super::membership::Membership;
@@ -71,7 +71,7 @@ struct MemberPoll {
     exemption: Option<Reason>,
 }
 
-impl ClusterConfig {
+impl ClusterSettings {
     /// The longest time for which a write or a repair is in flight. A pass says nothing about rows younger than this.
     pub(crate) fn settle_time(&self) -> Duration {
         let request = self.timeout.saturating_add(2 * CLOCK_SKEW_MAX);

@@ -24,7 +24,7 @@ use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
-use crate::node::peer::config::ClusterConfig;
+use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::epoch_file::{EpochFile, FILE};
 use crate::node::peer::membership::identities::Identities;
@@ -53,7 +53,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// of core 0.
 pub(super) struct EpochState {
     pub rt: Rt,
-    pub config: Rc<ClusterConfig>,
+    pub config: Rc<ClusterSettings>,
     pub logger: Logger,
     pub calls: Rc<Mailbox<Call>>,
     dir: PathBuf,

@@ -29,6 +29,7 @@ use crate::wire::key_groups;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
+use crate::wire::secrets::LinkProofs;
 
 /// The time limit for a whole RPC, which includes a write to the other node's disk.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -209,10 +210,10 @@ impl OpenRpc {
             return Err(format!("it has {theirs}, and this cluster has {own}"));
         }
         let answer = HelloResponse::read(pairs).map_err(|bad| format!("bad answer to the handshake: {bad}"))?;
-        let secret = peers.config.secret_for(net.binding(token));
-        let proof = answer.accept(&peers.hello(&self.rpc.name, 0, nonce), secret.as_ref());
-        if let Some(mac) = proof.map_err(|refusal| refusal.to_string())? {
-            frame::put(self.out.tail(), 0, &Message::Proof { mac });
+        let secrets = peers.secrets_for(net.binding(token));
+        let proofs = LinkProofs::of_response(&answer, &peers.hello(&self.rpc.name, 0, nonce), secrets.as_ref());
+        if let Some(proofs) = proofs.map_err(|refusal| refusal.to_string())? {
+            frame::put(self.out.tail(), 0, &Message::Proof { mac: proofs.sent });
         }
         frame::put(self.out.tail(), 0, &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)));
         self.nonce = None;

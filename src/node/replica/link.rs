@@ -20,7 +20,8 @@ use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
 use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
-use crate::wire::proof::{Role, Secret};
+use crate::wire::hello::PROTOCOL_VERSION_RENEWED_PROOFS;
+use crate::wire::proof::Mac;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
 use crate::wire::protocol::paxos::PaxosMessage;
@@ -145,18 +146,18 @@ pub(crate) enum LinkClosed {
     ProtocolError(String),
 }
 
+impl LinkClosed {
+    fn unproven() -> LinkClosed {
+        LinkClosed::ProtocolError("it does not know the cluster secret".to_owned())
+    }
+}
+
 impl InboundLink {
     /// `memory_budget` is the node's memory budget for requests, in bytes.
-    pub(crate) fn new(
-        token: Token,
-        peer: InboundPeer,
-        secret: Option<&Secret>,
-        now: Instant,
-        memory_budget: u64,
-    ) -> InboundLink {
+    pub(crate) fn new(token: Token, peer: InboundPeer, now: Instant, memory_budget: u64) -> InboundLink {
         InboundLink {
             token,
-            is_authenticated: secret.is_none(),
+            is_authenticated: peer.proofs.is_none(),
             peer_has_reported: false,
             state: LinkState::Serving,
             peer,
@@ -292,15 +293,37 @@ impl InboundLink {
         }
     }
 
+    /// Applies changed secrets. A peer that has not sent its first proof yet is checked when that arrives.
+    pub(crate) fn on_new_secrets(&mut self, context: &mut LinkContext<'_>) -> Result<(), LinkClosed> {
+        if self.is_authenticated {
+            self.check_proofs(context, None)?;
+        }
+        self.flush(context.net)
+    }
+
+    /// Fails unless the peer has proven an accepted secret, now or earlier. Proves the first secret if it has changed.
+    #[cold]
+    fn check_proofs(&mut self, context: &mut LinkContext<'_>, received: Option<Mac>) -> Result<(), LinkClosed> {
+        let expects_proofs = self.is_link() && self.peer.protocol_version >= PROTOCOL_VERSION_RENEWED_PROOFS;
+        let secrets = context.members.peers.secrets_for(context.net.binding(self.token));
+        let (proofs, secrets) = self.peer.proofs.as_mut().zip(secrets).ok_or_else(LinkClosed::unproven)?;
+        proofs.received = received.or(proofs.received);
+        self.is_authenticated = proofs.verify(&secrets);
+        if !self.is_authenticated {
+            return Err(LinkClosed::unproven());
+        }
+        if expects_proofs && let Some(mac) = proofs.renew(&secrets) {
+            self.reply(frame::UNSOLICITED_ID, &Message::Proof { mac });
+        }
+        Ok(())
+    }
+
     fn serve(&mut self, context: &mut LinkContext<'_>, id: u64, message: &Message<'_>) -> Result<(), LinkClosed> {
         if let Message::Proof { mac } = message {
-            let secret = context.members.config.secret_for(context.net.binding(self.token));
-            let known = secret.is_some_and(|secret| secret.verify(Role::Dialler, &self.peer.handshake, mac));
-            self.is_authenticated = known;
+            return self.check_proofs(context, Some(*mac));
         }
         if !self.is_authenticated {
-            let why = "it does not know the cluster secret".to_owned();
-            return Err(LinkClosed::ProtocolError(why));
+            return Err(LinkClosed::unproven());
         }
         if message.is_reply() {
             return Err(LinkClosed::ProtocolError("it sent a response instead of a request".to_owned()));
@@ -331,7 +354,6 @@ impl InboundLink {
                 context.epoch_rpcs.push((request_id, self.peer.partitioner, rpc.into()));
                 return Ok(());
             }
-            Message::Proof { .. } => return Ok(()),
             _ if self.peer.is_rpc => return Err(RefusalReason::Unsupported),
             // These pass the epoch fence. In particular, this node routes a forwarded compare-and-set by its own epoch.
             Message::Ping

@@ -38,7 +38,7 @@ use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
-use crate::wire::proof::HandshakeContext;
+use crate::wire::secrets::LinkProofs;
 
 /// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
 pub struct Msg(pub(crate) MsgKind);
@@ -358,8 +358,8 @@ pub(crate) struct InboundPeer {
     pub is_rpc: bool,
     /// The partitioner of the caller, if the connection carries an RPC.
     pub partitioner: Partitioner,
-    /// The nonces and ids of the handshake.
-    pub handshake: HandshakeContext,
+    /// `None` if the cluster has no secret.
+    pub proofs: Option<Box<LinkProofs>>,
     /// The unsent output, which begins with the `101` response. Later replies are appended.
     pub unsent: SendBuffer,
     /// Received bytes that have not been processed, at first those that followed the upgrade request.

@@ -106,7 +106,7 @@ metrics! {
     "kvstore_prefix_rules_hash": "A hash of the prefix rules in force, or 0 without rules." {
         PrefixRulesHash = 65, "prefix_rules_hash";
     }
-    "kvstore_reload_failed": "1 while a file of tokens, certificates or prefix rules cannot be used." {
+    "kvstore_reload_failed": "1 while a file of tokens, secrets, certificates or prefix rules cannot be used." {
         ReloadFailed = 41, "reload_failed";
     }
     "kvstore_watches": "Open /watch streams and long polls." {

@@ -31,11 +31,13 @@ use crate::node;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
+use crate::rt::reload::Latest;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::format::compress::Compression;
 use crate::store::format::initial_current;
 use crate::store::options::Options;
+use crate::wire::secrets::Secrets;
 
 const PORT: u16 = 8081;
 /// A node that still runs this long after `SHUTDOWN_GRACE` has passed is considered hung.
@@ -112,6 +114,7 @@ struct Node {
     has_pending_flip: bool,
     /// True if the node is started with `-join`.
     is_joining: bool,
+    secrets: Latest<Secrets>,
 }
 
 /// One entry for each core that has returned.
@@ -131,6 +134,7 @@ impl SimCluster {
     ) -> SimCluster {
         let fresh = |node| Node {
             is_joining: node > plan.initial_members(),
+            secrets: Latest::new(node_config::numbered_secrets(&[0])),
             starts: 0,
             cores: 1,
             memory_pool: MemoryPool::default(),
@@ -287,7 +291,11 @@ impl SimCluster {
             let recorder = Rc::clone(&self.recorder);
             let clock = rt.clone();
             let has_failed_shard = Rc::clone(&has_failed_shard);
+            let has_faults = !self.plan.faults.are_none();
             let log = move |text: &str| {
+                if !has_faults && text.contains("cluster secret") {
+                    recorder.report_violation(format!("node {node} has lost a link in a rotation: {text}"));
+                }
                 has_failed_shard.set(has_failed_shard.get() || text.contains("is closed and the others are served"));
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };

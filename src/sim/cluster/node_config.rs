@@ -6,10 +6,17 @@ use std::time::Duration;
 use super::{PORT, SimCluster, address};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::ring::{Member, Topology};
-use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
 use crate::rt::resolve::AddressCache;
 use crate::sim::zones::{ZONES, configured_zone, draw_replicas};
 use crate::wire::proof::Secret;
+use crate::wire::secrets::Secrets;
+
+/// Returns the secrets with these numbers. Every node begins with number 0.
+pub(super) fn numbered_secrets(numbers: &[u32]) -> Secrets {
+    let secret = |number| Secret::new(format!("known to all members {number}").as_bytes()).expect("long enough");
+    Secrets::new(numbers.iter().map(secret).collect()).expect("there is a number")
+}
 
 impl SimCluster {
     /// Returns the member name of a node. All names have the same length, so that they sort like the numbers.
@@ -63,6 +70,12 @@ impl SimCluster {
             .expect("plans are possible")
     }
 
+    /// Replaces the secrets of a node, whether or not it runs.
+    pub(in crate::sim) fn set_secrets(&self, node: u16, numbers: &[u32]) {
+        self.step(&format!("node {node} has the secrets {numbers:?}"));
+        self.node(node).secrets.set(numbered_secrets(numbers));
+    }
+
     fn initial_members(&self) -> Vec<u16> {
         (1..=self.plan.initial_members()).collect()
     }
@@ -77,7 +90,7 @@ impl SimCluster {
         self.plan.seed.is_multiple_of(3).then_some(Duration::from_secs(10))
     }
 
-    pub(super) fn cluster_config(&self, node: u16) -> ClusterConfig {
+    pub(super) fn cluster_config(&self, node: u16) -> ClusterSettings {
         let plan = &self.plan;
         let is_joining = self.is_joining(node);
         let listed = if is_joining { vec![node] } else { self.initial_members() };
@@ -90,7 +103,7 @@ impl SimCluster {
         // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
         // keys.
         let page_rows = plan.short_grace().map_or(3, |_| 16);
-        ClusterConfig {
+        ClusterSettings {
             me: topology.find(&self.name(node)).expect("it is in its own list"),
             topology,
             addresses,
@@ -104,7 +117,7 @@ impl SimCluster {
                 heads_max: page_rows + 1,
             },
             gc_grace: plan.store_options().gc_grace,
-            secret: plan.secret.then(|| Secret::new(b"known to all members").expect("long enough")),
+            secrets: plan.secret.then(|| self.node(node).secrets.clone()),
             accept: accepted.into_iter().collect(),
             changes: ReconfigOptions {
                 copies: plan.copies,

@@ -9,5 +9,6 @@ pub(super) mod restore;
 pub(super) mod retries;
 pub(super) mod rolling_restart;
 pub mod scale;
+pub(super) mod secret_rotation;
 pub(super) mod selection;
 pub(super) mod upgrade;

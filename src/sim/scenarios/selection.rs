@@ -12,6 +12,7 @@ pub(in crate::sim) struct Scenarios {
     pub has_prefix_client: bool,
     pub has_retries: bool,
     pub has_mistakes: bool,
+    pub rotates_secret: bool,
     /// True if a backup is made amid the faults, and restored at the end.
     pub has_backup: bool,
     /// The protocol version with which some members begin.
@@ -51,6 +52,7 @@ impl Scenarios {
             has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
             has_retries: !faults.are_none() && !has_upgrade && is_drawn(plan, 0x6964_656d, 5),
             has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),
+            rotates_secret: plan.secret && plan.nodes > 1 && !has_upgrade && is_drawn(plan, 0x7365_6372, 3),
             has_backup: may_back_up && is_drawn(plan, 0x7265_7374, 5),
             old_version: has_upgrade.then_some(old_version),
         }

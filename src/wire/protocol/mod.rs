@@ -72,6 +72,7 @@ pub(crate) enum Message<'a> {
     /// Requests one page of a shard's rows.
     Scan(Scan<'a>),
     /// Proves that the initiator knows the cluster secret. It is the first frame after the handshake, and has no reply.
+    /// Either node sends another when its first secret changes.
     Proof { mac: Mac },
     /// Compares a key range for anti-entropy, without the rows whose timestamp is less than `since`.
     Compare { compare: Compare<'a>, since: u64 },

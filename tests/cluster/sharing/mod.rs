@@ -2,6 +2,7 @@
 
 mod backup_token;
 mod rates;
+mod secrets;
 mod size_limits;
 mod streams;
 

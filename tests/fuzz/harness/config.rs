@@ -1,15 +1,16 @@
-//! The files of settings, tokens and prefix rules. Settings are only parsed: no path or host in them is used.
+//! The files of settings, tokens, secrets and prefix rules. Settings are only parsed: no path or host in them is used.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 use super::{Case, scratch};
 use crate::cli::config::settings::SETTINGS;
-use crate::cli::config::{Settings, load, prefix_rules, tokens};
+use crate::cli::config::{Settings, load, prefix_rules, secrets, tokens};
 
 pub(super) const SETTINGS_FILE: Case = Case::new(setting_seeds, settings);
 pub(super) const TOKENS: Case = Case::new(|| in_both_encodings(TOKEN_LINES), token_file);
 pub(super) const RULES: Case = Case::new(|| in_both_encodings(RULE_LINES), rule_file);
+pub(super) const SECRETS: Case = Case::new(|| in_both_encodings(TOKEN_LINES), secret_file);
 
 /// The syntax of the file, and values for the settings that have a syntax but no default.
 const SETTING_LINES: &str = r#"export KVSTORE_PEERS=a:1,http://b.example:2/,[::1]:3 # comment
@@ -64,4 +65,9 @@ fn token_file(input: &[u8]) {
 fn rule_file(input: &[u8]) {
     let prefix_rules_file = Some(private_file(input));
     prefix_rules::load(&Settings { prefix_rules_file, ..Settings::default() }).ok();
+}
+
+fn secret_file(input: &[u8]) {
+    let cluster_secret_file = Some(private_file(input));
+    secrets::load(&Settings { cluster_secret_file, ..Settings::default() }).ok();
 }

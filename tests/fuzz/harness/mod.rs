@@ -31,7 +31,8 @@ pub const STORED: Target = Target(&[
     archive::STREAM,
     archive::LABEL_FILE,
 ]);
-pub const TEXT: Target = Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES]);
+pub const TEXT: Target =
+    Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES, config::SECRETS]);
 
 /// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
 const MEMORY_PER_BYTE_MAX: usize = 256;

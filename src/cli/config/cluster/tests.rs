@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn validate_with(change: impl FnOnce(&mut Settings)) -> Result<ClusterSetup, StartError> {
+fn validate_with(change: impl FnOnce(&mut Settings)) -> Result<MemberSetup, StartError> {
     let mut settings = Settings::defaults();
     change(&mut settings);
     validate_member(&settings, false)
@@ -12,7 +12,7 @@ fn peers(list: &[&str]) -> Vec<String> {
     list.iter().map(ToString::to_string).collect()
 }
 
-fn names(setup: &ClusterSetup) -> Vec<&str> {
+fn names(setup: &MemberSetup) -> Vec<&str> {
     let members = setup.cluster.iter().flat_map(|cluster| cluster.topology.members());
     members.map(|member| member.name.as_str()).collect()
 }

@@ -137,6 +137,13 @@ pub const SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        env: "CLUSTER_SECRET_FILE",
+        flag: None,
+        default: "",
+        help: "alternative to CLUSTER_SECRET: a file with one secret per line; the node offers the first and accepts all",
+        set: |settings, text| store_valid(&mut settings.cluster_secret_file, path(text).map(Some)),
+    },
+    Setting {
         env: "CLIENT_TOKEN",
         flag: None,
         default: "",

@@ -29,6 +29,7 @@ pub(crate) struct Settings {
     /// The limit on streaming during a membership change, in bytes per second.
     pub move_rate: u64,
     pub cluster_secret: Option<String>,
+    pub cluster_secret_file: Option<String>,
     /// The tokens that allow clients to read and write.
     pub token: TokenSource,
     /// The tokens that allow only reads.

@@ -34,6 +34,7 @@ use crate::wire::hello::{
 use crate::wire::key_groups;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::frame;
+use crate::wire::secrets::LinkProofs;
 
 /// How often the address cache is checked for a peer whose name has not been resolved yet.
 const UNRESOLVED_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -52,7 +53,7 @@ impl Peers {
             topology: key_groups::topology_digest(self.partitioner(), self.member_table.epoch.era),
             fields: &self.identity.fields,
             nonce,
-            secret: self.config.secret.is_some(),
+            secret: self.secrets.is_some(),
         }
     }
 
@@ -152,14 +153,14 @@ impl Peers {
         };
         let name = self.member_table.name(link_id.node).to_owned();
         let mine = self.hello(&name, answer.hello.core, nonce);
-        let accepted = answer.accept(&mine, self.config.secret_for(net.binding(token)).as_ref());
+        let accepted = LinkProofs::of_response(&answer, &mine, self.secrets_for(net.binding(token)).as_ref());
         let peer_epoch = epoch(fields::pairs(head.fields()));
         if accepted.is_ok() && peer_epoch != self.member_table.epoch.number {
             self.newest_epoch_seen = self.newest_epoch_seen.max(peer_epoch);
             self.epoch_mismatch.push(name);
         }
-        let proof = match accepted {
-            Ok(proof) => proof,
+        let proofs = match accepted {
+            Ok(proofs) => proofs.map(Box::new),
             Err(refusal) => {
                 self.on_mismatch(net, link_id, &refusal.to_string());
                 return None;
@@ -178,7 +179,7 @@ impl Peers {
             seen_generation: seen_generation(pairs()),
             purged_ms: purged(pairs()),
             is_replacement: is_replaced(pairs()),
-            proof,
+            proofs,
         }));
         Some(consumed)
     }
@@ -186,8 +187,9 @@ impl Peers {
     /// Opens a link whose handshake `Membership` has accepted, and processes the frames that have already arrived.
     pub(in crate::node::peer) fn open(&mut self, net: &mut Net, handshake: &Handshake) {
         let link_id = self.mark_open(net, handshake);
-        if let Some(mac) = handshake.proof {
-            frame::put(self.link(link_id).out.tail(), 0, &Message::Proof { mac });
+        self.link(link_id).proofs.clone_from(&handshake.proofs);
+        if let Some(proofs) = &handshake.proofs {
+            frame::put(self.link(link_id).out.tail(), 0, &Message::Proof { mac: proofs.sent });
             self.to_flush.push(handshake.token);
         }
         self.send_watermark(link_id);

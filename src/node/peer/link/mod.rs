@@ -5,4 +5,5 @@ mod connect;
 mod epoch_change;
 mod peer_status;
 pub(in crate::node) mod peers;
+mod secrets;
 pub(in crate::node) mod state;

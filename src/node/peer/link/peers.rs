@@ -39,16 +39,18 @@ use crate::cluster::clock::SkewDetector;
 use crate::cluster::failure_detector;
 use crate::cluster::failure_detector::{DOWN_AFTER, FailureDetector, PING_INTERVAL};
 use crate::cluster::latency::{Latencies, Measured};
-use crate::node::peer::config::ClusterConfig;
+use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::log_messages;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::peer::membership::member_table::MemberTable;
 use crate::node::shared::logging::Logger;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
+use crate::rt::reload::Latest;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
 use crate::wire::protocol::{Message, RefusalReason};
+use crate::wire::secrets::Secrets;
 
 /// The time limit for connecting and completing the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,7 +66,9 @@ const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// One core's links to the other members, and what the core has learned about those members over the links.
 pub(crate) struct Peers {
     pub rt: Rt,
-    pub config: Rc<ClusterConfig>,
+    pub config: Rc<ClusterSettings>,
+    /// The cluster secrets that this core has applied.
+    pub(super) secrets: Option<Secrets>,
     /// The members according to the latest epoch that this core knows.
     pub member_table: MemberTable,
     /// The oldest epoch to which a request of this core can belong, as announced on its links.
@@ -138,7 +142,7 @@ pub(crate) enum NotSent {
 }
 
 impl Peers {
-    pub(crate) fn new(rt: &Rt, config: &Rc<ClusterConfig>, identity: &Rc<LocalIdentity>, logger: Logger) -> Peers {
+    pub(crate) fn new(rt: &Rt, config: &Rc<ClusterSettings>, identity: &Rc<LocalIdentity>, logger: Logger) -> Peers {
         let now = rt.now();
         let members = config.topology.members().len();
         Peers {
@@ -149,6 +153,7 @@ impl Peers {
             epoch_mismatch: Vec::new(),
             peers: (0..members).map(|at| Peer::new(at, now)).collect(),
             config: Rc::clone(config),
+            secrets: config.secrets.as_ref().map(Latest::get),
             identity: Rc::clone(identity),
             by_token: Map::default(),
             requests: Slab::new(),
@@ -509,6 +514,9 @@ impl Peers {
         // A response is accepted only on the connection on which its request was sent.
         let token = link.state.token();
         let Some(&request) = self.requests.get(id).filter(|request| Some(request.token) == token) else {
+            if let (Message::Proof { mac }, Some(proofs)) = (message, &mut link.proofs) {
+                proofs.received = Some(*mac);
+            }
             return;
         };
         self.requests.discard(id);

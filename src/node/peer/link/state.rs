@@ -19,10 +19,10 @@ use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
-use crate::wire::proof::Mac;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
+use crate::wire::secrets::LinkProofs;
 
 /// Identifies an outbound link by the peer and the peer's core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,8 @@ pub(in crate::node::peer) struct Link {
     /// The number of failures since the link was last opened. It determines the backoff and which address is tried
     /// next.
     pub failures: u32,
+    /// `None` unless the link is open and the cluster has a secret.
+    pub proofs: Option<Box<LinkProofs>>,
 }
 
 /// The connection state of a link.
@@ -127,8 +129,8 @@ pub(in crate::node::peer) struct Handshake {
     pub purged_ms: u64,
     /// True if the peer has accepted this node's data directory as a replacement for another.
     pub is_replacement: bool,
-    /// This node's proof of the secret, which is the first frame on the link.
-    pub proof: Option<Mac>,
+    /// The proofs of the secret. That of this node is the first frame on the link.
+    pub proofs: Option<Box<LinkProofs>>,
 }
 
 /// The kind of a request to a peer. It is returned with the response, so that the response can be dispatched.
@@ -286,6 +288,7 @@ impl Link {
             blocked: false,
             requests: 0,
             failures: 0,
+            proofs: None,
         }
     }
 

@@ -13,7 +13,8 @@ use crate::rt::net::Net;
 use crate::rt::tls::Binding;
 use crate::wire::hello::{Field, Hello};
 use crate::wire::proof::HandshakeContext;
-use crate::wire::{epochs, hello, key_groups};
+use crate::wire::secrets::{LinkProofs, Secrets};
+use crate::wire::{epochs, hello, key_groups, proof};
 
 impl Membership {
     /// Validates the header fields of another node's upgrade request. Returns the core that is to serve the connection,
@@ -32,7 +33,6 @@ impl Membership {
         let purged_ms = epochs::purged(pairs.iter().copied());
         let partitioner = key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
         let theirs = Hello::read_request(pairs).map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
-        let config = &*self.config;
         let identity = &*self.peers.identity;
         let core = if is_rpc { 0 } else { theirs.core % identity.cores };
         let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
@@ -51,7 +51,9 @@ impl Membership {
                 return Err(HandshakeRejection::TryLater(why.to_owned()));
             }
         }
-        let mut head = mine.answer_head(&theirs, identity.cores, identity.shards, config.secret_for(binding).as_ref());
+        let secrets = self.peers.secrets_for(binding);
+        let context = HandshakeContext::of(&theirs, &mine);
+        let mut head = mine.answer_head(&theirs, identity.cores, identity.shards, secrets.as_ref().map(Secrets::first));
         self.put_state(&mut head, theirs.from);
         if is_rpc {
             key_groups::put_partitioner(&mut head, self.partitioner_for(partitioner));
@@ -62,7 +64,7 @@ impl Membership {
             protocol_version,
             is_rpc,
             partitioner,
-            handshake: HandshakeContext::of(&theirs, &mine),
+            proofs: secrets.map(|secrets| Box::new(LinkProofs::new(proof::Role::Answerer, context, &secrets))),
             unsent: SendBuffer::new(head),
             input: Vec::new(),
         };

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use crate::base::member::NodeId;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
 use crate::cluster::placement::Placement;
-use crate::node::peer::config::ClusterConfig;
+use crate::node::peer::config::ClusterSettings;
 
 /// The latest epoch that this core knows, and the mapping between member names and node ids.
 pub(crate) struct MemberTable {
@@ -36,7 +36,7 @@ pub(crate) enum Role {
 
 impl Role {
     /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
-    pub(crate) fn of(config: &ClusterConfig, epoch: &Epoch, node: u128, is_rolled_back: bool) -> Role {
+    pub(crate) fn of(config: &ClusterSettings, epoch: &Epoch, node: u128, is_rolled_back: bool) -> Role {
         match epoch.member(config.own_name()) {
             _ if epoch.number == 0 && config.changes.waits => Role::Waiting,
             Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => Role::RolledBack,
@@ -48,7 +48,7 @@ impl Role {
 
 impl MemberTable {
     /// Creates the table for epoch 0, from the settings. `node` is the identity of this node's data directory.
-    pub(crate) fn new(config: &ClusterConfig, node: u128) -> MemberTable {
+    pub(crate) fn new(config: &ClusterSettings, node: u128) -> MemberTable {
         let epoch = Rc::new(config.first_epoch(0, |_| None));
         let mut table = MemberTable {
             names: epoch.members().map(|member| member.name.clone()).collect(),

@@ -23,7 +23,7 @@ use self::identities::KnownMembers;
 use self::member_table::Role;
 use self::members_file::MembersFile;
 use self::serving_state::ServingGate;
-use super::config::ClusterConfig;
+use super::config::ClusterSettings;
 use super::link::accept::LocalIdentity;
 use super::link::peers::Peers;
 use super::link::state::LinkEvent;
@@ -50,7 +50,7 @@ use crate::rt::net::{Net, Token};
 pub(crate) struct Membership {
     pub(super) rt: Rt,
     pub(super) logger: Logger,
-    pub config: Rc<ClusterConfig>,
+    pub config: Rc<ClusterSettings>,
     /// The placement by which requests are routed. It follows the epoch of the member table as soon as the joining
     /// nodes are connected.
     pub placement: Rc<Placement>,
@@ -91,7 +91,7 @@ pub(crate) struct Membership {
 impl Membership {
     pub(crate) fn new(
         rt: &Rt,
-        (config, default_level): (&Rc<ClusterConfig>, ConsistencyLevel),
+        (config, default_level): (&Rc<ClusterSettings>, ConsistencyLevel),
         identity: LocalIdentity,
         dir: &Path,
         logger: Logger,

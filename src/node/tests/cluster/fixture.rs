@@ -10,10 +10,11 @@ use std::time::Duration;
 use crate::base::member::NodeId;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::NodeConfig;
-use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
 use crate::node::tests::boot::{CoreResults, Log, PORT, config, init_disk, start, until_announced};
 use crate::node::tests::client::{Client, get, put, with_client};
 use crate::rt::Rt;
+use crate::rt::reload::Latest;
 use crate::rt::resolve::AddressCache;
 use crate::rt::sim::World;
 use crate::wire::proof::Secret;
@@ -159,7 +160,7 @@ impl TestCluster {
             config.store.memtable_bytes = 2 << 10;
             config.cache_bytes = 0;
         }
-        config.cluster = Some(ClusterConfig {
+        config.cluster = Some(ClusterSettings {
             topology: topology.expect("valid members"),
             me: NodeId(if waits { 0 } else { node }),
             addresses: setup.address_cache.clone(),
@@ -173,7 +174,7 @@ impl TestCluster {
                 heads_max: 8,
             },
             gc_grace: config.store.gc_grace,
-            secret: self.secret.clone(),
+            secrets: self.secret.clone().map(|secret| Latest::new(secret.into())),
             accept: setup.accept.borrow().clone(),
             changes: ReconfigOptions {
                 copies: self.replication_factor as u16,

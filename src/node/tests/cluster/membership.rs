@@ -3,6 +3,7 @@
 
 mod drain;
 mod injected_bugs;
+mod secrets;
 
 use std::path::PathBuf;
 use std::time::Duration;
