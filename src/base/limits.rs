@@ -116,12 +116,32 @@ pub const CLIENT_TOKENS_MAX: usize = 64;
 /// The maximum number of prefixes of one token, because each key of a request is compared with all of them. With more,
 /// the token file is refused.
 pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
+/// The maximum number of secrets in `CLUSTER_SECRET_FILE`, because a proof is compared with each.
+pub(crate) const CLUSTER_SECRETS_MAX: usize = 8;
+/// The highest `rate` of a token, in requests per second.
+pub(crate) const TOKEN_RATE_MAX: u64 = 10_000_000;
+/// A token with a rate can save up the allowance of this time.
+pub(crate) const TOKEN_RATE_BURST: Duration = Duration::from_secs(1);
+/// The number of items of a batch, a multi-get or a transaction that count as one request towards a rate.
+pub(crate) const TOKEN_RATE_ITEMS_PER_REQUEST: usize = 100;
 
 /// The maximum number of rules in `PREFIX_RULES_FILE`, because a scan may look at all of them. With more, the file is
 /// refused.
 pub(crate) const PREFIX_RULES_MAX: usize = 1024;
 /// The maximum number of rules with `max-size`. Each takes memory, and all sizes must fit into one member's status.
 pub(crate) const SIZE_LIMITS_MAX: usize = 256;
+/// A core counts the size of a prefix exactly up to this many rows, and samples the rows beyond that.
+pub(crate) const SIZE_EXACT_ROWS_MAX: usize = 2048;
+/// A prefix at its size limit has at least this many sampled rows, which gives a standard error of 1.6 %.
+pub(crate) const SIZE_SAMPLE_ROWS_MIN: usize = 4096;
+/// The most sampled rows of one prefix on one core. Only a prefix far above its limit has that many.
+pub(crate) const SIZE_SAMPLE_ROWS_MAX: usize = 4 * SIZE_SAMPLE_ROWS_MIN;
+/// The share of a core's time that the reads for size limits may take, in percent.
+pub(crate) const SIZE_READ_PERCENT_MAX: u32 = 3;
+/// For this long after a start, those reads may take half of the time, because no limit holds without them.
+pub(crate) const SIZE_STARTUP_TIME: Duration = Duration::from_secs(5);
+/// The interval at which cores and members report the sizes of prefixes.
+pub(crate) const SIZE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.
@@ -393,6 +413,10 @@ pub const BACKUPS_MAX: usize = 256;
 /// The maximum length of a `BACKUP` file that commands read, which is enough to list millions of files. With a longer
 /// file, the backup counts as damaged.
 pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
+/// The most characters of a member's name that its folder in a backup has. The folder must fit into a tar header.
+pub(crate) const BACKUP_FOLDER_CHARS_MAX: usize = 140;
+/// The maximum length of the `BACKUPSET` in a stream.
+pub(crate) const BACKUP_SET_BYTES_MAX: u64 = 1 << 20;
 /// The longest time between the backups of two members that count as one backup of their cluster. Members that are
 /// restored from backups further apart get a warning in the status.
 pub(crate) const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
@@ -453,6 +477,8 @@ const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 const _: () = assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
+// The sizes of all prefixes fit a member's status. Each takes two numbers and a boolean.
+const _: () = assert!(SIZE_LIMITS_MAX * 56 <= MEMBER_STATUS_BYTES_MAX);
 // A row of the maximum length fits a frame.
 const _: () = assert!(STORED_VALUE_BYTES_MAX <= ROW_VALUE_BYTES_MAX);
 const _: () = assert!(ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);

@@ -29,6 +29,7 @@ mod relisted;
 mod repair;
 mod reshard;
 mod retries;
+mod sharing;
 mod six_nodes;
 mod startup;
 mod tls;

@@ -4,11 +4,14 @@
 //! see are defined in [`super::metrics`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
+use super::prefix_usage::PrefixUsage;
 use super::repair_status::RepairStatus;
+use super::token_counters::{TokenCounters, TokenCounts};
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
 use crate::cluster::latency::LatencyReport;
@@ -54,6 +57,9 @@ pub(crate) struct Counters {
     reads: Cell<LatencyHistogram>,
     /// By [`WorkClass`].
     busy: [Cell<Duration>; WORK_CLASSES],
+    /// The prefixes that have a size limit. Only core 0 has them.
+    pub prefixes: RefCell<Vec<PrefixUsage>>,
+    pub tokens: TokenCounters,
 }
 
 impl Default for Counters {
@@ -63,6 +69,8 @@ impl Default for Counters {
             writes: RefCell::default(),
             reads: Cell::default(),
             busy: Default::default(),
+            prefixes: RefCell::default(),
+            tokens: TokenCounters::default(),
         }
     }
 }
@@ -115,6 +123,8 @@ impl Counters {
             busy: self.busy.each_ref().map(Cell::get),
             peers: Vec::new(),
             repair: None,
+            prefixes: self.prefixes.borrow().clone(),
+            tokens: self.tokens.by_name(),
         }
     }
 }
@@ -135,6 +145,9 @@ pub(crate) struct Snapshot {
     pub peers: Vec<LatencyReport>,
     /// `None` without anti-entropy.
     pub repair: Option<RepairStatus>,
+    pub prefixes: Vec<PrefixUsage>,
+    /// The requests by the name of their token.
+    pub tokens: BTreeMap<String, TokenCounts>,
 }
 
 impl Snapshot {
@@ -169,6 +182,10 @@ impl Snapshot {
         }
         for (mine, theirs) in self.busy.iter_mut().zip(other.busy) {
             *mine += theirs;
+        }
+        self.prefixes.extend_from_slice(&other.prefixes);
+        for (name, counts) in &other.tokens {
+            self.tokens.entry(name.clone()).or_default().merge(*counts);
         }
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);

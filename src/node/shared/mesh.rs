@@ -12,6 +12,7 @@ use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
 use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
+use super::prefix_usage::SizeMessage;
 use super::purge_status::PurgeMessage;
 use super::send_buffer::SendBuffer;
 use super::top::Top;
@@ -26,6 +27,7 @@ use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
+use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
@@ -37,7 +39,7 @@ use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
-use crate::wire::proof::HandshakeContext;
+use crate::wire::secrets::LinkProofs;
 
 /// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
 pub struct Msg(pub(crate) MsgKind);
@@ -65,6 +67,7 @@ pub(crate) enum MsgKind {
     /// From core 0: the state of rollback detection.
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),
+    Sizes(SizeMessage),
     /// An operator has requested a full anti-entropy pass.
     BeginFullPass,
     /// The sender's current view of the cluster.
@@ -99,6 +102,8 @@ pub(crate) enum CoreRequest {
     Snapshot,
     /// Return the busiest keys and clients of the receiving core.
     Top,
+    /// To core 0: report the sizes of the limited prefixes in these slices.
+    Sizes(Box<Slices>),
     /// To core 0: describe the cluster.
     ClusterStatus,
     /// To core 0: start a membership change or, with `None`, cancel the one in progress.
@@ -365,8 +370,8 @@ pub(crate) struct InboundPeer {
     pub is_rpc: bool,
     /// The partitioner of the caller, if the connection carries an RPC.
     pub partitioner: Partitioner,
-    /// The nonces and ids of the handshake.
-    pub handshake: HandshakeContext,
+    /// `None` if the cluster has no secret.
+    pub proofs: Option<Box<LinkProofs>>,
     /// The unsent output, which begins with the `101` response. Later replies are appended.
     pub unsent: SendBuffer,
     /// Received bytes that have not been processed, at first those that followed the upgrade request.

@@ -70,29 +70,18 @@ pub(crate) enum Message<'a> {
     /// The heartbeat, which also requests the responder's wall clock.
     Ping,
     /// Stores the rows durably. A row that is older than the stored one has no effect.
-    Write {
-        rows: SmallList<Row<'a>>,
-    },
+    Write { rows: SmallList<Row<'a>> },
     /// Requests the row of a key. The reply is `Digest` if `digest_only` is set, and `Got` otherwise.
-    Read {
-        key: &'a [u8],
-        digest_only: bool,
-    },
+    Read { key: &'a [u8], digest_only: bool },
     /// Requests one page of a shard's rows.
     Scan(Scan<'a>),
     /// Proves that the initiator knows the cluster secret. It is the first frame after the handshake, and has no reply.
-    Proof {
-        mac: Mac,
-    },
+    /// Either node sends another when its first secret changes.
+    Proof { mac: Mac },
     /// Compares a key range for anti-entropy, without the rows whose timestamp is less than `since`.
-    Compare {
-        compare: Compare<'a>,
-        since: u64,
-    },
+    Compare { compare: Compare<'a>, since: u64 },
     /// Requests the timeline of a shard.
-    TimelineRequest {
-        shard: u16,
-    },
+    TimelineRequest { shard: u16 },
 
     /// The reply to `Ping`, with the responder's wall clock and the bootstrap state of both nodes.
     Pong {
@@ -105,18 +94,11 @@ pub(crate) enum Message<'a> {
     /// All rows of the request are on stable storage.
     Written,
     /// The request was not carried out, or its outcome is unknown.
-    Refused {
-        why: RefusalReason,
-    },
+    Refused { why: RefusalReason },
     /// The row of a key, or `None` if the key was never written or its tombstone has been purged.
-    Got {
-        entry: Option<Entry<'a>>,
-    },
+    Got { entry: Option<Entry<'a>> },
     /// The version and the checksum ([`sum`]) of the row that `Got` would contain.
-    Digest {
-        version: Version,
-        sum: u32,
-    },
+    Digest { version: Version, sum: u32 },
     /// Rows in key order. The next page begins strictly after `resume`, which is `None` if the shard has no more rows
     /// in the range.
     Page {
@@ -130,13 +112,11 @@ pub(crate) enum Message<'a> {
     Same,
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
-    KeyVersions {
-        key_versions: Vec<KeyVersion>,
-        resume: Option<&'a [u8]>,
-    },
+    KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
     /// The reply to `TimelineRequest`.
     Timeline(Timeline),
 
+    /// A message that moves history, or refuses a read of the past.
     History(HistoryMessage),
     /// A message of compare-and-set or of majority reads and writes.
     Paxos(PaxosMessage<'a>),

@@ -1,15 +1,16 @@
-//! The files of settings, tokens and prefix rules. Settings are only parsed: no path or host in them is used.
+//! The files of settings, tokens, secrets and prefix rules. Settings are only parsed: no path or host in them is used.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 use super::{Case, scratch};
 use crate::cli::config::settings::SETTINGS;
-use crate::cli::config::{Settings, load, prefix_rules, tokens};
+use crate::cli::config::{Settings, load, prefix_rules, secrets, tokens};
 
 pub(super) const SETTINGS_FILE: Case = Case::new(setting_seeds, settings);
 pub(super) const TOKENS: Case = Case::new(|| in_both_encodings(TOKEN_LINES), token_file);
 pub(super) const RULES: Case = Case::new(|| in_both_encodings(RULE_LINES), rule_file);
+pub(super) const SECRETS: Case = Case::new(|| in_both_encodings(TOKEN_LINES), secret_file);
 
 /// The syntax of the file, and values for the settings that have a syntax but no default.
 const SETTING_LINES: &str = r#"export KVSTORE_PEERS=a:1,http://b.example:2/,[::1]:3 # comment
@@ -21,7 +22,7 @@ NET_HOST_NAMES=bücher.example,a.
 CORS_ORIGINS=https://bücher.example:443,http://[::1]:80
 NET_PROT=1"#;
 const TOKEN_LINES: &str =
-    "0123456789abcdef0123456789abcdef name=billing prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
+    "0123456789abcdef0123456789abcdef name=ci rate=5 prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
 const RULE_LINES: &str =
     "# comment\nprefix=a%25/ ttl=30d consistency=quorum max-size=1GB\r\nprefix=a%25/b ttl=none history=7d # comment\n";
 
@@ -64,4 +65,9 @@ fn token_file(input: &[u8]) {
 fn rule_file(input: &[u8]) {
     let prefix_rules_file = Some(private_file(input));
     prefix_rules::load(&Settings { prefix_rules_file, ..Settings::default() }).ok();
+}
+
+fn secret_file(input: &[u8]) {
+    let cluster_secret_file = Some(private_file(input));
+    secrets::load(&Settings { cluster_secret_file, ..Settings::default() }).ok();
 }

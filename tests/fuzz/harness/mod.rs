@@ -29,12 +29,13 @@ pub const STORED: Target = Target(&[
     shard::OPEN,
     shard::SALVAGE,
     archive::ARCHIVE,
+    archive::STREAM,
     archive::LABEL_FILE,
     history::INDEX,
     history::KEY,
 ]);
 pub const TEXT: Target =
-    Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES, history::TIMES]);
+    Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES, config::SECRETS, history::TIMES]);
 
 /// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
 const MEMORY_PER_BYTE_MAX: usize = 256;

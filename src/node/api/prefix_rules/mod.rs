@@ -11,6 +11,7 @@ use crate::base::history::windows::Windows;
 use crate::base::quote::quoted;
 
 mod apply;
+pub(super) mod size_check;
 
 /// The defaults for some keys. `Rule::default()` changes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use self::write_options::{KEEP_IN_BATCH, WriteOptions};
 use super::auth::access_policy;
 use super::auth::access_policy::AccessPolicy;
 use super::auth::scope::Scope;
-use super::auth::tokens::Right;
+use super::auth::tokens::{Grant, Right};
 use super::response::error::ApiError;
 use super::response::row_format::RowFormat;
 use super::ui;
@@ -76,12 +76,20 @@ enum DecodedHead<'a> {
 /// What decoding finds out about a request's token and route.
 #[derive(Default)]
 pub(crate) struct Caller<'p> {
-    /// The name of the token, or nothing.
-    pub name: &'p str,
+    /// The token, if it is known and the route needs one.
+    pub grant: Option<&'p Grant>,
     /// The path of the route, or nothing.
     pub route: &'static [u8],
     /// The prefixes of the token, if it has any and the route needs a token.
     scope: Option<&'p Scope>,
+}
+
+impl Caller<'_> {
+    /// Returns the name of the token, or nothing.
+    #[inline]
+    pub(crate) fn name(&self) -> &str {
+        self.grant.map_or("", |grant| &grant.name)
+    }
 }
 
 /// A body length that is allowed after any head. [`body_limit`] never returns less.
@@ -142,6 +150,9 @@ fn decode_allowed<'a>(
         if let Op::TerraformState(request) = op {
             // A token for `a/` may use the state `a/lock`, but neither see nor release `a.lock`.
             request.locks.retain(|lock| scope.check(lock.key.as_bytes()).is_ok());
+        }
+        if let Op::Metrics { scope: shown, .. } = op {
+            *shown = Some(Box::new(scope.clone()));
         }
         scope_check::check(scope, op)?;
     }
@@ -245,7 +256,11 @@ fn check_access<'p>(
     let route = route_of(request.path);
     caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
-        caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.name)?;
+        match policy.tokens.identify(request.authorization, needed, &mut caller.grant) {
+            Ok(scope) => caller.scope = scope,
+            Err(_) if backup_query::is_allowed_download(caller.grant, route, request) => {}
+            Err(bad) => return Err(bad.into()),
+        }
     }
     query::check(request.query)?;
     match route {
@@ -348,7 +363,9 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 /// Decodes a request to one of the less frequently used endpoints.
 fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     let op = match (route.target, request.method) {
-        (Target::Metrics, Method::Get | Method::Head) => Op::Metrics { prometheus: wants_prometheus(request)? },
+        (Target::Metrics, Method::Get | Method::Head) => {
+            Op::Metrics { prometheus: wants_prometheus(request)?, scope: None }
+        }
         (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
         (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
         (Target::Cluster, Method::Post) => {

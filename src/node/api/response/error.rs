@@ -7,6 +7,8 @@ use crate::base::condition::transaction::Declined;
 use crate::base::limits::{
     BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX, TRANSACTION_READ_BYTES_MAX,
 };
+use crate::base::quote::quoted;
+use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
@@ -21,6 +23,7 @@ use crate::node::coordinator::outcome::{Denied, PartialBatch};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
 use crate::node::shared::backup_files::BackupError;
 use crate::node::shared::mesh::{Failure, FreeSpace};
+use crate::node::shared::prefix_usage::PrefixUsage;
 
 const FOREIGN_HOST: &str =
     "this Host is not a name of this node; use localhost, an IP address or a name it was started with (-host-names)";
@@ -128,6 +131,13 @@ pub(crate) enum ApiError {
     Unencrypted,
     Token(BadToken),
     OutsideScope(OutsideScope),
+    /// The request writes a value below a prefix that is beyond its size limit.
+    QuotaExceeded(Box<PrefixUsage>),
+    /// The token has no allowance for the next `seconds`.
+    RateLimited {
+        per_second: u64,
+        seconds: u64,
+    },
     Store(Failure),
     /// The key's row has refused a conditional write.
     Rejected {
@@ -482,6 +492,23 @@ fn too_many_keys(error: &ApiError) -> Cow<'static, str> {
     format!("one request reads up to {limit}; ask for fewer keys").into()
 }
 
+fn describe_quota(usage: &PrefixUsage) -> (Status, &'static str, Cow<'static, str>) {
+    let text = format!(
+        "the prefix {} holds about {}, and its limit is {}; delete something there, or raise its max-size; \
+         nothing was done; outcome: not_applied",
+        quoted(usage.prefix.as_bytes()),
+        show_bytes(usage.used_bytes),
+        show_bytes(usage.max_bytes)
+    );
+    (Status::InsufficientStorage, "quota_exceeded", text.into())
+}
+
+fn describe_rate(per_second: u64) -> (Status, &'static str, Cow<'static, str>) {
+    let text =
+        format!("this token is beyond its rate of {per_second} a second; nothing was done; outcome: not_applied");
+    (Status::TooManyRequests, "rate_limited", text.into())
+}
+
 fn describe_wrong_method(allow: &str) -> (Status, &'static str, Cow<'static, str>) {
     let text = format!("method not allowed; allowed: {allow}");
     (Status::MethodNotAllowed, "method_not_allowed", text.into())
@@ -556,6 +583,8 @@ impl ApiError {
             ApiError::ForeignHost => (misdirected, "foreign_host", FOREIGN_HOST.into()),
             ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
             ApiError::Token(bad) => bad.describe(),
+            ApiError::QuotaExceeded(usage) => describe_quota(usage),
+            ApiError::RateLimited { per_second, .. } => describe_rate(*per_second),
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::Declined(declined) => describe_declined(declined),
@@ -625,6 +654,8 @@ impl ApiError {
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Rejected { .. }
             | ApiError::Declined(_)
+            | ApiError::QuotaExceeded(_)
+            | ApiError::RateLimited { .. }
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }
@@ -639,7 +670,15 @@ impl ApiError {
         }
     }
 
-    /// Returns true if the client should retry soon, in which case the response has `Retry-After`.
+    /// Returns the value of the `Retry-After` field, if the response has one.
+    pub(crate) fn retry_after(&self) -> Option<Cow<'static, str>> {
+        match self {
+            ApiError::RateLimited { seconds, .. } => Some(seconds.to_string().into()),
+            _ => self.is_overload().then_some("1".into()),
+        }
+    }
+
+    /// Returns true if the node is overloaded, so that the client should retry soon.
     pub(crate) fn is_overload(&self) -> bool {
         if let ApiError::PartialDeletion { cause, .. } = self {
             return cause.is_overload();
