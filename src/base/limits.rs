@@ -300,6 +300,8 @@ pub(crate) const HISTORY_FREE_DIVISOR: u64 = 5;
 pub(crate) const DISPLACED_PAGE_BYTES: usize = 1 << 20;
 /// Such a page also ends after this many keys or rows have been examined.
 pub(crate) const DISPLACED_PAGE_ROWS: usize = 8192;
+/// The longest list of checksums that is read from a backup stream, which is enough for two million files.
+pub(crate) const BACKUP_CHECKSUM_BYTES_MAX: usize = 256 << 20;
 /// The default of `REPAIR_FULL_INTERVAL`.
 pub(crate) const REPAIR_FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The maximum number of members that a warning about tombstone purging names. Further members are only counted.

@@ -42,7 +42,10 @@ fn parse(bytes: &[u8]) -> Result<Vec<Secret>, (usize, String)> {
         if plain.is_empty() {
             continue;
         }
-        let text = unquoted(line).or_else(|| unquoted(plain)).unwrap_or_else(|| plain.to_owned());
+        let text = match unquoted(line).or_else(|| unquoted(plain)) {
+            None if plain.starts_with(['"', '\'']) => return Err((number, "has no closing quote".to_owned())),
+            text => text.unwrap_or_else(|| plain.to_owned()),
+        };
         if text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
             return Err((number, "is not text".to_owned()));
         }
@@ -68,6 +71,7 @@ mod tests {
             (&b"short # with a long comment"[..], 4, "shorter"),
             (b"\"0123456789abcde\" # old", 4, "shorter"),
             (b"0123456789abcdef\xff", 4, "not text"),
+            (b"\"0123456789abcdef", 4, "closing quote"),
             (many.as_bytes(), 3 + CLUSTER_SECRETS_MAX, "limit"),
         ] {
             let (number, why) = parse(&[good.as_bytes(), rest].concat()).unwrap_err();

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal};
 use std::path::Path;
 
 use super::{CHECKSUMS, Checksums};
-use crate::base::limits::{BACKUP_PIECE_BYTES, BACKUP_SET_BYTES_MAX};
+use crate::base::limits::{BACKUP_CHECKSUM_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_SET_BYTES_MAX};
 use crate::cli::StartError;
 use crate::cli::backups::set::{self, BackupSet};
 use crate::cli::backups::tar_reader::{Piece, TarReader, invalid};
@@ -64,6 +64,9 @@ impl<R: BufRead> StreamReader<R> {
             let (path, bytes) = self.next_header()?;
             if path == CHECKSUMS {
                 return self.finish(bytes);
+            }
+            if self.checksums.lines.len() > BACKUP_CHECKSUM_BYTES_MAX {
+                return Err(invalid("it has more files than a backup can"));
             }
             visit(&Piece::Begin { path, bytes })?;
             self.rest_of_file(&mut visit)?;
