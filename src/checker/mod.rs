@@ -7,7 +7,7 @@
 //!
 //! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check,
 //! [`linearizability`]. So have keys with increments and changes of expiry, in `counters`, and keys with
-//! transactions, in `transactions`.
+//! transactions, in `transactions`. `past` checks reads with `at=`.
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
@@ -22,6 +22,7 @@ pub mod listing;
 pub mod live;
 pub(crate) mod local_quorum;
 mod order_graph;
+pub(crate) mod past;
 pub mod record;
 pub mod request;
 pub mod response;

@@ -11,6 +11,7 @@ use super::connection::Connection;
 use super::excuses::Excuse;
 use super::plan::Plan;
 use super::recorder::Recorder;
+use crate::base::history::read_time::ReadTime;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::rt::Rt;
@@ -73,6 +74,11 @@ impl ConditionalClient {
     /// Returns the `X-KV-Cursor` of the last response.
     pub(super) fn cursor(&self) -> Option<&str> {
         self.connection.cursor.as_deref()
+    }
+
+    /// Returns the `X-KV-At` of the last response.
+    pub(super) fn read_time(&self) -> Option<ReadTime> {
+        self.connection.read_time
     }
 
     /// Waits for the next burst. All clients begin their bursts at the same instants, so that their requests conflict

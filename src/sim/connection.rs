@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::cluster;
 use super::recorder::Recorder;
+use crate::base::history::read_time::ReadTime;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::http::client::{self, ParsedResponse, ResponseParser};
@@ -24,6 +25,8 @@ pub(super) struct Connection {
     socket: Option<Socket>,
     /// The `X-KV-Cursor` of the last response.
     pub(super) cursor: Option<String>,
+    /// The `X-KV-At` of the last response.
+    pub(super) read_time: Option<ReadTime>,
 }
 
 /// An open socket to a node, with the state of its response parser.
@@ -45,6 +48,7 @@ impl Connection {
             net: rt.net(&[]).expect("a simulated client gets its sockets"),
             socket: None,
             cursor: None,
+            read_time: None,
         }
     }
 
@@ -174,7 +178,7 @@ impl Connection {
             break;
         }
         while replies.len() < expected {
-            let Some((reply, keep_alive)) = socket.next(&mut self.cursor) else {
+            let Some((reply, keep_alive)) = socket.next(&mut self.cursor, &mut self.read_time) else {
                 break;
             };
             broken |= !keep_alive;
@@ -226,8 +230,8 @@ enum PollResult {
 }
 
 impl Socket {
-    /// Returns the next reply, and whether the connection stays open after it. Stores its cursor in `cursor`.
-    fn next(&mut self, cursor: &mut Option<String>) -> Option<(Reply, bool)> {
+    /// Returns the next reply, and whether the connection stays open after it. Stores its cursor and its time.
+    fn next(&mut self, cursor: &mut Option<String>, read_time: &mut Option<ReadTime>) -> Option<(Reply, bool)> {
         let (next, consumed) = match self.parser.next(&self.input, Method::Get) {
             ParsedResponse::NeedMore { consumed } => (None, consumed),
             ParsedResponse::Interim { consumed } => {
@@ -237,6 +241,7 @@ impl Socket {
             ParsedResponse::Answer { answer, consumed } => {
                 let field = answer.field("X-KV-Cursor");
                 *cursor = field.map(|value| String::from_utf8_lossy(value).into_owned());
+                *read_time = answer.field("X-KV-At").and_then(ReadTime::parse);
                 (Some((Reply::from(&answer), answer.keep_alive)), consumed)
             }
             ParsedResponse::Bad { text } => (Some((Reply::Nonsense(text.to_owned()), false)), 0),

@@ -28,6 +28,7 @@ mod key_groups;
 mod local_quorum;
 mod nemesis;
 mod operator;
+mod past_client;
 pub mod plan;
 mod prefix_client;
 mod recorder;
@@ -92,7 +93,7 @@ const SCRUB_WAIT: Duration = Duration::from_secs(60);
 pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     let (plan, variation) = variation::draw(seed);
     if large_data::is_selected(seed) {
-        large_data::run(&plan)?;
+        large_data::run(&plan, variation.history)?;
     }
     run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())
 }
@@ -135,7 +136,8 @@ fn check_run(
     let checked = history::check_with_zones(&recorder.records(), &plan.rules(), &zone_of)
         .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()))
         .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()))
-        .and_then(|()| transaction_client::check(plan, recorder));
+        .and_then(|()| transaction_client::check(plan, recorder))
+        .and_then(|()| past_client::check(plan, recorder));
     let mut report = recorder.counts();
     report.rotten = cluster.rotten_reads();
     report.trace = cluster.world.trace();
@@ -171,6 +173,7 @@ fn run_phases(
     cas_client::start(cluster, plan, recorder);
     counter_client::start(cluster, plan, recorder);
     transaction_client::start(cluster, plan, recorder, added.transaction_clients);
+    past_client::start(cluster, plan, recorder);
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
@@ -188,6 +191,8 @@ fn run_phases(
     advance(cluster, CONVERGENCE_WAIT)?;
     until_all_serve(cluster)?;
     audit_keys(cluster, plan, added.transaction_clients, recorder)?;
+    past_client::audit(cluster, plan, recorder);
+    until_idle(cluster, recorder, |_| {})?;
     if let Some(directories) = directories {
         prefix_client::audit(cluster, plan, recorder, Workload::SMALL, directories);
         until_idle(cluster, recorder, |_| {})?;
@@ -206,7 +211,7 @@ fn run_phases(
         restore::run(cluster, plan, added.transaction_clients, recorder, &set)?;
     }
     if plan.has_shortage() {
-        scenarios::exhaustion::run(plan, recorder)?;
+        scenarios::exhaustion::run(plan, cluster.variation().history, recorder)?;
     }
     Ok(())
 }

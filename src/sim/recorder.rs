@@ -12,6 +12,7 @@ use crate::base::time::Instant;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::history::{Outcome, Record};
 use crate::checker::linearizability::{Call, CallResult};
+use crate::checker::past::PastCalls;
 use crate::checker::transactions::call as transaction;
 
 /// The number of steps in a failure report.
@@ -32,6 +33,7 @@ pub(super) struct Recorder {
     pub(super) counter_calls: RefCell<Vec<CounterCall>>,
     /// The history of each group of keys with transactions, by its first key.
     pub(super) transaction_calls: RefCell<BTreeMap<u16, Vec<transaction::Call>>>,
+    pub(super) past_calls: RefCell<PastCalls>,
     steps: RefCell<Vec<Step>>,
     counts: RefCell<Report>,
     violation: RefCell<Option<Violation>>,

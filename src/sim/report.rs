@@ -31,6 +31,16 @@ pub struct Report {
     pub multi_gets: u64,
     /// Deletions of a prefix that were completed.
     pub prefix_deletions: u64,
+    /// Reads of the past that were answered. All pages of a scan count as one.
+    pub past_answered: u64,
+    /// Reads of the past that were refused for missing history or a wrong clock.
+    pub past_refused: u64,
+    /// Reads of the past that got another error or no response.
+    pub past_failed: u64,
+    /// Rows of the past that only a preempted attempt of a write explains.
+    pub excused_preempted_attempt: u64,
+    /// Reads of the past whose keys were checked one by one, because of wrong clocks or older members.
+    pub excused_unordered_keys: u64,
     /// Reads that got an error or no response.
     pub unread: u64,
     /// Reads of a single replica that must have received all its hints.
@@ -123,6 +133,11 @@ impl Report {
         self.listings += other.listings;
         self.multi_gets += other.multi_gets;
         self.prefix_deletions += other.prefix_deletions;
+        self.past_answered += other.past_answered;
+        self.past_refused += other.past_refused;
+        self.past_failed += other.past_failed;
+        self.excused_preempted_attempt += other.excused_preempted_attempt;
+        self.excused_unordered_keys += other.excused_unordered_keys;
         self.unread += other.unread;
         self.healed += other.healed;
         self.cuts += other.cuts;

@@ -67,7 +67,7 @@ pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
 }
 
 /// Returns `None` if the clocks may differ so much that nothing is guaranteed about expiry.
-fn clocks(plan: &Plan) -> Option<Clocks> {
+pub(super) fn clocks(plan: &Plan) -> Option<Clocks> {
     let skew_ms = plan.skew_ms_max().unsigned_abs() + CLOCK_LAG_MS;
     let origin_ms = wall_ms_at(Instant::default());
     (Duration::from_millis(skew_ms) <= CLOCK_SKEW_MAX / 2).then_some(Clocks { origin_ms, skew_ms })

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use super::nemesis::action::{self, AddedFault, FaultAction};
+use super::past_client::retention::Retention;
 use super::plan::{NODES_MAX, Plan};
 use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
+use crate::rt::reload::Latest;
 use crate::rt::sim::net::SOCKET_BYTES;
 
 /// How a run departs from its plan. The default changes nothing.
@@ -19,6 +21,7 @@ pub(super) struct Variation {
     pub(super) faults_added: Vec<AddedFault>,
     /// True if a file of each shard is damaged where the plan would flip one bit on a stopped node.
     pub(super) damages_files: bool,
+    pub(super) history: Option<Retention>,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -110,6 +113,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
         damages_files: rng.u8(..3) > 0,
+        history: Retention::draw(&plan),
     };
     (plan, variation)
 }
@@ -121,16 +125,18 @@ fn subset<T>(rng: &mut fastrand::Rng, percents: [u8; 3], items: impl IntoIterato
 }
 
 impl Variation {
-    pub(super) fn for_large_data() -> Variation {
+    pub(super) fn for_large_data(history: Option<Retention>) -> Variation {
         Variation {
             shrunk: vec![Limit::ExpiryIndex, Limit::MaintenanceIntervals],
             faults_added: vec![AddedFault::Compact],
+            history,
             ..Variation::default()
         }
     }
 
-    /// Shrinks the limits of a node that has been started `starts` times before.
+    /// Sets the history and the limits of a node that has been started `starts` times before.
     pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
+        config.prefix_rules = self.history.map(|retention| Latest::new(retention.rules()));
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
         for limit in self.shrunk.iter().chain(overloading) {
             limit.shrink(config, starts);

@@ -39,11 +39,22 @@ fn verify_runs_through_the_crash_and_restart_of_a_node() {
     }
 }
 
-/// A node is killed once the accounts have changed again, so that it dies amid transactions.
 #[test]
 #[ignore = "long run"]
 fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
-    let mut cluster = ThreeNodes::start(&[]);
+    assert!(!verify_bank_amid_kills(&[]).contains("paged scans"));
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_total_of_a_bank_holds_in_paged_scans_of_the_past_while_nodes_are_killed() {
+    assert!(verify_bank_amid_kills(&[("HISTORY", "1h")]).contains(" paged scans of their past checked\n"));
+}
+
+/// Returns the output of `verify`. A node is killed once the accounts have changed again, so that it dies amid
+/// transactions.
+fn verify_bank_amid_kills(settings: &[(&str, &str)]) -> String {
+    let mut cluster = ThreeNodes::start(settings);
     let dir = scratch();
     let mut child = command(dir.path())
         .args(["verify", "-duration", "6s", "-c", "4", "-transactions"])
@@ -71,6 +82,7 @@ fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
     assert_eq!(ended.status.code(), Some(0));
     assert!(text.contains(" snapshots of their accounts checked\n"));
     assert_eq!(get(cluster.node(2), "/scan?r=3"), (200, "{}\n".to_owned()));
+    text.into_owned()
 }
 
 #[test]

@@ -74,7 +74,7 @@ impl DisplacedPage {
 impl Entry<'_> {
     /// Returns the time at which the row begins, which is normally its visible version.
     pub(crate) fn begin(&self) -> Version {
-        if !self.version.has_meta() || bugs::is_active(Bug::PastByStoredVersion) {
+        if !self.version.has_meta() {
             return self.version;
         }
         let (meta, _) = self.metadata();

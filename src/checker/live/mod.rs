@@ -10,6 +10,7 @@
 mod convergence;
 mod members;
 pub(crate) mod observations;
+mod past_bank;
 mod plan;
 pub(crate) mod summary;
 mod timed_client;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 pub(crate) use self::convergence::{Convergence, await_convergence, delete_keys};
 pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
+use self::past_bank::PastBank;
 pub use self::plan::Plan;
 pub use self::summary::{is_checkable, summary};
 use self::timed_client::TimedClient;
@@ -37,6 +39,7 @@ use super::transactions::bank;
 use super::transactions::call::{CallResult, Operation};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::VERIFY_RECORDS_MAX;
+use crate::base::version::Version;
 pub use crate::remote::Server as Node;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{Clock, threads, wall_ms};
@@ -63,6 +66,8 @@ enum ClientEvent {
     Called(Call),
     Counted(CounterCall),
     Transacted(Operation, CallResult),
+    /// The balances of the bank at an earlier time.
+    Paged(Version, Vec<i64>),
     /// A member runs a version without increments.
     NeedsUpgrade,
     /// See [`timed_client::TimedReply::refusal`].
@@ -105,6 +110,7 @@ pub(crate) fn run_clients(
         ClientEvent::Transacted(operation, result) => {
             observations.bank.get_or_insert_default().add(&operation, &result);
         }
+        ClientEvent::Paged(at, balances) => observations.bank.get_or_insert_default().add_past(at, &balances),
         ClientEvent::NeedsUpgrade => observations.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
         ClientEvent::Refused(why) => {
@@ -138,9 +144,13 @@ fn client(
     let mut cas_workload = CasWorkload::new(number, plan.seed, encoding.clone());
     let nodes = zones.map_or(nodes, |zones| zones.nodes_of(number));
     let mut node = id % nodes.len();
+    let mut past_bank = PastBank::default();
     let start = clock.now();
     loop {
         let elapsed = clock.now() - start;
+        if past_bank.is_due(clock.now()) || elapsed >= plan.duration {
+            past_bank.read(&mut http, &nodes[node], &encoding.keys).into_iter().for_each(notify);
+        }
         if is_over() || elapsed >= plan.duration {
             return Ok(());
         }
@@ -170,8 +180,9 @@ fn client(
             node = client.rng.usize(..nodes.len());
             http.sleep(FAILURE_PAUSE)?;
         } else if workloads.transactions && client.rng.u8(..3) == 0 {
-            let op = bank::draw(&mut client.rng);
-            notify(run_bank_op(op, &mut http, &nodes[node], &encoding.keys));
+            let event = run_bank_op(bank::draw(&mut client.rng), &mut http, &nodes[node], &encoding.keys);
+            past_bank.observe(&event, clock.now());
+            notify(event);
         } else if workloads.conditions && client.rng.bool() {
             let key = (plan.contended_at(elapsed), new_value());
             notify(run_cas_op(&mut cas_workload, &mut http, &nodes[node], key));

@@ -30,6 +30,8 @@ pub(super) struct TimedReply {
     pub(super) invoke: Instant,
     pub(super) complete: Instant,
     pub(super) reply: Reply,
+    /// The key at which a scan continues, encoded for a query.
+    pub(super) next: Option<String>,
 }
 
 impl<'p> TimedClient<'p> {
@@ -54,8 +56,9 @@ impl<'p> TimedClient<'p> {
     pub(super) fn send(&mut self, node: &Node, request: Request) -> TimedReply {
         let request = request.with("Authorization", self.authorization);
         let invoke = self.clock.now();
-        let reply = self.connection.send(node, &request, REQUEST_TIMEOUT).into();
-        TimedReply { invoke, complete: self.clock.now(), reply }
+        let response = self.connection.send(node, &request, REQUEST_TIMEOUT);
+        let next = response.as_ref().ok().and_then(|response| response.next.clone());
+        TimedReply { invoke, complete: self.clock.now(), reply: response.into(), next }
     }
 
     pub(super) fn sleep(&mut self, pause: Duration) -> io::Result<()> {

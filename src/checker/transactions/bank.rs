@@ -8,6 +8,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::call::{Action, CallResult, Operation};
+use crate::base::version::Version;
 use crate::checker::response::Reply;
 
 /// The keys of the accounts, which follow those of the counters.
@@ -44,6 +45,7 @@ pub(crate) struct BankResults {
     rejected: u64,
     unknown: u64,
     snapshots: u64,
+    past_scans: u64,
     /// The description of the first wrong snapshot.
     pub violation: Option<String>,
 }
@@ -59,6 +61,14 @@ impl BankResults {
                 let balances: Vec<i64> = states.iter().map(|state| state.value.unwrap_or(0)).collect();
                 self.violation = self.violation.take().or_else(|| check(&balances).err());
             }
+        }
+    }
+
+    /// Checks the balances that the pages of a scan at an earlier time have shown.
+    pub(crate) fn add_past(&mut self, at: Version, balances: &[i64]) {
+        self.past_scans += 1;
+        if let Err(what) = check(balances) {
+            self.violation.get_or_insert(format!("with at={at}, {what}"));
         }
     }
 
@@ -87,6 +97,9 @@ impl fmt::Display for BankResults {
             "{} transfers committed, {} rejected, {} of unknown outcome; {} snapshots of their accounts checked",
             self.committed, self.rejected, self.unknown, self.snapshots
         )?;
+        if self.past_scans > 0 {
+            writeln!(f, "{} paged scans of their past checked", self.past_scans)?;
+        }
         match &self.violation {
             Some(what) => writeln!(f, "a guarantee was violated in a snapshot: {what}"),
             None if self.is_conclusive() => Ok(()),
@@ -99,6 +112,15 @@ impl fmt::Display for BankResults {
 mod tests {
     use super::super::call::KeyState;
     use super::*;
+
+    #[test]
+    fn a_wrong_total_in_the_past_is_a_violation() {
+        let mut results = BankResults::default();
+        results.add_past(Version::ZERO, &[-5, 5]);
+        assert_eq!(results.violation, None);
+        results.add_past(Version::ZERO, &[-5, 4]);
+        assert!(results.to_string().contains("add up to -1"), "{results}");
+    }
 
     #[test]
     fn a_wrong_total_or_an_overdrawn_account_is_a_violation() {

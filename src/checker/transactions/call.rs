@@ -77,7 +77,7 @@ impl Action {
 }
 
 impl Item {
-    pub(super) fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         self.action != Action::Read
     }
 

@@ -28,13 +28,28 @@ pub(super) struct Client {
     pub(super) next: Option<String>,
     /// The `X-KV-Version` header of the last response.
     pub(super) version: Option<String>,
+    /// The `X-KV-Cursor` header of the last response.
+    pub(super) cursor: Option<String>,
+    /// The `X-KV-At` header of the last response.
+    pub(super) at: Option<String>,
 }
 
 impl Client {
     pub(super) fn connect(rt: &Rt, server: SocketAddr, seed: u64) -> Client {
         let mut net = rt.net(&[]).expect("a client");
         let token = net.connect(server).expect("a socket");
-        Client { rt: rt.clone(), net, token, seed, input: Vec::new(), closed: None, next: None, version: None }
+        Client {
+            rt: rt.clone(),
+            net,
+            token,
+            seed,
+            input: Vec::new(),
+            closed: None,
+            next: None,
+            version: None,
+            cursor: None,
+            at: None,
+        }
     }
 
     /// Writes all of `bytes`, in as many calls as that takes.
@@ -134,6 +149,8 @@ impl Client {
                     let field = |name| Some(String::from_utf8_lossy(response.field(name)?).into_owned());
                     self.next = field("X-Kv-Next");
                     self.version = field("X-KV-Version");
+                    self.cursor = field("X-KV-Cursor");
+                    self.at = field("X-KV-At");
                     self.input.drain(..consumed);
                     return text;
                 }

@@ -19,6 +19,7 @@ use crate::rt::Rt;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};
 use crate::sim::connection::{Connection, plain_request};
+use crate::sim::past_client::retention::Retention;
 use crate::sim::plan::Plan;
 use crate::sim::recorder::Recorder;
 use crate::sim::{CONNECT_WAIT, Violation, advance, until_all_serve, until_idle};
@@ -36,7 +37,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs the scenario in a new cluster with the plan's configuration.
-pub(in crate::sim) fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Violation> {
+pub(in crate::sim) fn run(plan: &Plan, history: Option<Retention>, recorder: &Rc<Recorder>) -> Result<(), Violation> {
     let mut plan = plan.clone();
     plan.shards = plan.shards.min(2);
     // Frequent anti-entropy passes would read the whole disk each time.
@@ -45,11 +46,12 @@ pub(in crate::sim) fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Vi
     // The node reduces these sizes to fit the small disk, as it does with the defaults.
     plan.options.memtable_bytes = 1 << 20;
     plan.options.wal_segment_bytes = 256 << 10;
-    let small = HostResources {
+    let mut small = HostResources {
         request_bytes: Some(REQUEST_BYTES),
         disk_bytes: Some(DISK_BYTES_PER_SHARD * u64::from(plan.shards)),
         ..HostResources::of(&plan)
     };
+    small.variation.history = history;
     let mut cluster = SimCluster::new(&Rc::new(plan), Partitioner::UNGROUPED, small, recorder);
     cluster.world.widen_sockets();
     cluster.step("a new cluster, with little memory and small disks");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::base::hash::partitioner::Partitioner;
 use crate::sim::cluster::{HostResources, SimCluster};
+use crate::sim::past_client::retention::Retention;
 use crate::sim::plan::{Changes, Faults, Plan};
 use crate::sim::prefix_client::{self, Workload};
 use crate::sim::recorder::Recorder;
@@ -24,11 +25,15 @@ pub(in crate::sim) fn is_selected(seed: u64) -> bool {
 }
 
 /// Runs the scenario in a new cluster, with the storage settings of the plan.
-pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
+pub(in crate::sim) fn run(plan: &Plan, history: Option<Retention>) -> Result<(), Violation> {
     let plan = Rc::new(enlarged(plan));
     let recorder = Rc::default();
-    let host =
-        HostResources { cores: 2..=2, request_bytes: None, disk_bytes: None, variation: Variation::for_large_data() };
+    let host = HostResources {
+        cores: 2..=2,
+        request_bytes: None,
+        disk_bytes: None,
+        variation: Variation::for_large_data(history),
+    };
     let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, host, &recorder);
     // A simulated connection whose buffer stays full carries ever smaller packets.
     cluster.world.widen_sockets();

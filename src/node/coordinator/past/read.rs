@@ -85,6 +85,7 @@ impl PastReader<'_> {
         selection: Selection,
     ) -> Result<Option<OwnedEntry>, Failure> {
         let row = highest(self.rows(key, PastView { at, selection }).await?);
+        let row = row.filter(|row| row.version <= at || !bugs::is_active(Bug::PastByStoredVersion));
         let Some(entry) = row.as_ref().map(OwnedEntry::as_entry).filter(|entry| entry.is_undecided_at(at)) else {
             return Ok(row);
         };

@@ -23,6 +23,7 @@ mod counters;
 mod epoch_fence;
 mod failures;
 mod fixture;
+mod history;
 mod large_values;
 mod latency;
 mod membership;

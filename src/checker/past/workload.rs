@@ -1,0 +1,41 @@
+//! Pure. Draws the writes whose past is read.
+//!
+//! Only one key has both plain writes and transactions, because the answers say less about the order of those.
+
+use std::ops::Range;
+
+use crate::base::condition::Condition;
+use crate::checker::transactions::call::{Action, Item, Operation};
+
+pub(crate) const KEYS: Range<u16> = 800..806;
+/// The keys below this one have only plain writes, and those above have none.
+pub(crate) const MIXED_KEY: u16 = 802;
+
+/// Draws a write of the unique `value`. With `now_ms`, some values expire soon after that time.
+pub(crate) fn draw(rng: &mut fastrand::Rng, value: i64, now_ms: Option<u64>) -> Operation {
+    let write = |rng: &mut fastrand::Rng, key| match rng.u8(..8) {
+        0 => Action::Delete.on(key),
+        1 => Item { ends_ms: now_ms.map(|now_ms| now_ms + rng.u64(50..2_000)), ..Action::Put(value).on(key) },
+        _ => Action::Put(value).on(key),
+    };
+    let condition = rng.choice([Condition::Any, Condition::Present, Condition::Present, Condition::Absent]);
+    match rng.u8(..8) {
+        0..3 => {
+            let key = rng.u16(KEYS.start..=MIXED_KEY);
+            Operation::Single(write(rng, key))
+        }
+        3 => {
+            let key = rng.u16(MIXED_KEY..KEYS.end);
+            Operation::Single(Item { condition, ..write(rng, key) })
+        }
+        _ => {
+            // Of two written keys, one has no plain writes, so the answer names the commit version.
+            let mut keys: Vec<u16> = (MIXED_KEY..KEYS.end).collect();
+            rng.shuffle(&mut keys);
+            let mut items = vec![write(rng, keys[0]), write(rng, keys[1])];
+            items[0].condition = condition.filter(|_| rng.bool());
+            items.extend(rng.bool().then(|| Action::Read.on(keys[2])));
+            Operation::Transaction(items)
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Tests of members whose rules, versions or clocks differ.
+
+use super::*;
+use crate::rt::sim::net::Rewrite;
+use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_TRANSACTIONS};
+
+/// Overwrites the key `k`, and returns two reads of its old value.
+fn overwrite(cluster: &TestCluster) -> [String; 2] {
+    let version = cluster.expect(A, "PUT /kv/k?w=3", "old", "200");
+    cluster.expect(A, "PUT /kv/k?w=3", "new", "200");
+    [format!("/mget?key=k&at={version}"), format!("/scan?prefix=k&at={version}")]
+}
+
+#[track_caller]
+fn assert_old(cluster: &TestCluster, node: u16, reads: &[String]) {
+    for target in reads {
+        cluster.expect(node, &format!("GET {target}"), "", "200 {\"k\":\"old\"}\n");
+    }
+}
+
+#[test]
+fn members_with_different_rules_answer_only_from_a_majority_with_history() {
+    let mut cluster = with_majorities(1);
+    let [_, rules_of_b, _] = [(A, HOUR), (B, HOUR), (C, Duration::ZERO)].map(|(node, window)| {
+        let latest = cluster.keep_history(window);
+        cluster.boot(node);
+        latest
+    });
+    cluster.world.run_for(Duration::from_secs(5));
+    let reads = overwrite(&cluster);
+    (A..=B).for_each(|node| assert_old(&cluster, node, &reads));
+    for target in &reads {
+        cluster.expect_error(C, target, 410, "no_history");
+        cluster.expect_error(A, &format!("{target}&consistency=all"), 410, "no_history");
+    }
+    // History that was off for a while does not come back.
+    for window in [Duration::ZERO, HOUR] {
+        rules_of_b.set(rules(window));
+        cluster.world.run_for(Duration::from_secs(3));
+        for target in &reads {
+            cluster.expect_error(A, target, 410, "no_history");
+        }
+    }
+    assert_old(&cluster, A, &overwrite(&cluster));
+}
+
+#[test]
+fn history_begins_once_the_last_older_member_is_upgraded() {
+    let mut cluster = with_majorities(1);
+    cluster.keep_history(HOUR);
+    let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
+    let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_TRANSACTIONS) };
+    cluster.world.set_rewrite(ip_of(C), Some(older));
+    let cluster = cluster.started();
+    let reads = overwrite(&cluster);
+    for target in [&reads[0], &reads[1], "/history?key=k"] {
+        cluster.expect_error(A, target, 503, "upgrading");
+    }
+    cluster.world.set_rewrite(ip_of(C), None);
+    cluster.boot(C);
+    cluster.world.run_for(Duration::from_secs(5));
+    for target in &reads {
+        cluster.expect_error(A, target, 410, "no_history");
+    }
+    assert_old(&cluster, C, &overwrite(&cluster));
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_read_that_meets_a_version_from_the_future_names_its_key() {
+    let mut cluster = with_majorities(1);
+    cluster.keep_history(HOUR);
+    let cluster = cluster.started();
+    cluster.kill_until_clock_forgotten(C);
+    cluster.world.set_skew_ms(ip_of(B), 600_000);
+    cluster.expect(B, "PUT /kv/k-ahead", "1", "200");
+    cluster.world.kill(ip_of(B));
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+    for target in ["/kv/k-ahead?at=now", "/scan?prefix=k&at=now", "/history?key=k-ahead"] {
+        assert!(cluster.expect_error(A, target, 409, "future_version").contains("k-ahead"), "{target}");
+    }
+    cluster.expect(A, "GET /kv/k?at=now", "", "404");
+}

@@ -1,0 +1,94 @@
+//! Simulated clients that write keys of their own, and others that read the past of those keys (`checker::past`).
+
+mod reader;
+pub(super) mod retention;
+#[cfg(test)]
+mod tests;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use self::reader::Reader;
+use super::cluster::SimCluster;
+use super::conditional_client::ConditionalClient;
+use super::plan::Plan;
+use super::recorder::Recorder;
+use super::transaction_client::clocks;
+use crate::checker::encoding::Keys;
+use crate::checker::past::workload::{self, KEYS};
+use crate::checker::record::Anomaly;
+use crate::checker::response::Reply;
+use crate::checker::transactions::call::{Call, CallResult, Operation};
+use crate::rt::sim::wall_ms_at;
+
+const WRITER_IDS: [u16; 2] = [940, 941];
+const READER_IDS: [u16; 2] = [950, 951];
+const KEY_PREFIX: &str = "h";
+
+fn keys() -> Keys {
+    Keys::Prefixed(KEY_PREFIX.to_owned())
+}
+
+/// Starts the writers and the readers, if the nodes keep history.
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
+    let Some(retention) = cluster.variation().history else {
+        return;
+    };
+    for id in WRITER_IDS {
+        let client = ConditionalClient::new(cluster, id, plan, recorder);
+        client.rt.clone().spawn(write_bursts(client, id));
+    }
+    for id in READER_IDS {
+        let reader = Reader::new(cluster, id, plan, recorder, retention);
+        reader.client.rt.clone().spawn(reader.work());
+    }
+}
+
+/// Starts a client that reads the past after all faults are healed, if the nodes keep history.
+pub(super) fn audit(cluster: &SimCluster, plan: &Plan, recorder: &Rc<Recorder>) {
+    if let Some(retention) = cluster.variation().history {
+        let reader = Reader::new(cluster, READER_IDS[0], plan, recorder, retention);
+        reader.client.rt.clone().spawn(reader.audit());
+    }
+}
+
+pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
+    let calls = recorder.past_calls.borrow();
+    let orders_keys = clocks(plan).is_some() && recorder.counts().upgrades == 0;
+    let excused = calls.check(orders_keys).map_err(|text| Anomaly { key: KEYS.start, text })?;
+    recorder.count(|counts| {
+        counts.excused_preempted_attempt += excused;
+        counts.excused_unordered_keys += if orders_keys { 0 } else { calls.snapshots.len() as u64 };
+    });
+    Ok(())
+}
+
+async fn write_bursts(mut client: ConditionalClient, id: u16) {
+    let plan = Rc::clone(&client.plan);
+    let mut rng = fastrand::Rng::with_seed(plan.seed ^ u64::from(id) << 32);
+    for _ in 0..plan.bursts {
+        let node = client.recorder.target_node(&plan, rng.u16(1..=plan.nodes));
+        let now_ms = clocks(&plan).map(|_| wall_ms_at(client.rt.now()));
+        let operation = workload::draw(&mut rng, client.recorder.next_value().cast_signed(), now_ms);
+        if !write(&mut client, node, operation).await {
+            client.rt.sleep(Duration::from_millis(rng.u64(1..400))).await;
+        }
+        client.await_next_burst().await;
+    }
+    client.finish();
+}
+
+/// Sends and records a write. Returns true if it was carried out.
+async fn write(client: &mut ConditionalClient, node: u16, operation: Operation) -> bool {
+    let interpret = |(invoke, complete), reply: &Reply| {
+        let result = operation.result(&keys(), reply)?.unwrap_or(CallResult::Rejected { item: 0, version: None });
+        Ok((*reply != Reply::Unasked).then(|| Call { invoke, complete, operation: operation.clone(), result }))
+    };
+    let request = (&operation, operation.request(&keys(), "quorum").bytes("node"));
+    let (is_done, call) = client.execute(node, request, false, interpret).await;
+    if let Some(call) = call {
+        client.recorder.add_step(call.complete, Some(KEYS.start), format!("node {node}, {call}"));
+        client.recorder.past_calls.borrow_mut().writes.push(call);
+    }
+    is_done
+}

@@ -1,0 +1,37 @@
+//! Pure. The history that the nodes of a seed keep.
+
+use std::time::Duration;
+
+use super::KEY_PREFIX;
+use crate::base::history::windows::Windows;
+use crate::base::limits::HISTORY_WINDOWS;
+use crate::node::api::prefix_rules::PrefixRules;
+use crate::sim::plan::Plan;
+
+/// A window that outlasts every run.
+pub(super) const LONG: Duration = Duration::from_secs(24 * 3600);
+const SHORT: Duration = *HISTORY_WINDOWS.start();
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Retention {
+    /// The window of the keys whose past is read.
+    pub(super) window: Duration,
+    /// The window of the keys of all other workloads.
+    pub(super) others: Duration,
+}
+
+impl Retention {
+    /// Returns the history for a third of the seeds. It uses a separate generator.
+    pub(in crate::sim) fn draw(plan: &Plan) -> Option<Retention> {
+        let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x7061_7374);
+        let may_lose_tombstones = plan.faults.flip && plan.short_grace().is_some();
+        let window = [SHORT, LONG][rng.usize(..2)];
+        let others = [Duration::ZERO, SHORT, LONG][rng.usize(..3)];
+        (rng.u8(..3) == 0 && !may_lose_tombstones).then_some(Retention { window, others })
+    }
+
+    pub(in crate::sim) fn rules(self) -> PrefixRules {
+        let windows = Windows::new(self.others, &[(KEY_PREFIX.to_owned(), self.window)].into());
+        PrefixRules::new(&[].into()).with_history(windows)
+    }
+}

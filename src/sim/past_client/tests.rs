@@ -1,0 +1,198 @@
+//! Short runs with only the clients of the past, and with the timing that exposes each wrong shortcut.
+
+use super::reader::Form;
+use super::retention::{LONG, Retention};
+use super::*;
+use crate::base::bugs::{self, Bug};
+use crate::base::hash::partitioner::Partitioner;
+use crate::base::history::read_time::ReadTime;
+use crate::base::version::Version;
+use crate::checker::past::workload::MIXED_KEY;
+use crate::checker::transactions::call::Action;
+use crate::sim::cluster::HostResources;
+use crate::sim::plan::Faults;
+use crate::sim::report::Report;
+use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
+
+const RETENTION: Retention = Retention { window: LONG, others: LONG };
+
+/// A cluster of three nodes with history.
+struct Run {
+    cluster: SimCluster,
+    plan: Rc<Plan>,
+    recorder: Rc<Recorder>,
+}
+
+impl Run {
+    fn new(seed: u64, copies: u16) -> Run {
+        let mut plan = Plan {
+            nodes: 3,
+            copies,
+            cores_max: 1,
+            shards: 1,
+            virtual_nodes: 16,
+            zones: false,
+            secret: false,
+            // Interrupted transactions stay unfinished for this long.
+            timeout: Duration::from_secs(12),
+            repair_every: None,
+            bursts: 20,
+            think_ms_max: 200,
+            faults: Faults { crashes: true, ..Faults::default() },
+            ..Plan::draw(seed, 1)
+        };
+        plan.options.memtable_bytes = 1 << 20;
+        plan.options.gc_grace = LONG;
+        let plan = Rc::new(plan);
+        let recorder = Rc::default();
+        let mut host = HostResources::of(&plan);
+        host.variation.history = Some(RETENTION);
+        let cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, host, &recorder);
+        let mut run = Run { cluster, plan, recorder };
+        run.cluster.world.end_stalls();
+        run.wait_until_connected();
+        run
+    }
+
+    fn wait_until_connected(&mut self) {
+        until_all_serve(&mut self.cluster).unwrap();
+        advance(&mut self.cluster, Duration::from_secs(2)).unwrap();
+    }
+
+    fn wait_for_clients(&mut self) {
+        until_idle(&mut self.cluster, &self.recorder, |_| {}).unwrap();
+    }
+
+    fn start_write(&self, node: u16, operation: Operation) {
+        let mut client = ConditionalClient::new(&self.cluster, WRITER_IDS[0] + node, &self.plan, &self.recorder);
+        client.rt.clone().spawn(async move {
+            write(&mut client, node, operation).await;
+            client.finish();
+        });
+    }
+
+    /// Starts a transaction through node 1, and cuts that node off at a step that depends on the seed. Returns a
+    /// time just after that.
+    fn interrupt_transaction(&mut self) -> Version {
+        let put = |value| (MIXED_KEY + 1..KEYS.end).map(|key| Action::Put(value).on(key)).collect();
+        self.start_write(1, Operation::Transaction(put(1)));
+        self.wait_for_clients();
+        self.cluster.node_ids().for_each(|node| self.cluster.disk(node).slow_down(Duration::from_millis(10)));
+        self.start_write(1, Operation::Transaction(put(2)));
+        let world = &self.cluster.world;
+        world.run_for(Duration::from_millis(30 + self.plan.seed * 7 % 120));
+        for peer in [2, 3] {
+            world.partition(1, peer);
+            world.partition(peer, 1);
+        }
+        world.run_for(Duration::from_millis(100));
+        Version::end_of_ms(wall_ms_at(world.now()))
+    }
+
+    /// Reads all keys at a time, and again at the newest version that this shows.
+    fn read(&self, node: u16, at: Version) {
+        let mut reader = Reader::new(&self.cluster, READER_IDS[0], &self.plan, &self.recorder, RETENTION);
+        self.cluster.world.run(&reader.client.rt.clone(), async move {
+            let snapshot = reader.read(&[node], Form::MultiGet, ReadTime::Fixed(at), false).await;
+            let values = snapshot.iter().flat_map(|snapshot| &snapshot.rows).filter_map(|row| row.1);
+            if let Some(newest) = values.map(|shown| shown.version).max() {
+                reader.read(&[node], Form::MultiGet, ReadTime::Fixed(newest), false).await;
+            }
+            reader.client.finish();
+        });
+    }
+
+    fn check(mut self) -> Result<Report, Violation> {
+        self.wait_for_clients();
+        check_run(&self.cluster, &self.plan, &self.recorder, Ok(()))
+    }
+}
+
+/// Runs the random workload with unequal clocks, and links whose delays keep changing.
+fn with_delays(seed: u64) -> Result<Report, Violation> {
+    let mut run = Run::new(seed, 1);
+    run.cluster.world.set_skew_ms(1, -200);
+    run.cluster.world.set_skew_ms(3, 200);
+    start(&run.cluster, &run.plan, &run.recorder);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    until_idle(&mut run.cluster, &run.recorder, |cluster| {
+        cluster.world.delay_link(rng.u16(1..=3), rng.u16(1..=3), Duration::from_millis([0, 0, 20][rng.usize(..3)]));
+    })?;
+    audit(&run.cluster, &run.plan, &run.recorder);
+    run.check()
+}
+
+/// A write through node 1 reaches the other replicas after one with a higher version.
+fn with_late_write(seed: u64) -> Result<Report, Violation> {
+    let mut run = Run::new(seed, 3);
+    for peer in [2, 3] {
+        run.cluster.world.delay_link(1, peer, Duration::from_millis(100));
+    }
+    for node in [1, 2] {
+        run.start_write(node, Operation::Single(Action::Put(node.into()).on(KEYS.start)));
+        run.cluster.world.run_for(Duration::from_millis(150));
+    }
+    let between = Version::end_of_ms(wall_ms_at(run.cluster.world.now()) - 160);
+    run.wait_for_clients();
+    run.cluster.keep_down(1, LONG);
+    run.read(2, between);
+    run.check()
+}
+
+/// The coordinator of a transaction is cut off during a read, and then goes on.
+fn with_partition(seed: u64) -> Result<Report, Violation> {
+    let mut run = Run::new(seed, 3);
+    let at = run.interrupt_transaction();
+    advance(&mut run.cluster, Duration::from_secs(5))?;
+    run.read(2, at);
+    run.cluster.world.heal();
+    run.wait_for_clients();
+    run.read(2, at);
+    run.check()
+}
+
+/// The coordinator of a transaction crashes. The first read includes its replica, and the later ones do not.
+fn with_crash(seed: u64) -> Result<Report, Violation> {
+    let mut run = Run::new(seed, 3);
+    let at = run.interrupt_transaction();
+    // No message of the transaction may arrive after the partition.
+    run.cluster.node_ids().for_each(|node| run.cluster.restart_at_once(node, true));
+    run.cluster.world.heal();
+    run.wait_until_connected();
+    run.read(1, at);
+    run.cluster.keep_down(1, LONG);
+    run.read(2, at);
+    advance(&mut run.cluster, run.plan.timeout + Duration::from_secs(3))?;
+    run.read(2, at);
+    run.check()
+}
+
+/// Searches for a seed that shows a wrong past with the bug, and checks that it passes without.
+fn assert_caught(bug: Bug, scenario: fn(u64) -> Result<Report, Violation>) {
+    bugs::inject(Some(bug));
+    let caught = (0..200).find(|seed| scenario(*seed).is_err_and(|violation| violation.0.contains("wrong past")));
+    bugs::inject(None);
+    let seed = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
+    eprintln!("{bug:?} is caught by seed {seed}");
+    let report = scenario(seed).unwrap_or_else(|violation| panic!("without {bug:?}: {}", violation.0));
+    assert!(report.past_answered > report.past_refused + report.past_failed, "{report:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_the_versions_of_the_past_are_caught() {
+    assert_caught(Bug::LockBallotAsVersion, with_delays);
+    assert_caught(Bug::CommitVersionFromClock, with_delays);
+    assert_caught(Bug::PastByStoredVersion, with_delays);
+    assert_caught(Bug::PastReadDoesNotWait, with_delays);
+    assert_caught(Bug::LateRowNotKept, with_late_write);
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_the_past_of_interrupted_transactions_are_caught() {
+    assert_caught(Bug::PastIgnoresIntents, with_crash);
+    assert_caught(Bug::RecordReadAtTime, with_crash);
+    assert_caught(Bug::AnyCommitCounts, with_crash);
+    assert_caught(Bug::PendingRecordUndecided, with_partition);
+}
