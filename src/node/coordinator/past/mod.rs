@@ -62,11 +62,9 @@ impl Coordinator {
     ) -> Result<(), PastFailure> {
         let now_ms = self.shards.now_ms();
         let fixed = time.fixed(now_ms);
-        let since_ms = now_ms.saturating_sub(self.shortest_window_ms(&query)?);
+        let (limiting_key, window_ms) = self.shortest_window(&query)?;
+        let since_ms = now_ms.saturating_sub(window_ms);
         let lists_changes = matches!(query, PastQuery::Changes { .. });
-        if fixed.is_some_and(|at| at.wall_ms() < since_ms) && !lists_changes {
-            return Err(Failure::NoHistory { since_ms }.into());
-        }
         if self.past.reads >= PAST_READS_PER_CORE_MAX {
             return Err(Failure::Busy.into());
         }
@@ -74,10 +72,13 @@ impl Coordinator {
         let clocks = time::Clocks { now_ms, is_standalone: self.cluster.is_none() };
         let read = async move |registers: &Registers| {
             let at = clocks.choose(registers, fixed).await?;
+            let reader = PastReader { registers, needed };
             if !lists_changes {
+                if at.wall_ms() < since_ms {
+                    return Err(reader.refusal_before(&limiting_key, since_ms).await.into());
+                }
                 clocks.wait_for(registers, at).await?;
             }
-            let reader = PastReader { registers, needed };
             match query {
                 PastQuery::Keys(keys) => reader.states(&keys, at).await,
                 PastQuery::Range(_) => Ok(PastRows { at, rows: Vec::new(), next: None }),
@@ -91,7 +92,8 @@ impl Coordinator {
         Ok(())
     }
 
-    fn shortest_window_ms(&self, query: &PastQuery) -> Result<u64, PastFailure> {
+    /// Returns a key of the query that has its shortest window, and that window in milliseconds.
+    fn shortest_window(&self, query: &PastQuery) -> Result<(Vec<u8>, u64), PastFailure> {
         let windows = self.shards.shared.history_windows();
         let by_window = |(_, ms): &(&[u8], u64)| *ms;
         let shortest = match query {
@@ -104,7 +106,7 @@ impl Coordinator {
         };
         match shortest {
             Some((key, 0)) => Err(PastFailure::NoWindow(key.into())),
-            _ => Ok(shortest.map_or(u64::MAX, |(_, ms)| ms)),
+            _ => Ok(shortest.map_or((Vec::new(), u64::MAX), |(key, ms)| (key.to_vec(), ms))),
         }
     }
 }

@@ -77,6 +77,14 @@ impl PastReader<'_> {
         Ok(page)
     }
 
+    /// Refuses a time before the window of `key`. Its replicas name a later start if they have not filled the window.
+    pub(super) async fn refusal_before(&self, key: &[u8], since_ms: u64) -> Failure {
+        match self.rows(key, PastView { at: Version::at_ms(since_ms), selection: Selection::State }).await {
+            Err(later @ Failure::NoHistory { .. }) => later,
+            _ => Failure::NoHistory { since_ms },
+        }
+    }
+
     /// Returns the row that `key` had at `at`. The caller judges its expiry.
     pub(in crate::node::coordinator) async fn state(
         &self,
