@@ -77,15 +77,14 @@ impl Run {
         let put = |value| (MIXED_KEY + 1..KEYS.end).map(|key| Action::Put(value).on(key)).collect();
         self.start_write(1, Operation::Transaction(put(1)));
         self.wait_for_clients();
-        self.cluster.node_ids().for_each(|node| self.cluster.disk(node).slow_down(Duration::from_millis(10)));
-        self.start_write(1, Operation::Transaction(put(2)));
         let world = &self.cluster.world;
-        world.run_for(Duration::from_millis(30 + self.plan.seed * 7 % 120));
-        for peer in [2, 3] {
-            world.partition(1, peer);
-            world.partition(peer, 1);
-        }
+        (2..=3).for_each(|peer| world.delay_link(peer, 1, Duration::from_millis(20)));
+        self.start_write(1, Operation::Transaction(put(2)));
+        world.run_for(Duration::from_millis(70 + self.plan.seed * 17 % 130));
+        // The replies that are under way still arrive, so node 1 takes one more step by itself.
+        (2..=3).for_each(|peer| world.partition(1, peer));
         world.run_for(Duration::from_millis(100));
+        (2..=3).for_each(|peer| world.partition(peer, 1));
         Version::end_of_ms(wall_ms_at(world.now()))
     }
 
@@ -162,7 +161,9 @@ fn with_crash(seed: u64) -> Result<Report, Violation> {
     run.read(1, at);
     run.cluster.keep_down(1, LONG);
     run.read(2, at);
-    advance(&mut run.cluster, run.plan.timeout + Duration::from_secs(3))?;
+    // A read of the present resolves the intents.
+    run.start_write(2, Operation::snapshot(MIXED_KEY..KEYS.end));
+    run.wait_for_clients();
     run.read(2, at);
     run.check()
 }

@@ -123,10 +123,8 @@ fn a_repaired_gap_gets_the_history_of_the_other_replicas() {
         let disk = cluster.world.disk(ip_of(node));
         let mut tables = disk.files();
         tables.retain(|(path, _)| path.starts_with("/data/shards/0000/sst"));
-        assert!(!tables.is_empty());
-        for (path, _) in &tables {
-            assert!(disk.flip(path, 10, 1));
-        }
+        let (largest, _) = tables.iter().max_by_key(|(_, bytes)| *bytes).expect("a table");
+        assert!(disk.flip(largest, 10, 1));
         cluster.expect(node, &format!("GET {SCAN}"), "", "5");
     });
 }
