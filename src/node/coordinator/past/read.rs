@@ -81,6 +81,14 @@ impl PastReader<'_> {
         Ok(page)
     }
 
+    /// Refuses a time before the window of `key`. Its replicas name a later start if they have not filled the window.
+    pub(super) async fn refusal_before(&self, key: &[u8], since_ms: u64) -> Failure {
+        match self.rows(key, PastView { at: Version::at_ms(since_ms), selection: Selection::State }).await {
+            Err(later @ Failure::NoHistory { .. }) => later,
+            _ => Failure::NoHistory { since_ms },
+        }
+    }
+
     /// Returns the row that `key` had at `at`. The caller judges its expiry.
     pub(in crate::node::coordinator) async fn state(
         &self,
@@ -89,6 +97,7 @@ impl PastReader<'_> {
         selection: Selection,
     ) -> Result<Option<OwnedEntry>, Failure> {
         let row = highest(self.rows(key, PastView { at, selection }).await?);
+        let row = row.filter(|row| row.version <= at || !bugs::is_active(Bug::PastByStoredVersion));
         let Some(entry) = row.as_ref().map(OwnedEntry::as_entry).filter(|entry| entry.is_undecided_at(at)) else {
             return Ok(row);
         };
