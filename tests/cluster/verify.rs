@@ -78,7 +78,6 @@ fn verify_bank_amid_kills(settings: &[(&str, &str)]) -> String {
     }
     let ended = child.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&ended.stdout);
-    println!("{text}");
     assert_eq!(ended.status.code(), Some(0));
     assert!(text.contains(" snapshots of their accounts checked\n"));
     assert_eq!(get(cluster.node(2), "/scan?r=3"), (200, "{}\n".to_owned()));
