@@ -78,7 +78,7 @@ fn verify_bank_amid_kills(settings: &[(&str, &str)]) -> String {
     }
     let ended = child.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&ended.stdout);
-    assert_eq!(ended.status.code(), Some(0));
+    assert_eq!(ended.status.code(), Some(0), "{text}");
     assert!(text.contains(" snapshots of their accounts checked\n"));
     assert_eq!(get(cluster.node(2), "/scan?r=3"), (200, "{}\n".to_owned()));
     text.into_owned()

@@ -8,9 +8,11 @@ pub(crate) mod windows;
 
 use self::key_times::KeyTimes;
 use crate::base::bugs::{self, Bug};
+use crate::base::limits::TRANSACTION_ATTEMPT_MAX;
 use crate::base::record::Entry;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
+use crate::base::time::millis;
 use crate::base::version::Version;
 
 /// The time since which history is complete for keys that have none.
@@ -78,9 +80,13 @@ impl Entry<'_> {
             return self.version;
         }
         let (meta, _) = self.metadata();
-        // A round that finds no row stores the visible version zero. That must not hide the rows before a purge.
-        let first = meta.lineage.map(|lineage| lineage.first).filter(|first| first.hlc > 0);
-        first.unwrap_or(self.version).max(Version::at_ms(meta.expired_ms.unwrap_or(0)))
+        let first = meta.lineage.map_or(self.version, |lineage| lineage.first);
+        if first.hlc == 0 {
+            // The round has found no row. It must hide the proposals that it has preempted, but not what came before
+            // a purged tombstone, which is older than this.
+            return Version::at_ms(self.version.wall_ms().saturating_sub(millis(TRANSACTION_ATTEMPT_MAX)));
+        }
+        first.max(Version::at_ms(meta.expired_ms.unwrap_or(0)))
     }
 
     /// True if the row that replicas have returned for `at` is not yet the answer: its transaction may have committed

@@ -6,8 +6,10 @@ use std::time::Duration;
 use super::read_time::{ReadTime, show_read_time};
 use super::windows::Windows;
 use crate::base::condition::record::record_key;
+use crate::base::limits::{CLOCK_SPREAD_MS, TOMBSTONE_AGE_MIN};
 use crate::base::record::State;
 use crate::base::row_meta::Metadata;
+use crate::base::time::millis;
 use crate::base::version::Version;
 
 #[test]
@@ -45,4 +47,12 @@ fn the_tombstone_of_an_expired_value_begins_at_the_expiry_also_if_it_is_stored_a
     let lineage = Metadata::rewritten(value.version).lineage;
     let again = Metadata { lineage, ..meta }.wrap(Version::at_ms(99), state);
     assert_eq!([value, tombstone, again].map(|row| row.as_entry().begin().wall_ms()), [10, 50, 50]);
+}
+
+#[test]
+fn a_round_on_an_absent_key_hides_a_recent_proposal_but_no_purged_tombstone() {
+    let ballot_ms = 100_000;
+    let absent = Metadata::rewritten(Version::ZERO).wrap(Version::at_ms(ballot_ms), State::Deleted);
+    let purged_before_ms = ballot_ms + CLOCK_SPREAD_MS - millis(TOMBSTONE_AGE_MIN);
+    assert!((purged_before_ms..ballot_ms - 3000).contains(&absent.as_entry().begin().wall_ms()));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::limits::{CLOCK_SKEW_MAX, TOMBSTONE_AGE_MIN};
 use crate::base::version::Version;
 use crate::store::Store;
 
@@ -21,8 +21,10 @@ impl Store {
 
     /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.
     pub(crate) fn expired_ms(&self) -> u64 {
+        // In history, the tombstone begins at the expiry, and must have its minimum age from then on.
+        let age = if self.history.is_active() { TOMBSTONE_AGE_MIN } else { 2 * CLOCK_SKEW_MAX };
         if self.shared.clock_is_trusted() {
-            self.version_at_age(2 * CLOCK_SKEW_MAX).wall_ms().min(self.feed.erasable_expiry_ms())
+            self.version_at_age(age).wall_ms().min(self.feed.erasable_expiry_ms())
         } else {
             0
         }
