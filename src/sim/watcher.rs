@@ -137,8 +137,8 @@ impl Watcher {
             && let Some(before) = self.lines.insert(key.to_owned(), line.clone())
             && line["version"].as_str().is_some_and(|version| Some(version) < before["version"].as_str())
             // A conditional write that no majority has accepted may be undone. Only the keys of the compare-and-set,
-            // counter and transaction clients get such writes.
-            && !key.starts_with(['c', 'n', 't'])
+            // history, counter and transaction clients get such writes.
+            && !key.starts_with(['c', 'h', 'n', 't'])
         {
             self.recorder.report_violation(format!("the watcher is told {line} after {before}"));
         }

@@ -147,8 +147,10 @@ fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
         rt.sleep(MINUTE).await;
         assert_eq!(shard.stored_entry(b"c").await, None);
         assert!(shard.store.stats().compactions < 9, "compactions end");
-        for key in [b"a", b"b"] {
-            assert_eq!(shard.stored_entry(key).await.as_ref(), Some(&tombstone));
+        let expired =
+            Metadata { ends_ms: None, expired_ms: meta.ends_ms, ..meta }.wrap(expiring.version, State::Deleted);
+        for (key, expected) in [(b"a", expired), (b"b", tombstone)] {
+            assert_eq!(shard.stored_entry(key).await, Some(expected));
             shard.store_entry(key, &rewritten(1, 3, State::Deleted)).await;
         }
         shard.store.flush().await;

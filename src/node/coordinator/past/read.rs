@@ -1,6 +1,7 @@
 //! Finds the state of a key at an earlier time: the highest row of a majority among those that had begun, or the value
 //! of the transaction whose intent that row has.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -147,18 +148,22 @@ impl PastReader<'_> {
         let needed = self.needed;
         let mut excluded = Vec::new();
         let mut failures = Vec::new();
+        let mut answered = BTreeSet::new();
         loop {
             let range =
                 ScanRange { from: Some(key.into()), to: Some(key.into()), past: Some(view), ..ScanRange::default() };
             let failed_before = excluded.clone();
             let asked =
                 self.registers.call(move |coordinator| coordinator.request_rows(&range, needed, &failed_before));
-            let responses = asked.await.map_err(|unavailable| self.cause(&failures, unavailable))?;
+            let responses = asked.await.map_err(|unavailable| self.cause(&failures, answered.len(), unavailable))?;
             let failure_count = failures.len();
             let mut rows = Vec::new();
             for (node, response) in responses {
                 match response.row().await {
-                    Ok(row) => rows.extend(row),
+                    Ok(row) => {
+                        answered.insert(node);
+                        rows.extend(row);
+                    }
                     Err(failure) => {
                         excluded.push(node);
                         failures.push(failure);
@@ -173,21 +178,20 @@ impl PastReader<'_> {
 
     /// Explains why too few replicas are left. History counts as missing only if it would not help that the others
     /// come back.
-    fn cause(&self, failures: &[Failure], unavailable: Failure) -> Failure {
+    fn cause(&self, failures: &[Failure], answered: usize, unavailable: Failure) -> Failure {
         let since_of = |failure: &Failure| match failure {
             Failure::NoHistory { since_ms } => Some(*since_ms),
             _ => None,
         };
         let mut times: Vec<u64> = failures.iter().filter_map(since_of).collect();
         times.sort_unstable();
-        let spare_replicas = match self.needed {
-            Required::Global(acks) => acks.of - acks.count,
-            Required::LocalQuorum => 0,
-        };
-        match times.iter().nth_back(spare_replicas.into()) {
-            Some(&since_ms) => Failure::NoHistory { since_ms },
-            None => *failures.iter().find(|failure| since_of(failure).is_none()).unwrap_or(&unavailable),
+        if let Required::Global(acks) = self.needed
+            && times.len() > usize::from(acks.of - acks.count)
+        {
+            let lacking = usize::from(acks.count).saturating_sub(answered).clamp(1, times.len());
+            return Failure::NoHistory { since_ms: times[lacking - 1] };
         }
+        *failures.iter().find(|failure| since_of(failure).is_none()).unwrap_or(&unavailable)
     }
 }
 
