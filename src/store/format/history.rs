@@ -37,9 +37,10 @@ impl HistoryKey<'_> {
     /// Splits a key. One that is too short has an empty subject, which no read asks for.
     pub(crate) fn of(stored: &[u8]) -> HistoryKey<'_> {
         let (subject, times) = stored.split_last_chunk().unwrap_or((&[], &[u8::MAX; TIMES_BYTES]));
-        let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(!byte));
-        let begin = Version { hlc: number(&times[..8]), origin: number(&times[8..12]) as u32 };
-        HistoryKey { subject, begin, until_ms: number(&times[12..]) }
+        let first = !u128::from_be_bytes(*times.first_chunk().expect("the times are longer"));
+        let last = !u64::from_be_bytes(*times.last_chunk().expect("the times are longer"));
+        let begin = Version { hlc: (first >> 64) as u64, origin: (first >> 32) as u32 };
+        HistoryKey { subject, begin, until_ms: last & ((1 << (8 * UNTIL_BYTES)) - 1) }
     }
 
     /// Replaces the content of `out` with the key that the row had in the tree.
@@ -60,7 +61,7 @@ pub(crate) fn has_subject(key: &[u8]) -> bool {
 
 /// Appends the subject of a client's key. For any other bound of a scan, the result has the same order among subjects.
 pub(crate) fn put_subject(out: &mut Vec<u8>, key: &[u8]) {
-    out.extend(key.iter().map(|byte| byte.min(&(RESERVED_KEY_BYTE - 2)) + 1));
+    out.extend(key.iter().map(|&byte| byte.min(RESERVED_KEY_BYTE - 2) + 1));
     out.push(0);
 }
 

@@ -1,6 +1,7 @@
 //! Takes the rows that a flush or a compaction drops, and makes a run of them.
 
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::io;
 use std::ops::Bound;
 use std::rc::Rc;
@@ -13,6 +14,7 @@ use crate::store::format::history::has_subject;
 use crate::store::memtable::{Memtable, MemtableCursor};
 use crate::store::merge::Merge;
 use crate::store::merge::blobs::{read_if_any, resolved};
+use crate::store::table::blobs::Blob;
 
 /// The number of rows that are copied from memory between two yields.
 const STEP_ROWS: usize = 256;
@@ -32,12 +34,14 @@ pub(in crate::store) enum Newest<'a> {
 pub(in crate::store) struct Archive<'a> {
     store: &'a Store,
     writer: RunWriter<'a>,
+    /// Its buffer is reused from key to key.
+    keeper: Keeper,
     failure: Option<io::Error>,
 }
 
 impl<'a> Archive<'a> {
     pub(in crate::store) fn new(store: &'a Store) -> Archive<'a> {
-        Archive { store, writer: RunWriter::new(store), failure: None }
+        Archive { store, writer: RunWriter::new(store), keeper: Keeper::default(), failure: None }
     }
 
     /// Returns false if [`Archive::add_dropped`] would have nothing to do.
@@ -56,21 +60,31 @@ impl<'a> Archive<'a> {
             Newest::Purged(tombstone) => (Successor::of(tombstone), 0),
         };
         let with_until = |(entry, blob)| Some((entry, blob, successor.until_ms(Row { key, entry })?));
-        let mut dropped: Vec<_> = merge.entries().skip(staying).filter_map(with_until).collect();
-        if let Newest::Purged(tombstone) = newest {
-            // Another replica may have missed it, and keep the older value up to a write that has followed since.
-            dropped.push((tombstone, None, self.store.rt.wall_ms().max(tombstone.begin().wall_ms()) + CLOCK_MARGIN_MS));
-        }
+        let purged = if let Newest::Purged(tombstone) = newest { Some(tombstone) } else { None };
+        // Another replica may have missed the tombstone, and keep the older value up to a later write.
+        let purged =
+            purged.map(|row| (row, None, self.store.rt.wall_ms().max(row.begin().wall_ms()) + CLOCK_MARGIN_MS));
         let since_ms = history.coverage().since.of_key(key);
-        dropped.retain(|(.., until_ms)| *until_ms >= since_ms);
-        let mut keeper = Keeper::default();
-        match dropped[..] {
-            [] => return,
-            [(entry, None, until_ms)] if has_subject(key) => {
-                return self.add(keeper.key_of(Row { key, entry }, until_ms), entry).await;
+        let dropped = merge.entries().skip(staying).filter_map(with_until).chain(purged);
+        let dropped = dropped.filter(|(.., until_ms)| *until_ms >= since_ms);
+        let mut keeper = std::mem::take(&mut self.keeper);
+        let is_plain = |entry: &Entry<'_>, blob: &Option<Blob>| !entry.version.has_meta() && blob.is_none();
+        let mut dropped: Vec<_> = dropped.collect();
+        if has_subject(key) && dropped.iter().all(|(entry, blob, _)| is_plain(entry, blob)) {
+            // Rows without metadata begin at their versions, so none dominates another.
+            dropped.sort_unstable_by_key(|(entry, _, until_ms)| Reverse((entry.version, *until_ms)));
+            dropped.dedup_by_key(|(entry, ..)| entry.version);
+            for (entry, _, until_ms) in dropped {
+                self.add(keeper.key_of(Row { key, entry }, until_ms), entry).await;
             }
-            _ => {}
+        } else if !dropped.is_empty() {
+            Box::pin(self.add_undominated(&mut keeper, key, dropped)).await;
         }
+        self.keeper = keeper;
+    }
+
+    async fn add_undominated(&mut self, keeper: &mut Keeper, key: &[u8], dropped: Vec<(Entry<'_>, Option<Blob>, u64)>) {
+        let history = &self.store.history;
         let mut kept = Memtable::default();
         for (entry, blob, until_ms) in dropped {
             match read_if_any(blob).await {

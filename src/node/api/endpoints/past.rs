@@ -56,6 +56,7 @@ impl PastRead {
     }
 
     /// Appends what is ready of the response. It must be called only for the first request in a pipeline.
+    #[inline(never)]
     pub(in crate::node::api) fn write_ready(
         &mut self,
         context: &mut Context<'_>,
