@@ -65,6 +65,8 @@ fn every_form_of_scan_answers_as_it_did_at_the_time() {
         cluster.expect(A, "DELETE /kv/a/gone/1", "", "200");
         let expected: Vec<_> = targets.iter().map(|target| cluster.pages(A, target)).collect();
         let then_ms = cluster.mark_ms();
+        // The lock on a new key leaves a tombstone that begins a few seconds earlier. It could add an empty last page.
+        cluster.world.run_for(Duration::from_secs(5));
         cluster.expect(A, "DELETE /kv/a/c/1", "", "200");
         cluster.expect(A, "PUT /kv/a/gone/1", "back", "200");
         cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a/x","value":"1"},{"key":"a/z","by":1}]}"#, "200");
