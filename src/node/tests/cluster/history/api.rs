@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::base::history::read_time::show_ms;
+use crate::base::limits::TRANSACTION_ATTEMPT_MAX;
 use crate::base::version::Version;
 use crate::node::Credentials;
 use crate::node::api::auth::scope::Scope;
@@ -65,11 +66,12 @@ fn every_form_of_scan_answers_as_it_did_at_the_time() {
         cluster.expect(A, "DELETE /kv/a/gone/1", "", "200");
         let expected: Vec<_> = targets.iter().map(|target| cluster.pages(A, target)).collect();
         let then_ms = cluster.mark_ms();
-        // The lock on a new key leaves a tombstone that begins a few seconds earlier. It could add an empty last page.
-        cluster.world.run_for(Duration::from_secs(5));
         cluster.expect(A, "DELETE /kv/a/c/1", "", "200");
         cluster.expect(A, "PUT /kv/a/gone/1", "back", "200");
-        cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a/x","value":"1"},{"key":"a/z","by":1}]}"#, "200");
+        cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a/x","value":"1"},{"key":"a/new","by":1}]}"#, "200");
+        // The lock on a new key leaves a backdated tombstone, which adds an empty page at the end of a range.
+        cluster.world.run_for(TRANSACTION_ATTEMPT_MAX);
+        cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a/y","value":"1"},{"key":"a/z","by":1}]}"#, "200");
         for (target, expected) in targets.iter().zip(expected) {
             assert_eq!(cluster.pages(A, &format!("{target}&at={then_ms}")), expected, "{target}");
         }
