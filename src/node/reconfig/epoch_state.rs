@@ -110,6 +110,8 @@ struct CoreProgress {
     is_fenced: bool,
     /// True once the cores have been told to begin streaming and cleanup.
     is_streaming_started: bool,
+    /// The number of streaming cores that was last announced in this epoch.
+    streaming_cores: Option<usize>,
     /// True once this node has finished its requests in order to leave.
     is_drained: bool,
     /// The number of slices that this node replicates, and the number that it streams, counted once for each receiver.
@@ -315,6 +317,7 @@ impl EpochState {
         core_progress.fence_window = (first, now + WATERMARK_TIMEOUT + self.config.timeout);
         core_progress.is_fenced = false;
         core_progress.is_streaming_started = false;
+        core_progress.streaming_cores = None;
         core_progress.is_drained = false;
         let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
         core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
@@ -459,6 +462,18 @@ impl EpochState {
         }
     }
 
+    /// Divides `MOVE_RATE` among the cores that have shards left to stream in the epoch `number`.
+    fn share_move_rate(self: &Rc<Self>, number: u64) {
+        if !self.all_cores(|status| status.streaming_epoch == Some(number)) {
+            return;
+        }
+        let cores = self.sum(|status| u64::from(status.streamed.values().any(|shard| !shard.is_done))) as usize;
+        let announced = self.core_progress.borrow_mut().streaming_cores.replace(cores);
+        if cores > 0 && announced != Some(cores) {
+            self.broadcast(EpochMsg::StreamingCores(cores));
+        }
+    }
+
     /// Takes the next step when all cores are ready for it: first the fence, then streaming and cleanup. It also
     /// persists the end of the cleanup and the progress of streaming.
     fn advance_cores(self: &Rc<Self>) {
@@ -482,6 +497,7 @@ impl EpochState {
             let EpochFile { streamed, to_clean, .. } = self.file.borrow().clone();
             self.broadcast(EpochMsg::StartStreaming { number, streamed, to_clean: Box::new(to_clean) });
         }
+        self.share_move_rate(number);
         let is_clean = self.all_cores(|status| status.streaming_epoch == Some(number) && status.cleanup_bytes == 0);
         if is_clean && !self.file.borrow().to_clean.is_empty() {
             self.spawn_task("clean".to_owned(), POLL_INTERVAL, async move |state| {

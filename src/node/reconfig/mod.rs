@@ -245,6 +245,9 @@ impl Reconfig {
                 self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.calls);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
+            (EpochMsg::StreamingCores(cores), _) => {
+                self.streaming.iter().for_each(|streaming| streaming.share_rate_among(cores))
+            }
             (EpochMsg::Drain(step), _) => parts.members.serving.drain_step = Some(step),
         }
         self.poll_soon();

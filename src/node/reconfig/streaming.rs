@@ -24,6 +24,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::history::{DisplacedPage, PageEnd};
+use crate::base::limits::DISPLACED_PAGE_BYTES;
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
@@ -64,8 +65,9 @@ pub(super) struct Streaming {
     /// The streamed slices that still have a majority of their old replicas, so that a Paxos round can succeed. Only
     /// their open promises are waited for.
     paxos_slices: Slices,
-    /// This core's share of `MOVE_RATE`.
-    bytes_per_second: u64,
+    move_rate: u64,
+    /// The number of cores that share `MOVE_RATE`.
+    sharing_cores: Cell<usize>,
     progress: RefCell<BTreeMap<u16, StreamProgress>>,
     is_stopped: Cell<bool>,
 }
@@ -102,7 +104,8 @@ impl Streaming {
             paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
             slices,
             transfers,
-            bytes_per_second: (members.config.changes.move_rate / shards.owners.cores() as u64).max(1),
+            move_rate: members.config.changes.move_rate,
+            sharing_cores: Cell::new(shards.owners.cores()),
             progress: RefCell::new(
                 own.clone().map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default())).collect(),
             ),
@@ -119,6 +122,20 @@ impl Streaming {
 
     pub(super) fn progress(&self) -> BTreeMap<u16, StreamProgress> {
         self.progress.borrow().clone()
+    }
+
+    pub(super) fn share_rate_among(&self, cores: usize) {
+        self.sharing_cores.set(cores.max(1));
+    }
+
+    /// Returns this core's share of `MOVE_RATE`.
+    fn bytes_per_second(&self) -> u64 {
+        (self.move_rate / self.sharing_cores.get() as u64).max(1)
+    }
+
+    /// Returns the size of the next page, which holds at most the bytes of one second.
+    fn page_bytes(&self, bytes_max: usize) -> usize {
+        self.bytes_per_second().min(bytes_max as u64) as usize
     }
 
     /// Stops the streaming, because its epoch has ended.
@@ -168,11 +185,11 @@ impl Streaming {
             slices: Some(Box::new(self.slices.clone())),
             ..ScanRange::default()
         };
-        let page_bytes = self.bytes_per_second.clamp(1, PAGE_BYTES as u64) as usize;
         loop {
             let began = self.rt.now();
             let read = async || {
-                let page = self.store(shard_index).await?.scan_page(&range, PAGE_ROWS, page_bytes).await;
+                let page =
+                    self.store(shard_index).await?.scan_page(&range, PAGE_ROWS, self.page_bytes(PAGE_BYTES)).await;
                 page.map_err(|error| {
                     self.logger.unreadable(&error);
                     format!("part of shard {shard} cannot be read")
@@ -201,7 +218,7 @@ impl Streaming {
     /// cores. It pauses longer if the rate limit requires that.
     async fn pause_after_page(&self, began: Instant, bytes: u64) {
         let took = self.rt.now().since(began).clamp(Duration::from_micros(1), RETRY_MAX);
-        let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second() as f64);
         self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
     }
 
@@ -212,7 +229,8 @@ impl Streaming {
         loop {
             let began = self.rt.now();
             let read = async || {
-                let page = self.store(shard_index).await?.displaced_page(&self.slices, &after).await;
+                let bytes_max = self.page_bytes(DISPLACED_PAGE_BYTES);
+                let page = self.store(shard_index).await?.displaced_page(&self.slices, &after, bytes_max).await;
                 page.map_err(|_| format!("part of the history of shard {shard} cannot be read"))
             };
             let page = self.retry(read).await?;
@@ -226,11 +244,11 @@ impl Streaming {
                 bytes += theirs.rows.byte_len() as u64;
             }
             self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
+            self.pause_after_page(began, bytes).await;
             let PageEnd::Resume(position) = page.end else {
                 return Some(());
             };
             after = position;
-            self.pause_after_page(began, bytes).await;
         }
     }
 

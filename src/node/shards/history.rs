@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::Shards;
 use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER};
+use crate::base::limits::DISPLACED_PAGE_BYTES;
 use crate::base::version::Version;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::ReplyTo;
@@ -23,7 +24,7 @@ impl Shards {
         let generation = Rc::clone(&self.generation);
         self.reply_later(reply_to, async move {
             let _held = generation;
-            let page = store.displaced_page(&request.slices, &request.after).await;
+            let page = store.displaced_page(&request.slices, &request.after, DISPLACED_PAGE_BYTES).await;
             Reply::Displaced(page.map(Box::new).map_err(|error| past_failure(&logger, &error)))
         });
     }

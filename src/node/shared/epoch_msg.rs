@@ -20,6 +20,8 @@ pub(crate) enum EpochMsg {
     /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in
     /// `streamed`, and clean up the slices in `to_clean`.
     StartStreaming { number: u64, streamed: BTreeMap<u16, StreamProgress>, to_clean: Box<Slices> },
+    /// From core 0: this many cores have shards left to stream, and share `MOVE_RATE`.
+    StreamingCores(usize),
     /// From core 0: the node is about to leave, so begin this step.
     Drain(DrainStep),
     /// To core 0: the sender's progress.

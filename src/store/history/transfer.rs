@@ -18,7 +18,7 @@ use super::files::in_history_dir;
 use super::read::PastError;
 use crate::base::codec::{Cursor, put_version};
 use crate::base::history::{DisplacedPage, PageEnd};
-use crate::base::limits::{DISPLACED_PAGE_BYTES, DISPLACED_PAGE_ROWS};
+use crate::base::limits::DISPLACED_PAGE_ROWS;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::{Direction, ScanRange};
@@ -42,8 +42,14 @@ const UNREPORTED_LOSS_MS: u64 = 60_000;
 
 impl Store {
     /// Returns the next page of the displaced rows of `slices`. `after` is empty for the first page.
-    pub(crate) async fn displaced_page(&self, slices: &Slices, after: &[u8]) -> Result<DisplacedPage, PastError> {
-        let mut export = Export { store: self, slices, rows: Rows::default(), until_ms: Vec::new(), examined: 0 };
+    pub(crate) async fn displaced_page(
+        &self,
+        slices: &Slices,
+        after: &[u8],
+        bytes_max: usize,
+    ) -> Result<DisplacedPage, PastError> {
+        let mut export =
+            Export { store: self, slices, rows: Rows::default(), until_ms: Vec::new(), examined: 0, bytes_max };
         let resume = match after {
             _ if !self.history.windows().is_on() => Ok(None),
             [IN_HISTORY, key @ ..] => export.read_history(key).await.map_err(in_history_dir),
@@ -95,6 +101,8 @@ struct Export<'a> {
     rows: Rows,
     until_ms: Vec<u64>,
     examined: usize,
+    /// The page ends with the row that reaches this size.
+    bytes_max: usize,
 }
 
 impl Export<'_> {
@@ -112,7 +120,7 @@ impl Export<'_> {
     fn is_full_after_step(&mut self) -> bool {
         self.examined += 1;
         let steps_max = DISPLACED_PAGE_ROWS.min(2 * self.store.shared.tunables.page_entries_max);
-        self.examined >= steps_max || self.rows.byte_len() >= DISPLACED_PAGE_BYTES
+        self.examined >= steps_max || self.rows.byte_len() >= self.bytes_max
     }
 
     /// Returns the position of the next page.

@@ -186,7 +186,7 @@ async fn transfer(sender: &TestShard, receiver: &mut TestShard) {
     receiver.store.history.update_coverage(|coverage| coverage.created_ms = 0);
     let mut end = PageEnd::Resume(Vec::new());
     while let PageEnd::Resume(after) = end {
-        let page = sender.store.displaced_page(&Slices::ALL, &after).await.unwrap();
+        let page = sender.store.displaced_page(&Slices::ALL, &after, 1 << 20).await.unwrap();
         receiver.store.keep_displaced(&page, NEVER).await.unwrap();
         end = page.end;
     }

@@ -82,3 +82,27 @@ fn a_read_that_meets_a_version_from_the_future_names_its_key() {
     }
     cluster.expect(A, "GET /kv/k?at=now", "", "404");
 }
+
+#[test]
+fn history_moves_at_the_move_rate_even_if_one_core_has_all_of_it() {
+    const RATE: u64 = 4_000;
+    const SECONDS: u64 = 8;
+    let mut cluster = with_majorities(1);
+    cluster.members = 2;
+    cluster.adjust = Box::new(|config| {
+        config.prefix_rules = Some(Latest::new(rules(HOUR)));
+        config.cluster.as_mut().unwrap().changes.move_rate = RATE;
+    });
+    cluster.nodes.iter_mut().for_each(|node| node.cores = 2);
+    cluster.nodes().for_each(|node| cluster.boot(node));
+    (A..=B).for_each(|node| cluster.wait_for_health(node, HEALTHY));
+    for _ in 0..4 * SECONDS {
+        cluster.mark_ms();
+        cluster.expect(A, "PUT /kv/k", &"v".repeat(RATE as usize / 4), "200");
+    }
+    cluster.request_change(A, r#"{"add":["c:1"]}"#);
+    cluster.world.run_for(Duration::from_secs(SECONDS / 2));
+    assert!(cluster.metric(A, "moved_bytes") < RATE * (SECONDS / 2 + 2));
+    cluster.world.run_for(Duration::from_secs(SECONDS));
+    assert_eq!(cluster.metric(A, "epoch"), 2);
+}
