@@ -30,11 +30,12 @@ groups:
   queue      queue1, queue3
   newest     newest1, newest3
   large      large4k, large32k, large64k, large1m
-  mixed      mixscan, mixbatch
+  mixed      mixscan, mixbatch, mixlargest
+  history    histput, histbatch, histget
   counter    counter1, counter3
   txn        txn3, txn3one, transfer3
   hot        get64, put64, get16x
-  workloads  all of these but counter and txn
+  workloads  all of these but history, counter and txn
 USAGE
     exit 2
 }
@@ -65,13 +66,14 @@ if [ -n "$publish" ]; then
     [ -z "$only$old_kvstore" ] || { echo "error: -publish excludes -only and -old" >&2; exit 2; }
     [ -w "$publish/docs/performance.md" ] || { echo "error: cannot write $publish/docs/performance.md" >&2; exit 2; }
     hash python3 valkey-server valkey-cli valkey-benchmark etcd db_bench
-    only=,hot,put512,put1,if1,counter1,batch,scan,get3,put3,if3,txn,large32k,queue1,newest1,mixed,
+    only=,hot,put512,put1,if1,counter1,batch,scan,history,lz4get,get3,put3,if3,txn,large32k,queue1,newest1,mixed,
 fi
 only=${only/,workloads,/,queue,newest,large,mixed,hot,}
 only=${only/,queue,/,queue1,queue3,}
 only=${only/,newest,/,newest1,newest3,}
 only=${only/,large,/,large4k,large32k,large64k,large1m,}
-only=${only/,mixed,/,mixscan,mixbatch,}
+only=${only/,mixed,/,mixscan,mixbatch,mixlargest,}
+only=${only/,history,/,histput,histbatch,histget,}
 only=${only/,counter,/,counter1,counter3,}
 only=${only/,txn,/,txn3,txn3one,transfer3,}
 only=${only/,hot,/,get64,put64,get16x,}
@@ -290,7 +292,7 @@ redis() { # row connections pipeline command requests
 base64_of() { printf '%s' "$1" | base64 -w0; }
 
 # Requests for redis: about as many as the others get in their seconds.
-few=$((20000 * seconds)) many=$((60000 * seconds))
+few=$((50000 * seconds)) many=$((60000 * seconds))
 
 gets() { # row connections pipeline
     wanted "$1" || return 0
@@ -337,7 +339,7 @@ puts() { # row connections
         [ -z "${nginx-}" ] || http put1a nginx "$nginx" -awake -c 1 -m POST -d "$body" http://127.0.0.1:28080/
         disk put1a
     fi
-    [ -z "${redis-}" ] || redis "$1" "$2" 1 set $([ "$2" = 1 ] && echo $((500 * seconds)) || echo "$few")
+    [ -z "${redis-}" ] || redis "$1" "$2" 1 set $([ "$2" = 1 ] && echo $((4000 * seconds)) || echo "$few")
     [ -z "${etcd-}" ] || http "$1" etcd "$etcd" -c "$2" -m POST $etcd_keys -d "$etcd_put" http://127.0.0.1:28479/v3/kv/put
 }
 
@@ -467,6 +469,42 @@ counter() { # row "pids" port w
     done
 }
 
+# A node that keeps history, and in turn the same work on one that does not.
+with_history() {
+    wanted histput histbatch histget || return 0
+    local plain=$kv kv row flags url at
+    HISTORY=1h start_kvstore 28084 history
+    for round in $(seq "$rounds"); do
+        at=$(date +%s%3N)
+        for row in histput histbatch histget; do
+            wanted $row || continue
+            case $row in
+                histput) flags="-c 64 -workload put" url='' ;;
+                histbatch) flags="-awake -c 16 -workload batch" url='' ;;
+                histget) flags="-c 64 -keys 100000" url="kv/{{key}}?at=$at" ;;
+            esac
+            rest "$kv" "$plain"
+            http $row kvstore "$kv" $flags "http://127.0.0.1:28084/$url"
+            rest "$kv"
+            [ $row = histget ] || http $row plain "$plain" $flags http://127.0.0.1:28081/
+        done
+    done
+    stop "$kv"
+}
+
+# GETs of any key from tables that are compacted, and thereby compressed, with a cache for a tenth of them.
+compressed() {
+    wanted lz4get || return 0
+    local kv
+    CACHE_SIZE=1MB start_kvstore 28085 compressed
+    "$kvstore" bench -quiet -n 100000 -keys 100000 -dist sequential -m PUT -d "$value" "http://127.0.0.1:28085/kv/{{key}}" >/dev/null
+    "$kvstore" compact -q 127.0.0.1:28085 >/dev/null
+    for round in $(seq "$rounds"); do
+        http lz4get kvstore "$kv" -c 64 -workload get 127.0.0.1:28085
+    done
+    stop "$kv"
+}
+
 # Both with the same certificate, TLS 1.3 and AES-256-GCM. The client resumes no session.
 encrypted() {
     { wanted tls64 || wanted tlsnew; } && have openssl || return 0
@@ -519,7 +557,7 @@ backends() {
 # The rows of benches/compare/main.py, which starts its own servers and prints its own tables.
 workloads() {
     local row rows=()
-    for row in queue1 queue3 newest1 newest3 large4k large32k large64k large1m mixscan mixbatch; do
+    for row in queue1 queue3 newest1 newest3 large4k large32k large64k large1m mixscan mixbatch mixlargest; do
         if wanted $row; then rows+=("$row"); fi
         only=${only/,$row,/,}
     done
@@ -598,6 +636,8 @@ if [ -n "${etcd-}" ]; then
 fi
 conditional if1 "$kv" 28081 1
 counter counter1 "$kv" 28081 1
+with_history
+compressed
 stop "$kv"
 pin=
 if wanted any1 || wanted any2; then

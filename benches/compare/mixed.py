@@ -1,23 +1,28 @@
-"""The rows mixscan and mixbatch: the latency of GETs beside bulk work, and what the GETs cost that work."""
+"""The rows mixscan, mixbatch and mixlargest: the latency of GETs beside bulk work, and what the GETs cost that work."""
 
 import contextlib
+import http.client
+import json
+import random
+import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import kvstore
 import valkey
-from processes import Process, wait_until_idle
+from processes import Failed, Process, wait_until_idle
 from results import Results, Run, at_least, at_most, print_table, say
 from settings import Settings
 
 KEYS = 100_000
 GETS_PER_S, GET_CONNECTIONS, BULK_CONNECTIONS = 2000, 256, 16
-SCAN_ROWS, BATCH_ITEMS = 5000, 1000
+SCAN_ROWS, BATCH_ITEMS, BATCH_ITEMS_MAX = 5000, 1000, 65_536
 # Both clients share a core. The bulk client gets the lowest priority, so that it never delays the client of the GETs.
 LOWEST_PRIORITY = ["chrt", "--idle", "0"]
 
 BULK = {"mixscan": "scans", "mixbatch": "batches"}
 ALONE = ["GETs alone: p50 ms", "GETs alone: p99 ms"]
+LONGEST = f"longest GET beside a batch of {BATCH_ITEMS_MAX:,}: ms"
 
 
 def figures(bulk: str) -> list[str]:
@@ -46,6 +51,24 @@ class KvstoreClients:
             "batches": f"-workload batch -batch-size {BATCH_ITEMS} -keys {KEYS}",
         }[bulk]
         return self.node.bench(f"{flags} -c {BULK_CONNECTIONS} {self.period()}", launcher=LOWEST_PRIORITY)
+
+    def longest_get_ms(self) -> float:
+        """Sends one batch of the greatest size with keys in random order, and GETs until it is answered."""
+        items = [{"key": f"largest:{n:08}", "value": "v" * 100} for n in random.sample(range(KEYS), BATCH_ITEMS_MAX)]
+        connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=self.node.settings.timeout)
+        longest = 0.0
+        with contextlib.closing(connection), ThreadPoolExecutor() as pool:
+            batch = pool.submit(self.node.request, "POST", "/batch", json.dumps({"items": items}).encode())
+            while not batch.done():
+                began = time.monotonic()
+                connection.request("GET", "/kv/bench:00000000")
+                response = connection.getresponse()
+                response.read()
+                if response.status != 200:
+                    raise Failed(f"a GET has status {response.status}")
+                longest = max(longest, time.monotonic() - began)
+            batch.result()
+        return 1000 * longest
 
     def period(self) -> str:
         return f"-warmup 200ms -z {self.seconds}s"
@@ -85,8 +108,15 @@ def measure_round(results: Results, server: str, clients: Clients, bulk: str) ->
         gets = clients.gets()
         beside = background.result().requests_per_s
     wait_until_idle(clients.processes())
-    for figure, value in zip(figures(bulk), [gets.p50_ms, gets.p99_ms, alone, beside, 100 * beside / alone]):
+    for figure, value in zip(figures(bulk), [gets.p50_ms, gets.p99_ms, alone, beside]):
         results.add(server, figure, value)
+
+
+def add_share_kept(results: Results, server: str, bulk: str) -> None:
+    """Derives the share from the two medians, so that it agrees with them."""
+    *_, alone, beside, kept = figures(bulk)
+    if share := results.ratio((server, beside), (server, alone)):
+        results.add(server, kept, 100 * share)
 
 
 def start_servers(settings: Settings, results: Results, stack: contextlib.ExitStack) -> dict[str, Clients | None]:
@@ -126,7 +156,8 @@ def lines_of(results: Results, bulk: str) -> list[tuple[str, str]]:
 
 def run(settings: Settings) -> Results:
     results, bulks = Results(), [bulk for row, bulk in BULK.items() if row in settings.rows]
-    if not bulks:
+    has_largest = "mixlargest" in settings.rows
+    if not bulks and not has_largest:
         return results
     with contextlib.ExitStack() as stack:
         servers = start_servers(settings, results, stack)
@@ -137,6 +168,15 @@ def run(settings: Settings) -> Results:
                 if clients:
                     with results.measuring(server, figures(bulk)):
                         measure_round(results, server, clients, bulk)
+            for server in servers:
+                add_share_kept(results, server, bulk)
+        for server, clients in list(servers.items()) * settings.rounds:
+            if has_largest and isinstance(clients, KvstoreClients):
+                with results.measuring(server, [LONGEST]):
+                    results.add(server, LONGEST, clients.longest_get_ms())
+                    wait_until_idle(clients.processes())
     lines = [(figure, "") for figure in ALONE] + [line for bulk in bulks for line in lines_of(results, bulk)]
+    if has_largest:
+        lines.append((LONGEST, at_most("ms", results.median("kvstore", LONGEST), 5)))
     print_table("Mixed traffic", results, list(servers), lines)
     return results

@@ -32,6 +32,10 @@ REQUESTS = {
     "counter1": "increment of one key",
     "batch": "batch of 100, 16 connections",
     "scan": "scan of 100 rows, 16 connections",
+    "histput": "with history: durable PUT",
+    "histbatch": "with history: batch of 100, 16 connections",
+    "histget": "with history: GET of an earlier time",
+    "lz4get": "GET from compressed tables on disk",
     "get3": "three nodes: quorum GET",
     "put3": "three nodes: quorum PUT",
     "if3": "three nodes: conditional PUT",
@@ -84,7 +88,7 @@ def tables(results: Results) -> list[str]:
         table(results, "Latency, µs", latencies),
         table(results, "Large values", {figure: figure for load in large.LOADS.values() for figure in load.figures()}),
         table(results, "Queue, p50 in ms", {figure: scans.named(figure, 1) for figure in queue}),
-        table(results, "Mixed traffic", {figure: figure for figure in traffic}),
+        table(results, "Mixed traffic", {figure: figure for figure in [*traffic, mixed.LONGEST]}),
     ]
 
 

@@ -16,8 +16,7 @@ NEWEST_ROWS = 10
 # A scan that takes longer than this is measured only once. So is the first scan after the deletions, because it fills
 # the block cache for its repetitions.
 SLOW_S = 1.0
-ROUND = "200ms"
-VALKEY_REQUESTS = 2000
+VALKEY_REQUESTS_PER_S = 25_000
 
 BEFORE, AT_ONCE, LATER = "oldest job, before the deletions", "oldest job, at once", "oldest job, later"
 AGE = "seconds from the deletions to the later scans"
@@ -100,19 +99,21 @@ class Queue:
         for _ in range(self.settings.rounds):
             for name, path in paths.items():
                 with self.results.measuring(self.server, [name]):
-                    self.results.add(self.server, name, self.cluster.bench(f"-c 1 -z {ROUND}", path).p50_ms)
+                    run = self.cluster.bench(f"-c 1 -z {self.settings.seconds}s", path)
+                    self.results.add(self.server, name, run.p50_ms)
 
 
 def measure_valkey(settings: Settings, results: Results, name: str) -> None:
     """Keeps the jobs in a sorted set. Its deletions leave no tombstones, so there is nothing to wait for."""
     wanted = [figure for figure in wanted_figures(settings, 1) if figure not in (LATER, AGE)]
     last = str(NEWEST_ROWS - 1)
+    requests = str(VALKEY_REQUESTS_PER_S * settings.seconds)
 
     def measure(server: valkey.Server, scans: dict[str, tuple[str, str]]) -> None:
         for _ in range(settings.rounds):
             for figure, (command, stop) in scans.items():
                 if figure in wanted:
-                    run = server.bench(["-c", "1", "-n", str(VALKEY_REQUESTS), command, "jobs", "0", stop])
+                    run = server.bench(["-c", "1", "-n", requests, command, "jobs", "0", stop])
                     results.add(name, named(figure, 1), run.p50_ms)
 
     with results.measuring(name, [named(figure, 1) for figure in wanted]), valkey.server(settings, name) as server:

@@ -47,6 +47,8 @@ BEGIN {
           "put3 three_nodes,_PUT_w=2,_64_connections|get3 three_nodes,_GET_r=2,_64_connections|" \
           "if1 conditional_PUT,_64_connections|if3 three_nodes,_conditional_PUT,_64_connections|" \
           "txn3 three_nodes,_transaction_of_two_keys,_64_connections|txn3one the_same,_1_connection|" \
+          "histput with_history,_durable_PUT|histbatch with_history,_batch_of_100|histget GET_of_an_earlier_time|" \
+          "lz4get GET_from_compressed_tables_on_disk|" \
           "transfer3 three_nodes,_transfers_between_10_accounts,_16_connections|" \
           "counter1 increments_of_one_key,_64_connections|counter3 three_nodes,_increments_of_one_key,_64_connections", rows, "|")
     # Each target has a row, a kind of figure, the server to compare with, and a bound.
@@ -55,6 +57,7 @@ BEGIN {
           "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4|" \
           "counter1 rate plain 0.5|counter1 figure redis|counter3 rate plain 0.5|counter3 figure redis|" \
           "txn3 rate conditional 0.143|txn3 figure etcd|txn3one p50 conditional 4.5|txn3one figure etcd|" \
+          "put1 cpu redis 1.3|put1 p50 redis 1|counter1 cpu redis 1|histput cpu plain 1.4|histbatch cpu plain 1.4|" \
           "epollget cpu io_uring 1.15|epollput cpu io_uring 1.5", targets, "|")
     print "| Work | requests/s | p50 µs | p99 µs | p99.9 µs | CPU µs | CPU / bare | / nginx | / " redis " | / etcd | / old | Target |"
     print "|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---|"
