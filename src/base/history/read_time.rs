@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::time::{millis, timestamp};
 use crate::base::units::parse_duration;
 use crate::base::version::{Version, WALL_MS_MAX};
@@ -43,6 +44,12 @@ impl ReadTime {
             ReadTime::Ago(age) => Some(Version::end_of_ms(now_ms.saturating_sub(millis(age)))),
             ReadTime::Fixed(at) => Some(at),
         }
+    }
+
+    /// Returns how long a read may have to wait until the time has passed on all clocks.
+    pub(crate) fn wait_max(self, now_ms: u64) -> Duration {
+        let time_ms = self.fixed(now_ms).map_or(now_ms + CLOCK_SPREAD_MS, |at| at.wall_ms());
+        Duration::from_millis((time_ms + CLOCK_SPREAD_MS).saturating_sub(now_ms))
     }
 }
 

@@ -315,7 +315,9 @@ impl NodeReport {
             problems.push(format!("history lacks {missing} of its window, because of damage or too little free space"));
         }
         if self.count("reload_failed") == Some(1) {
-            problems.push("a file of tokens, certificates or prefix rules cannot be used: its log says why".to_owned());
+            problems.push(
+                "a file of tokens, secrets, certificates or prefix rules cannot be used: its log says why".to_owned(),
+            );
         }
         problems
             .extend(self.certificate_expiry().and_then(|expires_at| tls::expiry_warning(expires_at, wall_ms() / 1000)));

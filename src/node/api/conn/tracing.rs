@@ -126,7 +126,7 @@ impl Responder {
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
         if !matches!(op, Op::Get { .. } | Op::Write(_)) || context.monitor.logs(arrival.writes) {
-            context.monitor.note_op(id, op, received.0.fields);
+            context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms);
         }
         id
     }

@@ -144,12 +144,15 @@ impl Monitor {
     }
 
     /// Records what the logs need of an operation, beyond a single key.
-    pub(super) fn note_op(&mut self, id: TraceId, op: &Op<'_>, header_fields: &[u8]) {
+    pub(super) fn note_op(&mut self, id: TraceId, op: &Op<'_>, header_fields: &[u8], now_ms: u64) {
         self.note_fields(id, Some(op));
         let trace = &mut self.traces[id.index()];
         trace.is_timed = op.accesses_keys() && !matches!(op, Op::Watch(_));
         if matches!(op, Op::Transaction(_) | Op::TerraformState(_)) {
             trace.details().is_transaction = true;
+        }
+        if let Op::Past(request) = op {
+            trace.details().clock_wait = request.time.wait_max(now_ms);
         }
         if let Subject::Prefix(prefix) = Subject::of(op) {
             trace.details().prefix = Some(prefix.to_vec());
@@ -243,6 +246,11 @@ impl Monitor {
 
     #[cold]
     fn log_slow(&mut self, id: TraceId, now: Instant) {
+        let trace = &self.traces[id.index()];
+        let clock_wait = trace.details.as_ref().map_or(Duration::ZERO, |details| details.clock_wait);
+        if now.since(trace.started) < clock_wait + Duration::from_nanos(self.slow_nanos) {
+            return;
+        }
         let line = || self.traces[id.index()].slow_line(now, self.interval.unwrap_or_default());
         self.slow_requests.warn(&self.logger, now, line);
     }

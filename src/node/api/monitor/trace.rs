@@ -82,6 +82,8 @@ pub(super) struct Details {
     /// The number of keys that the deletion of a prefix has deleted so far.
     pub deleted: Option<u64>,
     pub is_transaction: bool,
+    /// How long a read of the past waits for its time. That does not make it slow.
+    pub clock_wait: Duration,
     longest_wait: Option<Wait>,
     /// True if conditional writes of its key or, for a transaction, blocked requests were seen while it waited.
     met_contention: bool,

@@ -192,3 +192,21 @@ fn a_token_reads_the_past_only_of_its_prefixes() {
         single.expect(A, &format!("GET {target}a/k"), "", "401");
     }
 }
+
+#[test]
+fn the_wait_for_its_time_does_not_make_a_read_slow() {
+    let mut cluster = with_majorities(1);
+    cluster.world.end_stalls();
+    cluster.adjust = Box::new(|config| {
+        config.prefix_rules = Some(Latest::new(rules(HOUR)));
+        config.monitor.slow_request = Some(Duration::from_millis(400));
+    });
+    let cluster = cluster.started();
+    let is_logged = |request| {
+        cluster.expect(A, request, "", "404");
+        cluster.setup(A).log.take().iter().any(|line| line.starts_with("slow request"))
+    };
+    assert!(!is_logged("GET /kv/k?at=now"));
+    cluster.world.delay_link(ip_of(C), ip_of(A), Duration::from_millis(600));
+    assert!(is_logged("GET /kv/k?at=now&consistency=all"));
+}
