@@ -248,12 +248,8 @@ impl Merge {
             let Some(first) = self.top() else {
                 return Progress::Done;
             };
-            match self.streams[first].position() {
-                Position::At(_, KeyState::Row) => {}
-                Position::At(_, KeyState::Examined) | Position::NotStarted => {
-                    return Progress::Blocked;
-                }
-                Position::Ended => return Progress::Done,
+            if self.streams[first].rows_left() == 0 {
+                return if self.has_ended(first) { Progress::Done } else { Progress::Blocked };
             }
             let winner = self.take_key(first);
             if is_live(self.row(winner).entry) {

@@ -26,6 +26,17 @@ pub type ReplicaMask = u8;
 
 const _: () = assert!(REPLICAS_MAX <= ReplicaMask::BITS as usize);
 
+/// The number of bits in each mask. The baseline of x86-64 has no instruction that counts them.
+static REPLICAS_IN_MASK: [u8; 256] = {
+    let mut counts = [0; 256];
+    let mut mask = 0;
+    while mask < counts.len() {
+        counts[mask] = mask.count_ones() as u8;
+        mask += 1;
+    }
+    counts
+};
+
 /// The acknowledgements that a request requires: `count` out of `of` replicas. Recording N lets the requirement keep
 /// its meaning if the request meets a different replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +143,7 @@ impl QuorumGroup {
 
     /// Returns how many of the given replicas belong to this group.
     fn count(self, mask: ReplicaMask) -> u16 {
-        (self.places & mask).count_ones() as u16
+        REPLICAS_IN_MASK[usize::from(self.places & mask)].into()
     }
 }
 

@@ -223,6 +223,8 @@ pub(crate) struct MemtableCursor {
     direction: Direction,
 }
 
+/// A cursor that has used up its entries reads twice as many ahead, up to this number.
+pub(super) const REFILL_MAX: usize = 128;
 /// The maximum number of entries that one search for a live row examines.
 const SKIP_ENTRIES_MAX: usize = 16 << 10;
 
@@ -286,12 +288,11 @@ impl MemtableCursor {
         self.at = 0;
         let table = self.table.borrow();
         self.arena = Rc::clone(&table.arena);
-        let copy = |(key, slot): (&KeyRef, &Slot)| (key.span.get(), *slot);
-        let ahead = &mut self.ahead;
-        let refill = self.refill;
+        // With `extend`, each slot is copied through an `Option` in unaligned pieces, which stalls the processor.
+        let push = |(key, slot): (&KeyRef, &Slot)| self.ahead.push((key.span.get(), *slot));
         match self.direction {
-            Direction::Forward => ahead.extend(table.slots(from).take(refill).map(copy)),
-            Direction::Reverse => ahead.extend(table.slots_in_reverse(from).take(refill).map(copy)),
+            Direction::Forward => table.slots(from).take(self.refill).for_each(push),
+            Direction::Reverse => table.slots_in_reverse(from).take(self.refill).for_each(push),
         }
         (0..PREFETCH_DISTANCE).for_each(|at| self.prefetch(at));
     }
@@ -331,6 +332,9 @@ impl MemtableCursor {
             return;
         }
         if let Some((last, _)) = self.ahead.last().copied() {
+            if self.refill < REFILL_MAX {
+                self.refill = (2 * self.refill).min(REFILL_MAX);
+            }
             let arena = Rc::clone(&self.arena);
             // SAFETY: as in `head`; `arena` outlives the call.
             self.seek(Bound::Excluded(unsafe { last.bytes() }));

@@ -19,7 +19,7 @@ use self::blobs::PageBlobs;
 use super::boundary::{SkipTarget, start_of_keys};
 use super::error::FileError;
 use super::format::edit::LEVELS;
-use super::memtable::MemtableCursor;
+use super::memtable::{MemtableCursor, REFILL_MAX};
 use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
 use super::table::blobs::Blob;
@@ -30,9 +30,8 @@ use crate::base::limits::tunables::Tunables;
 use crate::base::record::Row;
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 
-/// The bounds on the number of entries that are read ahead from a memtable at a time.
+/// The fewest entries that are read ahead from a memtable at a time.
 const REFILL_MIN: usize = 16;
-const REFILL_MAX: usize = 128;
 
 /// The number of dead keys between two attempts to skip doubles with each attempt that fails, up to this limit.
 const SKIP_AFTER_MAX: usize = 512;

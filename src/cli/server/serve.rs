@@ -290,6 +290,8 @@ fn serve_on(
     let port = settings.port;
     if memory.storage.is_small() {
         linux::keep_little();
+    } else {
+        linux::keep_buffers();
     }
     let shared_log = log.clone();
     let _watchdog = cores.start_watchdog()?;

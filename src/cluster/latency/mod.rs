@@ -198,7 +198,8 @@ impl Latencies {
     /// Among equals, the peer whose id follows this node's comes first. Most requests of a core therefore go to one
     /// peer and leave in one write, while different nodes prefer different peers.
     pub(crate) fn sort(&self, targets: &mut [Target]) {
-        targets.sort_unstable_by_key(|&Target { node, .. }| {
+        let is_local_first = targets.first().is_some_and(|first| first.node == self.me);
+        targets[usize::from(is_local_first)..].sort_unstable_by_key(|&Target { node, .. }| {
             let distance = self.peers[node.index()].distance();
             (node != self.me, distance, node < self.me, node)
         });

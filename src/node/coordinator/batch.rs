@@ -11,10 +11,10 @@ use super::expiry::Expiry;
 use super::outcome::{Outcome, PartialBatch};
 use super::replicas::Replicas;
 use super::{Coordinator, Pending};
+use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{Entry, Row, State};
 use crate::base::version::Version;
-use crate::cluster::REPLICAS_MAX;
 use crate::cluster::quorum::Required;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
@@ -93,9 +93,14 @@ pub(super) struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PartKey {
     shard: u16,
-    replicas: [u32; REPLICAS_MAX],
-    piece: u32,
+    /// The number of the set of replicas within the batch.
+    replicas: u32,
+    piece: u16,
 }
+
+/// The rows of a part are in key order, which is fastest for the memtable, within each run of this many items of the
+/// array. A run fits into the processor's cache, whereas the order of a whole large batch misses it at every item.
+const SORTED_RUN_ITEMS: usize = 2048;
 
 /// The most bytes of keys and values in one record that goes to peers, unless a single row has more.
 const PART_BYTES_MAX: usize = 4 << 20;
@@ -184,13 +189,16 @@ fn group_into_parts(
     shards: u16,
     replicas: Replicas<'_>,
 ) -> Vec<(PartKey, usize)> {
+    let mut replica_sets = Map::default();
     let part_of = |item: &BatchItem<'_>| {
         let hash = partitioner.hash(item.key.as_bytes());
-        PartKey { shard: hash.shard(shards), replicas: replicas.signature(hash), piece: 0 }
+        let next = replica_sets.len() as u32;
+        let replicas = replicas.members.map_or(0, |_| *replica_sets.entry(replicas.signature(hash)).or_insert(next));
+        PartKey { shard: hash.shard(shards), replicas, piece: 0 }
     };
-    let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items).map(|at| (part_of(&items[at]), at)).collect();
-    // The sort is stable, so the keys of each part stay in the order that is fastest for the memtable.
-    kept.sort_by_key(|(part, _)| *part);
+    let parts: Vec<PartKey> = items.iter().map(part_of).collect();
+    let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items).map(|at| (parts[at], at)).collect();
+    kept.sort_by_key(|&(part, at)| (part.shard, part.replicas, at / SORTED_RUN_ITEMS));
     if replicas.members.is_some() {
         split_large_parts(&mut kept, |at| items[at].key.len() + items[at].content.bytes());
     }
@@ -243,11 +251,23 @@ mod tests {
         assert_eq!(kept, [3, 4, 6, 5, 2]);
     }
 
+    #[test]
+    fn a_shard_has_one_part_with_the_last_item_of_each_key_however_many_runs_it_spans() {
+        let keys = 2 * SORTED_RUN_ITEMS;
+        let item = |at| BatchItem { key: format!("{}", at % keys).into(), content: Content::Deleted, expiry: None };
+        let items: Vec<_> = (0..keys + 100).map(item).collect();
+        let kept = group_into_parts(&items, Partitioner::UNGROUPED, 3, Replicas { members: None });
+        assert_eq!(kept.chunk_by(|one, next| one.0 == next.0).count(), 3);
+        let mut positions: Vec<_> = kept.iter().map(|(_, at)| *at).collect();
+        positions.sort_unstable();
+        assert!(positions.into_iter().eq(100..items.len()));
+    }
+
     /// A part that fits into one frame stays atomic, regardless of the size of the parts before it.
     #[test]
     fn only_an_oversized_part_is_split() {
         const MIB: usize = 1 << 20;
-        let part = |shard| PartKey { shard, replicas: [0; REPLICAS_MAX], piece: 0 };
+        let part = |shard| PartKey { shard, replicas: 0, piece: 0 };
         let sizes = [3 * MIB, MIB, MIB, 2 * MIB, 2 * MIB, PART_BYTES_MAX + 1, 1];
         let shards = [0, 1, 1, 1, 1, 2, 2];
         let mut kept: Vec<_> = shards.into_iter().map(part).zip(0..).collect();

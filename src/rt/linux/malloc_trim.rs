@@ -16,6 +16,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD_BYTES: libc::c_int = 128 << 10;
 
+/// After [`keep_buffers`], freed buffers up to this size are reused, and each core keeps up to twice as much.
+const KEPT_BUFFER_BYTES: usize = 8 << 20;
+
 /// The handle through which cores request a trim after freeing a lot of memory.
 #[derive(Clone)]
 pub(super) struct HeapTrimmer(SyncSender<()>);
@@ -56,6 +59,12 @@ pub fn keep_little() {
 /// Does nothing: only glibc's allocator has this setting.
 #[cfg(not(target_env = "gnu"))]
 pub fn keep_little() {}
+
+/// Makes the allocator reuse the buffers of long scans, whose page faults would take a tenth of their time. glibc raises
+/// its thresholds to the largest buffer that was freed. `mallopt` would also keep them from rising further.
+pub(crate) fn keep_buffers() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_BUFFER_BYTES)));
+}
 
 #[cfg(target_env = "gnu")]
 fn trim() {

@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+pub(crate) use self::malloc_trim::keep_buffers;
 pub use self::malloc_trim::keep_little;
 pub(super) use self::tls_socket::{TlsConnection, TlsNet};
 pub(crate) use backend::Backend;

@@ -31,6 +31,8 @@ use crate::wire::proof::Mac;
 pub const FRAME_HEAD_BYTES: usize = 20;
 /// The number of header bytes that the checksum covers.
 const COVERED_BYTES: usize = 16;
+/// Most reads, digests and acknowledgements fit into this length.
+const SHORT_FRAME_BYTES: usize = 64;
 const MAGIC: u16 = 0x4B56;
 const VERSION: u8 = 1;
 
@@ -157,7 +159,7 @@ pub(crate) fn next_raw(bytes: &[u8], body_bytes_max: usize) -> Result<Option<Raw
     let (Some(covered), Ok(body)) = (bytes.get(..COVERED_BYTES), cursor.bytes(body_bytes)) else {
         return Ok(None);
     };
-    if crc(covered, body) != head.crc {
+    if received_crc(covered, body) != head.crc {
         return Err(FrameError::Checksum);
     }
     let FrameHeader { id, kind, .. } = head;
@@ -205,6 +207,18 @@ impl FrameHeader {
             crc: cursor.u32()?,
         })
     }
+}
+
+/// Joins the two pieces of a short frame first, because hashing a further piece costs more than copying it.
+#[inline]
+fn received_crc(covered: &[u8], body: &[u8]) -> u32 {
+    let mut buffer = [0; SHORT_FRAME_BYTES];
+    let Some(joined) = buffer.get_mut(..COVERED_BYTES + body.len()) else {
+        return crc(covered, body);
+    };
+    joined[..COVERED_BYTES].copy_from_slice(covered);
+    joined[COVERED_BYTES..].copy_from_slice(body);
+    crc(joined, &[])
 }
 
 #[inline]

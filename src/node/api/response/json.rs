@@ -13,36 +13,48 @@ pub(crate) fn put_line_string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn put_lossy(out: &mut Vec<u8>, bytes: &[u8], put_valid: impl Fn(&mut Vec<u8>, &[u8])) {
-    if bytes.is_ascii() {
-        return put_text(out, bytes);
+    out.push(b'"');
+    let rest = put_until(out, bytes, is_escaped_or_not_ascii);
+    if !rest.is_empty() {
+        put_chunks(out, rest, put_valid);
     }
     out.push(b'"');
+}
+
+/// Appends the bytes before the first for which `predicate` is true, and returns the others. Usually there are none.
+#[inline]
+fn put_until<'a>(out: &mut Vec<u8>, bytes: &'a [u8], predicate: impl Fn(u8) -> bool + Copy) -> &'a [u8] {
+    let (plain, rest) = bytes.split_at(find_byte(bytes, predicate).unwrap_or(bytes.len()));
+    out.extend_from_slice(plain);
+    rest
+}
+
+/// Appends the valid parts of `bytes` with `put_valid`, and U+FFFD for the others.
+fn put_chunks(out: &mut Vec<u8>, bytes: &[u8], put_valid: impl Fn(&mut Vec<u8>, &[u8])) {
     for chunk in bytes.utf8_chunks() {
         put_valid(out, chunk.valid().as_bytes());
         if !chunk.invalid().is_empty() {
             out.extend_from_slice("\u{fffd}".as_bytes());
         }
     }
-    out.push(b'"');
 }
 
 /// [`put_string`] for bytes known to be UTF-8.
 pub(crate) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    put_escaped(out, text);
+    let rest = put_until(out, text, is_escaped);
+    if !rest.is_empty() {
+        put_escaped(out, rest);
+    }
     out.push(b'"');
 }
 
 /// [`put_line_string`] for bytes known to be UTF-8.
 pub(crate) fn put_line_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    // ASCII text without escapes is searched once, as in `put_text`.
-    match find_byte(text, is_escaped_or_not_ascii) {
-        None => out.extend_from_slice(text),
-        Some(at) => {
-            out.extend_from_slice(&text[..at]);
-            put_escaped_for_line(out, &text[at..]);
-        }
+    let rest = put_until(out, text, is_escaped_or_not_ascii);
+    if !rest.is_empty() {
+        put_escaped_for_line(out, rest);
     }
     out.push(b'"');
 }
@@ -71,16 +83,26 @@ fn put_escaped_for_line(out: &mut Vec<u8>, text: &[u8]) {
 /// Returns the position of the first byte for which `predicate` is true. Each chunk is checked without a branch per
 /// byte, which the compiler turns into vector instructions. This pays because a scan writes kilobytes, and almost no
 /// byte needs an escape.
+#[inline]
 fn find_byte(text: &[u8], predicate: impl Fn(u8) -> bool + Copy) -> Option<usize> {
-    let (chunks, _) = text.as_chunks::<32>();
-    let clean = chunks.iter().take_while(|chunk| !any(chunk, predicate));
-    let at = clean.count() * 32;
-    let rest = &text[at..];
-    if rest.len() < 32 && !any_in_tail(rest, predicate) {
-        return None;
-    }
-    let rest = rest.iter().position(|&byte| predicate(byte))?;
+    let at = match text.len() {
+        0..8 => 0,
+        8..16 => find_chunk::<8>(text, predicate)?,
+        _ => find_chunk::<16>(text, predicate)?,
+    };
+    let rest = text[at..].iter().position(|&byte| predicate(byte))?;
     Some(at + rest)
+}
+
+/// Returns the offset of the first chunk with a matching byte, in a text of at least `N` bytes. The last chunk may
+/// overlap the one before it.
+#[inline]
+fn find_chunk<const N: usize>(text: &[u8], predicate: impl Fn(u8) -> bool) -> Option<usize> {
+    let has_match = |chunk: &[u8; N]| chunk.iter().fold(false, |any, &byte| any | predicate(byte));
+    match text.as_chunks().0.iter().position(has_match) {
+        Some(index) => Some(index * N),
+        None => has_match(text.last_chunk()?).then(|| text.len() - N),
+    }
 }
 
 /// Returns the position of the first byte that a JSON string must escape.
@@ -89,26 +111,16 @@ pub(crate) fn find_escaped(text: &[u8]) -> Option<usize> {
     find_byte(text, is_escaped)
 }
 
+/// Flipping this bit swaps the quote with the space, so one comparison finds it and all control characters.
+const QUOTE_TO_SPACE: u8 = b'"' ^ b' ';
+
 fn is_escaped(byte: u8) -> bool {
-    byte < 0x20 || byte == b'"' || byte == b'\\'
+    byte ^ QUOTE_TO_SPACE <= b' ' || byte == b'\\'
 }
 
 /// Takes no more comparisons than [`is_escaped`], because bytes above 0x7f are negative as signed numbers.
 fn is_escaped_or_not_ascii(byte: u8) -> bool {
-    (byte as i8) < 0x20 || byte == b'"' || byte == b'\\'
-}
-
-fn any<const N: usize>(chunk: &[u8; N], predicate: impl Fn(u8) -> bool) -> bool {
-    chunk.iter().fold(false, |any, &byte| any | predicate(byte))
-}
-
-/// Checks eight bytes at a time; the last eight may overlap those before them.
-fn any_in_tail(tail: &[u8], predicate: impl Fn(u8) -> bool + Copy) -> bool {
-    let (words, _) = tail.as_chunks::<8>();
-    match tail.last_chunk::<8>() {
-        Some(last) => any(last, predicate) || words.iter().any(|word| any(word, predicate)),
-        None => tail.iter().any(|&byte| predicate(byte)),
-    }
+    (byte ^ QUOTE_TO_SPACE) as i8 <= b' ' as i8 || byte == b'\\'
 }
 
 /// The number of bytes that are encoded by table lookup, starting at a byte that needs an escape.
@@ -180,6 +192,15 @@ mod tests {
         assert_eq!(string(b"\n\r\t\x08\x0c\x00\x1f\x7f"), "\"\\n\\r\\t\\b\\f\\u0000\\u001f\u{7f}\"");
         assert_eq!(string("é\u{1f600}".as_bytes()), "\"é\u{1f600}\"");
         assert_eq!(string(b"a\xffb\xe2\x82"), "\"a\u{fffd}b\u{fffd}\"");
+    }
+
+    #[test]
+    fn every_byte_is_classified_by_its_encoding() {
+        for byte in 0..=u8::MAX {
+            let has_escape = encoding(byte)[7] > 1;
+            assert_eq!(is_escaped(byte), has_escape, "{byte}");
+            assert_eq!(is_escaped_or_not_ascii(byte), has_escape || !byte.is_ascii(), "{byte}");
+        }
     }
 
     /// Covers chunks, words and the remainders of both: an escape at each position of each length.

@@ -457,6 +457,14 @@ impl ScanMerge {
         self.merge.held_bytes() + listing.map_or(0, Listing::held_bytes)
     }
 
+    /// Estimates the bytes that will follow the `written` ones, assuming that a scan with a limit reaches it.
+    pub(crate) fn expected_bytes(&self, written: usize) -> usize {
+        if !self.is_limited() || self.rows_written == 0 {
+            return self.held_bytes();
+        }
+        (written as u64).div_ceil(self.rows_written).saturating_mul(self.rows_left) as usize
+    }
+
     /// An upper bound for the bytes that the next [`ScanMerge::write`] appends.
     pub(crate) fn write_bytes_max(&self, bytes_max: usize) -> usize {
         (self.query.writer.growth * self.held_bytes()).min(bytes_max + PUT_BODY_BYTES_MAX)

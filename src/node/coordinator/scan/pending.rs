@@ -84,8 +84,9 @@ impl PendingScan {
             return;
         }
         if writes {
-            // Reserving about the size of the buffered rows takes one allocation instead of a dozen doublings.
-            self.body.reserve(self.merge.held_bytes().min(bytes_max));
+            // One allocation takes the place of a dozen doublings, each of which copies the body.
+            let expected = self.merge.expected_bytes(self.body.len());
+            self.body.reserve(expected.min(bytes_max.saturating_sub(self.body.len())));
             self.progress = self.merge.write(&mut self.body, bytes_max);
             self.update_memory(bytes);
         }
