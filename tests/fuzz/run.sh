@@ -3,6 +3,8 @@
 #
 #   tests/fuzz/run.sh http|peer|stored|text SECONDS    fuzzes, and keeps the corpus in target/fuzz/corpus
 #   tests/fuzz/run.sh http|peer|stored|text FILE       repeats a finding from tests/fuzz/artifacts
+#
+# FUZZ_CASE=N runs only one parser of the target. They are listed in harness/mod.rs, and counted from 0.
 set -euo pipefail
 if [ $# != 2 ]; then
     echo "usage: $0 http|peer|stored|text SECONDS|FILE" >&2

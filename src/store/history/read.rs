@@ -3,6 +3,10 @@
 //! The tree and each part of history yield a page of their own, and the pages are merged one by one. The result ends
 //! where the shortest of them does.
 
+#[cfg(fuzzing)]
+#[path = "../../../tests/fuzz/harness/history_rows.rs"]
+mod fuzz;
+
 use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::rc::Rc;

@@ -5,17 +5,20 @@ use std::hint::black_box;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::{Case, formats, http, prepend};
+use super::{Case, formats, http, prepend, shard};
 use crate::base::hash::KeyHash;
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::read_time::ReadTime;
 use crate::base::history::windows::parse_window;
-use crate::store::format::history::{HistoryKey, Index, RunTimes, put_times};
+use crate::base::record::Row;
+use crate::store::format::history::{HistoryKey, Index, RunTimes, put_subject, put_times};
+use crate::store::format::record::{self, Ops};
 
 pub(super) const TIMES: Case = Case::new(|| TIME_SEEDS.split(' ').map(Vec::from).collect(), times);
 pub(super) const CURSORS: Case = Case::new(|| vec![prepend(1, "a"), prepend(5, [1; 13]), prepend(6, [1; 12])], cursor);
 pub(super) const INDEX: Case = Case::new(index_seeds, index);
 pub(super) const KEY: Case = Case::new(|| vec![prepend(b'b', [0; 19]), prepend(0xff, [1; 30])], key);
+pub(super) const ROWS: Case = Case::new(row_seeds, rows).with_memory(16 << 20);
 
 const TIME_SEEDS: &str = "now -1h30m -2d 7d off 1800000000000 2026-03-01T09:30:00.5+01:00 01a20f70ca4e0000.00000001";
 
@@ -56,4 +59,25 @@ fn key(input: &[u8]) {
     let mut stored = key.subject.to_vec();
     put_times(&mut stored, key.begin, key.until_ms);
     assert_eq!(HistoryKey::of(&stored), key);
+}
+
+/// Returns rows of many keys, and many rows of one key, each encoded as in the log.
+fn row_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = vec![Vec::new(); 2];
+    for row in formats::rows(20) {
+        for (seed, subject) in seeds.iter_mut().zip([&*row.key, b"ka"]) {
+            let mut key = Vec::new();
+            put_subject(&mut key, subject);
+            put_times(&mut key, row.entry.version, 9);
+            record::encode(&[Row { key: &key, ..row.as_row() }], seed);
+        }
+    }
+    seeds
+}
+
+fn rows(input: &[u8]) {
+    shard::on_disk(&[], async |rt| {
+        let (store, _) = shard::open_store(rt).await.expect("the shard is new");
+        store.read_as_history(Ops::new(input).map_while(Result::ok)).await;
+    });
 }

@@ -15,6 +15,7 @@ mod shard;
 mod shard_image;
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 pub use self::allocator::CountingAllocator;
 use super::client::import::fuzz as import;
@@ -33,12 +34,17 @@ pub const STORED: Target = Target(&[
     archive::LABEL_FILE,
     history::INDEX,
     history::KEY,
+    history::ROWS,
 ]);
 pub const TEXT: Target =
     Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES, config::SECRETS, history::TIMES]);
 
 /// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
 const MEMORY_PER_BYTE_MAX: usize = 256;
+
+/// `FUZZ_CASE` gives all time to the case at this position in its target, counted from 0.
+static ONLY_CASE: LazyLock<Option<u8>> =
+    LazyLock::new(|| std::env::var("FUZZ_CASE").ok().map(|case| case.parse().expect("FUZZ_CASE is a number")));
 
 pub struct Target(&'static [Case]);
 
@@ -77,6 +83,7 @@ impl Target {
 
     pub fn run(&self, input: &[u8]) {
         if let [selector, input @ ..] = input
+            && ONLY_CASE.is_none_or(|only| only == *selector)
             && let Some(case) = self.0.get(usize::from(*selector))
         {
             let peak = allocator::peak_during(|| (case.run)(input));

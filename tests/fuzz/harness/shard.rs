@@ -47,12 +47,12 @@ fn world_with(image: &[u8]) -> (World, Rt) {
     (world, rt)
 }
 
-fn on_disk(image: &[u8], work: impl AsyncFnOnce(&Rt)) {
+pub(super) fn on_disk(image: &[u8], work: impl AsyncFnOnce(&Rt)) {
     let (world, rt) = world_with(image);
     world.run(&rt, work(&rt));
 }
 
-async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
+pub(super) async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
     let options = Options {
         dir: DATA.into(),
         shard: OWNER.shard,
