@@ -20,6 +20,15 @@ impl JoinerWait {
         JoinerWait { joiners, until }
     }
 
+    /// Takes over the unfinished wait of the previous epoch, for the nodes that are still among the `members`. A change
+    /// can end before all links of its joining nodes are open.
+    pub(super) fn inherit(&mut self, earlier: JoinerWait, members: &[NodeId]) {
+        if self.joiners.is_empty() {
+            self.until = earlier.until;
+        }
+        self.joiners.extend(earlier.joiners.into_iter().filter(|node| members.contains(node)));
+    }
+
     /// `epochs_behind` is the age of the oldest request in flight. A joining node refuses everything on a link whose
     /// watermark is more than one epoch behind.
     pub(super) fn is_over(&self, now: Instant, epochs_behind: u64, is_connected: impl Fn(NodeId) -> bool) -> bool {
@@ -31,6 +40,16 @@ impl JoinerWait {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_next_epoch_goes_on_waiting_for_the_joiners_that_stay() {
+        let now = Instant(0) + TIMEOUT / 2;
+        let mut wait = JoinerWait::new(Vec::new(), now);
+        wait.inherit(JoinerWait::new(vec![NodeId(2), NodeId(3)], Instant(0)), &[NodeId(1), NodeId(2)]);
+        assert!(!wait.is_over(now, 0, |_| false));
+        assert!(wait.is_over(now, 0, |node| node == NodeId(2)));
+        assert!(wait.is_over(Instant(0) + TIMEOUT, 0, |_| false));
+    }
 
     #[test]
     fn a_connected_joiner_is_used_only_after_the_requests_of_older_epochs() {

@@ -271,7 +271,11 @@ impl Reconfig {
         if let Some(streaming) = self.streaming.take() {
             streaming.stop();
         }
-        self.connecting = Some(JoinerWait::new(joiners, parts.shards.rt.now()));
+        let mut wait = JoinerWait::new(joiners, parts.shards.rt.now());
+        if let Some(earlier) = self.connecting.take() {
+            wait.inherit(earlier, &parts.members.peers.member_table.others);
+        }
+        self.connecting = Some(wait);
     }
 
     /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.

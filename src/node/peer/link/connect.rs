@@ -17,7 +17,7 @@ use super::state::{Handshake, Link, LinkEvent, LinkId, LinkState, describe_refus
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::HEAD_BYTES_MAX;
 use crate::base::time::Instant;
-use crate::cluster::failure_detector;
+use crate::cluster::{PeerState, failure_detector};
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::request::Method;
@@ -186,6 +186,7 @@ impl Peers {
 
     /// Opens a link whose handshake `Membership` has accepted, and processes the frames that have already arrived.
     pub(in crate::node::peer) fn open(&mut self, net: &mut Net, handshake: &Handshake) {
+        let is_first = self.shards(handshake.link_id.node) == 0;
         let link_id = self.mark_open(net, handshake);
         self.link(link_id).proofs.clone_from(&handshake.proofs);
         if let Some(proofs) = &handshake.proofs {
@@ -196,6 +197,11 @@ impl Peers {
         // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall clock.
         // Clients may be waiting for that.
         self.ping(link_id);
+        // A healthy peer refuses links until it has stored the epoch in which one of the two joins. It must not stay
+        // down for another ping interval because of that.
+        if is_first && handshake.epoch > 0 && self.state(link_id.node) == PeerState::Down {
+            (1..failure_detector::PONGS_TO_RETURN).for_each(|_| self.ping(link_id));
+        }
         self.on_input(net, link_id, &[]);
     }
 

@@ -342,3 +342,19 @@ fn an_expired_hint_for_a_key_of_other_replicas_does_not_block_the_handoff() {
     assert_eq!(cluster.metric(A, "hints_dropped"), 1);
     assert_eq!(cluster.metric(A, "hint_bytes"), 0);
 }
+
+#[test]
+fn a_new_member_fails_no_request_because_another_has_stored_the_epoch_late() {
+    let cluster = three_members(1);
+    cluster.world.end_stalls();
+    // C refuses several handshakes of D, but accepts one within the second for which D waits.
+    cluster.world.disk(ip_of(C)).slow_down(Duration::from_millis(60));
+    let _change = cluster.start_request(A, &post("/cluster", r#"{"add":["d:1"]}"#));
+    let mut response = String::new();
+    for _ in 0..100 {
+        cluster.world.run_for(Duration::from_millis(30));
+        response = cluster.send_line(D, "GET /scan?consistency=all | Accept: application/json", "").0;
+        assert!(response.starts_with("200") || response.contains("not_member"), "{response}");
+    }
+    assert!(response.starts_with("200"), "{response}");
+}
