@@ -13,6 +13,11 @@ use crate::base::time::Instant;
 /// two checks, which breaks deadlocks (wound-wait).
 pub(crate) const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Returns how long a forwarded request or a lock waits for an intent.
+pub(crate) fn shortened_wait(timeout: Duration) -> Duration {
+    timeout / 4 * 3
+}
+
 #[derive(Debug)]
 pub(super) struct Blocked<A> {
     /// In order of arrival.
@@ -38,11 +43,19 @@ impl<A> Blocked<A> {
         requests
     }
 
-    /// Removes the requests that have waited too long. They end before `timeout`, because a member that has forwarded
-    /// one would otherwise not learn that it had no effect.
-    pub(super) fn take_expired(&mut self, now: Instant, timeout: Duration) -> impl Iterator<Item = Request<A>> {
-        self.requests
-            .extract_if(.., move |request| now.since(*request.blocked_since.get_or_insert(now)) >= timeout / 4 * 3)
+    /// Removes the requests that have waited too long. A forwarded one ends early, because its sender would otherwise
+    /// not learn that it had no effect. So does a lock, which leaves its transaction time for another attempt.
+    pub(super) fn take_expired(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+        is_forwarded: impl Fn(&A) -> bool,
+    ) -> impl Iterator<Item = Request<A>> {
+        self.requests.extract_if(.., move |request| {
+            let ends_early = is_forwarded(&request.waiter) || request.locks_for().is_some();
+            let wait = if ends_early { shortened_wait(timeout) } else { timeout };
+            now.since(*request.blocked_since.get_or_insert(now)) >= wait
+        })
     }
 
     /// Returns the intent if it is time to resolve it without its owner.

@@ -166,8 +166,13 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Returns the intent that blocks requests, if it is time to resolve it. An idle proposer must then be started, to
     /// read the key again.
-    pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
-        let overdue = self.queue.check_blocked(now, timeout);
+    pub(crate) fn check_blocked(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+        is_forwarded: impl Fn(&A) -> bool,
+    ) -> Option<TransactionId> {
+        let overdue = self.queue.check_blocked(now, timeout, is_forwarded);
         if self.is_idle() {
             self.queue.retry_blocked();
         }

@@ -124,8 +124,13 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     }
 
     /// Ends the blocked requests that have waited too long. Returns the intent if it is time to resolve it.
-    pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
-        let expired = self.blocked.take_expired(now, timeout);
+    pub(crate) fn check_blocked(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+        is_forwarded: impl Fn(&A) -> bool,
+    ) -> Option<TransactionId> {
+        let expired = self.blocked.take_expired(now, timeout, is_forwarded);
         self.results.extend(expired.map(|request| (request.waiter, CasResult::Contended)));
         self.blocked.take_overdue(now, timeout)
     }

@@ -51,7 +51,7 @@ impl Key {
     }
 
     fn check_at(&mut self, ms: u64) -> Option<TransactionId> {
-        self.queue.check_blocked(Instant(0) + Duration::from_millis(ms), TIMEOUT)
+        self.queue.check_blocked(Instant(0) + Duration::from_millis(ms), TIMEOUT, |_| true)
     }
 }
 
@@ -165,4 +165,19 @@ fn a_record_has_fixed_bytes() {
     let row = record.to_row();
     assert_eq!(row.as_entry().client_view(0).0.value(), Some(&expected[..]));
     assert_eq!(Record::of_row(row.as_entry()), Some(record));
+}
+
+#[test]
+fn only_a_forwarded_read_stops_waiting_for_an_intent_before_the_timeout() {
+    let mut queue = CasQueue::<bool, ()>::default();
+    for is_forwarded in [false, true] {
+        queue.enqueue(is_forwarded, Proposal { command: Command::Read, needed: Needed::Majority }, Instant(u64::MAX));
+    }
+    queue.begin(Instant(0));
+    let locked = Metadata { intent: Some(id(1)), ..Metadata::default() }.wrap(ballot(1), State::text("v"));
+    queue.on_chosen(Some(&locked), 0);
+    for (waited, ended) in [(Duration::ZERO, None), (TIMEOUT / 8 * 7, Some(true)), (TIMEOUT, Some(false))] {
+        queue.check_blocked(Instant(0) + waited, TIMEOUT, |is_forwarded| *is_forwarded);
+        assert_eq!(queue.next_result(), ended.map(|waiter| (waiter, CasResult::Contended)));
+    }
 }

@@ -14,6 +14,9 @@
 use super::choice::{RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
+use crate::base::condition::proposal::Command;
+use crate::base::time::Instant;
+use crate::cluster::cas::blocked::shortened_wait;
 use crate::node::coordinator::context::{RequestContext, Timer};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
@@ -25,6 +28,8 @@ pub(super) struct ForwardedCas {
     reply_to: ReplyTo,
     pub cas: CasRequest,
     proposer: RemoteProposer,
+    /// When the request was first forwarded.
+    began: Instant,
 }
 
 impl Cas {
@@ -35,7 +40,7 @@ impl Cas {
         let failure = if core.shards.owns(shard) {
             let replicas = core.replicas();
             match replicas.check_quorum_alive(hash, replicas.paxos_quorum(cas.proposal.needed)) {
-                Ok(()) => return self.forward(core, reply_to, cas, 0),
+                Ok(()) => return self.forward(core, reply_to, cas, 0, None),
                 Err(failure) => failure,
             }
         } else {
@@ -59,6 +64,7 @@ impl Cas {
         reply_to: ReplyTo,
         cas: CasRequest,
         from: usize,
+        began: Option<Instant>,
     ) -> Option<Step> {
         let Some(proposer) = self.find_proposer(core, &cas, from) else {
             return self.enqueue(core, reply_to, cas);
@@ -70,9 +76,9 @@ impl Cas {
         let ticket = self.forwarded.reserve();
         if send_cas(core, proposer.node, ticket, RequestKind::Cas, &cas).is_err() {
             self.forwarded.free(ticket);
-            return self.forward(core, reply_to, cas, proposer.position + 1);
+            return self.forward(core, reply_to, cas, proposer.position + 1, began);
         }
-        let forwarded = ForwardedCas { reply_to, cas, proposer };
+        let forwarded = ForwardedCas { reply_to, cas, proposer, began: began.unwrap_or_else(|| core.now()) };
         self.forwarded.put_back(ticket, forwarded);
         core.set_deadline(Timer::ForwardedCas(ticket));
         None
@@ -85,23 +91,31 @@ impl Cas {
         ticket: u64,
         response: PeerResponse,
     ) -> Option<Step> {
-        let ForwardedCas { reply_to, cas, proposer } = self.forwarded.remove(ticket)?;
+        let ForwardedCas { reply_to, cas, proposer, began } = self.forwarded.remove(ticket)?;
         if let Some(order) = proposer.successor_for {
             self.on_successor_response(order, proposer.node, &response, core.now());
         }
         let reply = match response {
             PeerResponse::Got(row) => Reply::Got(Ok(row)),
             _ if cas.proposal.command.is_read() => {
-                return self.forward(core, reply_to, cas, proposer.position + 1);
+                return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
             }
             PeerResponse::Verdict(verdict) => {
                 // The client's next write through this node must get a higher version, whatever its consistency level.
                 core.shards.observe(verdict.version);
                 Reply::Verdict(verdict)
             }
-            PeerResponse::Refused(RefusalReason::Contended) => Reply::Written(Err(Failure::Contended)),
+            PeerResponse::Refused(RefusalReason::Contended) => {
+                // The proposer stops waiting for an intent before the client's time is up.
+                let timeout = core.replicas().timeout();
+                let has_ended_early = (shortened_wait(timeout)..timeout).contains(&core.now().since(began));
+                if has_ended_early && matches!(cas.proposal.command, Command::Write(_)) {
+                    return self.forward(core, reply_to, cas, proposer.position, Some(began));
+                }
+                Reply::Written(Err(Failure::Contended))
+            }
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
-                return self.forward(core, reply_to, cas, proposer.position + 1);
+                return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
             }
             _ => Reply::Written(Err(Failure::Undecided)),
         };

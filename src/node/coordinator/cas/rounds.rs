@@ -147,7 +147,8 @@ impl Cas {
         {
             round.proposer.fail_blocked(&failure);
         }
-        let overdue = round.proposer.check_blocked(core.now(), core.replicas().timeout());
+        let is_forwarded = |waiter: &Waiter| waiter.forwarded_by.is_some();
+        let overdue = round.proposer.check_blocked(core.now(), core.replicas().timeout(), is_forwarded);
         self.overdue_intent = overdue.map(|id| (round.key.clone(), id));
         if round.proposer.is_idle() {
             return self.resume(core, round, Event::Done);
