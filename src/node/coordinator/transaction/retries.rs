@@ -13,6 +13,7 @@ use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_HOLD_WAIT_MAX};
 use crate::base::record::OwnedEntry;
+use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::RecentExpiry;
 use crate::cluster::transaction::items::Evaluated;
 use crate::node::coordinator::Coordinator;
@@ -123,12 +124,12 @@ impl Transaction {
             let is_too_large = bytes > TRANSACTION_BYTES_IN_FLIGHT_MAX && longest_attempt > registers.timeout / 2;
             match result {
                 Err(Stop::Expiring(expiries)) if expiry_waits < UNCOUNTED_EXPIRY_WAITS => {
-                    self.make_final(registers, &expiries).await;
-                    expiry_waits += 1;
+                    expiry_waits += self.make_final(registers, &expiries, UNCOUNTED_EXPIRY_WAITS - expiry_waits).await;
                     began = began + rt.now().since(attempt_began);
                 }
                 Err(Stop::Expiring(expiries)) if may_retry(Failure::Contended) => {
-                    self.make_final(registers, &expiries).await;
+                    let left = registers.timeout.saturating_sub(rt.now().since(began));
+                    self.make_final(registers, &expiries, left.div_duration_f32(EXPIRY_WAIT_STEP) as u32).await;
                 }
                 Err(Stop::Retry(why)) if may_retry(why) => self.back_off(registers, why).await,
                 Err(Stop::Retry(Failure::Contended | Failure::Busy)) if is_too_large && !registers.is_held() => {
@@ -156,9 +157,9 @@ impl Transaction {
         result
     }
 
-    /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits one step for them
-    /// to expire on every clock.
-    async fn make_final(&self, registers: &Registers, expiries: &[(usize, RecentExpiry)]) {
+    /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits for them to expire
+    /// on every clock. Returns the number of steps that this counts as, which is at least one.
+    async fn make_final(&self, registers: &Registers, expiries: &[(usize, RecentExpiry)], mut steps_max: u32) -> u32 {
         let may_store = self.may_lock_reads && registers.are_members_upgraded().await;
         let is_stored = |(_, expiry): &(usize, RecentExpiry)| may_store && (self.is_standalone || !expiry.is_plain);
         let (stored, mut awaited): (Vec<_>, Vec<_>) = expiries.iter().copied().partition(is_stored);
@@ -169,13 +170,34 @@ impl Transaction {
             for (expiry, operation) in wave {
                 if operation.await.is_err() {
                     awaited.push(*expiry);
+                    // The next attempt may be able to store it.
+                    steps_max = 1;
                 }
             }
         }
-        let now_ms = self.now_ms(registers);
-        let wait = awaited.iter().map(|(_, expiry)| expiry.wait_from(now_ms)).max().unwrap_or_default();
-        if !wait.is_zero() {
-            registers.rt.sleep(wait.min(EXPIRY_WAIT_STEP)).await;
+        match awaited.into_iter().max_by_key(|(_, expiry)| expiry.ends_ms) {
+            Some((at, last)) => self.wait_for_expiry(registers, &self.items[at].key, last, steps_max).await,
+            None => 1,
+        }
+    }
+
+    /// Waits until a value is overwritten or has expired on every clock, and returns the number of steps. It only reads
+    /// the key in between, because the locks of a futile attempt would abort younger transactions.
+    async fn wait_for_expiry(&self, registers: &Registers, key: &[u8], expiry: RecentExpiry, steps_max: u32) -> u32 {
+        let is_unchanged = |row: Option<OwnedEntry>| {
+            let row = CurrentRow::of(row.as_ref(), expiry.ends_ms);
+            row.lineage.first == expiry.version && !row.stored.is_deletion()
+        };
+        let mut steps = 0;
+        loop {
+            let wait = expiry.wait_from(self.now_ms(registers));
+            if !wait.is_zero() {
+                registers.rt.sleep(wait.min(EXPIRY_WAIT_STEP)).await;
+            }
+            steps += 1;
+            if wait <= EXPIRY_WAIT_STEP || steps >= steps_max || !registers.peek(key).await.is_ok_and(is_unchanged) {
+                return steps;
+            }
         }
     }
 

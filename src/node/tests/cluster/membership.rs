@@ -54,7 +54,7 @@ impl TestCluster {
     }
 
     /// Sends a request on a new connection, and leaves its response unread.
-    fn start_request(&self, node: u16, request: &str) -> Client {
+    pub(super) fn start_request(&self, node: u16, request: &str) -> Client {
         let mut client = Client::connect(&self.client, address(node), self.world.seed());
         self.world.run(&self.client, client.send(request.as_bytes()));
         client

@@ -54,3 +54,18 @@ fn a_value_that_expires_while_its_reader_waits_for_an_intent_is_not_returned() {
     let response = cluster.request(B, &txn([json!({"key": "k95"})]));
     assert!(response.starts_with("200") && !response.contains("new"), "{response}");
 }
+
+#[test]
+fn a_transaction_takes_no_locks_while_it_waits_for_an_expiry() {
+    let (cluster, _) = with_expiring_lease("");
+    cluster.world.end_stalls();
+    let request = txn([json!({"key": "lease", "if": "present", "value": "bob"}), json!({"key": "job", "value": "v"})]);
+    let _waiting = cluster.start_request(A, &request);
+    let [earlier, later] = [(); 2].map(|()| {
+        cluster.world.run_for(Duration::from_millis(300));
+        let mut files = cluster.snapshot(C);
+        files.retain(|(path, _)| path.to_string_lossy().contains("/wal/"));
+        files
+    });
+    assert!(!earlier.is_empty() && earlier == later, "a replica has logged something during the wait");
+}
