@@ -85,6 +85,9 @@ const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const CONVERGENCE_WAIT: Duration = Duration::from_secs(30);
 /// The time within which the remaining membership changes must complete after all faults are healed.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time that `MOVE_RATE` requires is added to `MEMBERSHIP_TIMEOUT` up to this limit, so that endless streaming
+/// still fails.
+const STREAMING_TIME_MAX: Duration = Duration::from_secs(900);
 /// The time that an asynchronous read repair is given.
 const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
@@ -282,13 +285,16 @@ fn audit_keys(
 /// Runs the cluster until the operator's last membership change has ended.
 fn until_concluded(cluster: &mut SimCluster, operator: &mut Operator, recorder: &Recorder) -> Result<(), Violation> {
     let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;
+    let streamed_before = operator.streaming_time();
     while !operator.conclude(cluster) {
-        if cluster.world.now() > until {
+        let excused = operator.streaming_time().saturating_sub(streamed_before).min(STREAMING_TIME_MAX);
+        if cluster.world.now() > until + excused {
             return Err(Violation("the members do not come to rest".to_owned()));
         }
         advance(cluster, TICK)?;
         recorder.check()?;
     }
+    recorder.count(|counts| counts.excused_move_rate += u64::from(cluster.world.now() > until));
     Ok(())
 }
 

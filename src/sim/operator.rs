@@ -48,6 +48,8 @@ pub(super) struct Operator {
     disks: BTreeMap<u16, (u128, Vec<u8>, EpochFile)>,
     /// All decided epochs by number. The first is derived from the nodes' flags.
     epochs: BTreeMap<u64, Epoch>,
+    /// For each epoch, the most bytes that one node has recorded as streamed.
+    streamed_bytes: BTreeMap<u64, u64>,
     /// When the latest epoch was first seen.
     since: Instant,
     next_at: Instant,
@@ -68,6 +70,7 @@ impl Operator {
             recorder: Rc::clone(recorder),
             disks: BTreeMap::new(),
             epochs: BTreeMap::from([(0, cluster.first_epoch())]),
+            streamed_bytes: BTreeMap::new(),
             since: cluster.world.now(),
             next_at: cluster.world.now(),
             in_flight: Rc::default(),
@@ -76,6 +79,12 @@ impl Operator {
 
     fn latest(&self) -> &Epoch {
         self.epochs.values().next_back().expect("the first is always there")
+    }
+
+    /// Returns the time that `MOVE_RATE` has required for all changes so far.
+    pub(super) fn streaming_time(&self) -> Duration {
+        let rate = self.plan.changes.map_or(1, |changes| changes.move_rate);
+        Duration::from_secs(self.streamed_bytes.values().sum::<u64>() / rate)
     }
 
     /// Reads the epoch files from all disks, and checks their invariants.
@@ -94,6 +103,8 @@ impl Operator {
                 self.recorder.report_violation(format!("node {node} has gone back to epoch {}", stored.number()));
             }
             stored.epoch.iter().for_each(|epoch| self.record_epoch(epoch));
+            let most = self.streamed_bytes.entry(stored.number()).or_default();
+            *most = stored.streamed.values().map(|shard| shard.bytes).sum::<u64>().max(*most);
             self.disks.insert(node, (cluster.uuid(node), bytes, stored));
         }
         if self.latest().number != latest {
