@@ -26,8 +26,8 @@ use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
 use crate::node::shared::backup_files::{
-    Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, HoldStep, Holder,
-    Replication, is_download,
+    Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, DownloadState, HoldStep,
+    Holder, Replication, is_download,
 };
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -132,6 +132,16 @@ impl Backups {
             BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid),
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
             BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
+            BackupRequest::Report(_, DownloadState::Damaged) => {
+                for to in 0..core.shards.owners.cores() {
+                    self.send(core, to, ReplyTo::Discard, BackupRequest::VerifyTables);
+                }
+                reply_backup(core, reply_to, Ok(BackupReply::Reported));
+            }
+            BackupRequest::VerifyTables => {
+                core.shards.open().for_each(|(_, store)| store.verify_tables());
+                reply_backup(core, reply_to, Ok(BackupReply::Step));
+            }
             BackupRequest::Report(..) => reply_backup(core, reply_to, Ok(BackupReply::Reported)),
         }
     }

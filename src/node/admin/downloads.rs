@@ -47,7 +47,7 @@ impl Downloads {
                 self.insert(name, Run { until: now + BACKUP_DOWNLOAD_LEASE, stage: Stage::Reporting }, wall_ms)
             }
             DownloadState::Verified => self.on_verified(wall_ms),
-            DownloadState::Failed => {}
+            DownloadState::Failed | DownloadState::Damaged => {}
         }
     }
 

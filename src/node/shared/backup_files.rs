@@ -56,6 +56,8 @@ pub(crate) enum BackupRequest {
     HoldOnCore(Holder, HoldStep),
     /// The run that downloads this backup is in this state.
     Report(BackupName, DownloadState),
+    /// From core 0: look for damage in the tables of this core, which a damaged backup shares.
+    VerifyTables,
 }
 
 /// What a run of `kvstore backup -to` or `-into` reports to the nodes.
@@ -65,6 +67,8 @@ pub(crate) enum DownloadState {
     /// The backups of all members are stored and verified.
     Verified,
     Failed,
+    /// The run has failed, because the backup of this node is damaged.
+    Damaged,
 }
 
 /// The backup for which transactions are held.
@@ -257,10 +261,12 @@ pub(crate) fn is_download(name: &str) -> bool {
 }
 
 impl DownloadState {
-    pub(crate) const RULE: &str = "state is running, verified or failed";
+    pub(crate) const RULE: &str = "state is running, verified, failed or damaged";
 
     pub(crate) fn new(name: &[u8]) -> Option<DownloadState> {
-        [Self::Running, Self::Verified, Self::Failed].into_iter().find(|state| state.name().as_bytes() == name)
+        [Self::Running, Self::Verified, Self::Failed, Self::Damaged]
+            .into_iter()
+            .find(|state| state.name().as_bytes() == name)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -268,6 +274,7 @@ impl DownloadState {
             DownloadState::Running => "running",
             DownloadState::Verified => "verified",
             DownloadState::Failed => "failed",
+            DownloadState::Damaged => "damaged",
         }
     }
 }

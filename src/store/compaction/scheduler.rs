@@ -6,6 +6,7 @@
 //! serialises edits, and each change to the set of tables is one atomic step that starts from the latest set.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -40,8 +41,8 @@ pub(crate) struct Scheduler {
     pub(super) paused_collection: RefCell<Vec<u64>>,
     /// True if no compaction has started since the last garbage collection.
     pub(super) is_turn_of_compaction: Cell<bool>,
-    /// The id of the table whose blobs are to be verified next.
-    pub(in crate::store) verification_due: Cell<Option<u64>>,
+    /// The ids of the tables that are to be verified, with their blobs.
+    pub(in crate::store) verification_due: RefCell<BTreeSet<u64>>,
     /// The start of the current interval of verification.
     verified_at: Cell<Option<Instant>>,
     /// Notified when a background job or the commit loop ends.
@@ -92,7 +93,7 @@ impl Scheduler {
             (Some(compaction), _) => Some(compaction),
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {
-                let verification = self.verification_due.get().map(Work::Verify);
+                let verification = self.verification_due.borrow().first().copied().map(Work::Verify);
                 Some((0.0, next_to_drain(store, &state).map(Work::Compact).or(verification)?))
             }
         }
@@ -108,8 +109,8 @@ impl Scheduler {
         let levels = store.levels();
         let tables = levels.with_levels().filter(|(_, table)| is_due && !table.blob_files().is_empty());
         let ids: Vec<u64> = tables.map(|(_, table)| table.meta().id).collect();
-        if !ids.is_empty() {
-            self.verification_due.set(Some(ids[store.rt.entropy() as usize % ids.len()]));
+        if !ids.is_empty() && self.verification_due.borrow().is_empty() {
+            self.verification_due.borrow_mut().insert(ids[store.rt.entropy() as usize % ids.len()]);
         }
     }
 

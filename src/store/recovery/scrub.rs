@@ -97,12 +97,22 @@ pub(in crate::store) async fn scrub(job: &Job<'_>, id: u64) -> Result<(), JobErr
 /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
 /// verification ends early if level 0 needs a compaction.
 pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobError> {
-    job.store.scheduler.verification_due.set(None);
+    job.store.scheduler.verification_due.borrow_mut().remove(&id);
     let levels = job.store.levels();
     if let Some(scrub) = Scrub::of(job, &levels, id) {
         scrub.find_bad_parts(|| !job.store.is_level_0_long()).await?;
     }
     Ok(())
+}
+
+impl Store {
+    /// Has all tables verified in the background, while no compaction is due.
+    pub(crate) fn verify_tables(&self) {
+        self.scheduler
+            .verification_due
+            .replace(self.levels().with_levels().map(|(_, table)| table.meta().id).collect());
+        self.shared.wake();
+    }
 }
 
 /// The scrub of one table.

@@ -248,6 +248,7 @@ impl BackupRun {
                 mismatch => mismatch,
             };
             if let Some(location) = damage {
+                self.reporter().report_damage(member);
                 return Ok(Download::Damaged(not_done(StartError::new(
                     format!("the backup from {} is damaged: {location}", member.url),
                     "if that happens again, kvstore check on the node's machine shows whether its disk is at fault",

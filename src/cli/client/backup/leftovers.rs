@@ -52,6 +52,11 @@ impl Reporter<'_> {
         self.remove_from_all(&self.report_to_all(state), leftovers);
     }
 
+    /// Tells a member that its backup is damaged, so that it finds and repairs the damage before the next run.
+    pub(super) fn report_damage(&self, member: &MemberBackup) {
+        self.report(member, DownloadState::Damaged).unwrap_or_default();
+    }
+
     /// Returns the members that have taken the report.
     fn report_to_all(&self, state: DownloadState) -> Vec<&MemberBackup> {
         let report = |member| self.report(member, state).ok().map(|()| member);

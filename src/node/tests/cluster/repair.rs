@@ -325,3 +325,20 @@ fn misread(cluster: &TestCluster) -> usize {
     };
     (0..KEYS).filter(is_wrong).count()
 }
+
+#[test]
+fn a_damaged_backup_makes_its_node_repair_blocks_that_nobody_reads() {
+    let mut cluster = TestCluster::new(1);
+    cluster.on_disk = true;
+    let cluster = cluster.started();
+    fill(&cluster, A, "w=3", KEYS);
+    cluster.world.run_for(Duration::from_secs(2));
+    damage_tables(&cluster, A, "/data/shards");
+    for (state, replaced) in [("failed", 0), ("damaged", usize::from(SHARDS))] {
+        cluster.expect(A, &format!("POST /backup/download?name=download-1&state={state}"), "", "200");
+        cluster.world.run_for(SETTLE_TIME);
+        let files = cluster.world.disk(ip_of(A)).files();
+        assert_eq!(files.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".damaged")).count(), replaced);
+    }
+    assert_eq!(cluster.metric(A, "gaps"), 0);
+}
