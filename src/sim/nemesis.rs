@@ -55,6 +55,11 @@ impl Nemesis {
     /// Injects the next fault, if it is due.
     pub(super) fn tick(&mut self, cluster: &mut SimCluster, recorder: &Recorder) {
         let now = cluster.world.now();
+        if recorder.suspends_faults.get() {
+            cluster.world.heal();
+            cluster.node_ids().for_each(|node| cluster.disk(node).heal());
+            return;
+        }
         if self.allowed.is_empty() || now < self.next_at {
             return;
         }

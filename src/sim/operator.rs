@@ -173,6 +173,9 @@ impl Operator {
             }
             return;
         }
+        if self.recorder.defers_changes.get() {
+            return;
+        }
         for _ in 0..1 + usize::from(self.rng.u8(..4) == 0) {
             let change = self
                 .draw_zone_move(cluster)

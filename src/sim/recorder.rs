@@ -42,6 +42,10 @@ pub(super) struct Recorder {
     pub(super) busy: Cell<usize>,
     /// True during a rolling restart. The clients keep working until it is over.
     pub(super) rolling: Cell<bool>,
+    /// True while the operator begins no membership change, so that a backup can succeed.
+    pub(super) defers_changes: Cell<bool>,
+    /// True while the nemesis leaves the network and the disks healthy, so that a backup can succeed under load.
+    pub(super) suspends_faults: Cell<bool>,
     /// The members of the latest epoch, including those that join or leave.
     pub(super) members: RefCell<Vec<u16>>,
     /// The nodes that are members both before and after the current membership change.

@@ -75,6 +75,8 @@ pub struct Report {
     pub upgrades: u64,
     /// Attempts to back up a cluster that have failed.
     pub failed_backups: u64,
+    /// Those of them in which the verification found damage.
+    pub(crate) damaged_backups: u64,
     /// Clusters that were restored from a backup.
     pub restores: u64,
     /// Clusters that had a short `GC_GRACE` together with wrong clocks or a flipped bit.
@@ -157,6 +159,7 @@ impl Report {
         self.rolled += other.rolled;
         self.upgrades += other.upgrades;
         self.failed_backups += other.failed_backups;
+        self.damaged_backups += other.damaged_backups;
         self.restores += other.restores;
         self.faulty_purges += other.faulty_purges;
         self.deduplicated += other.deduplicated;

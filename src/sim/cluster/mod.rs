@@ -27,7 +27,9 @@ use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 
 use crate::base::consistency::ConsistencyLevel;
+use crate::cluster::ring::Topology;
 use crate::node;
+use crate::node::shared::backup_files::Replication;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
@@ -83,6 +85,8 @@ pub(super) struct SimCluster {
     is_healed: bool,
     /// The node and the UUID of the disk that the operator is to declare lost.
     pub(super) declared_lost: Option<(u16, u128)>,
+    /// The configuration of a restored backup, which overrides that of the plan.
+    pub(super) restored: Option<(Topology, Replication)>,
 }
 
 struct Node {
@@ -160,6 +164,7 @@ impl SimCluster {
             nodes: (1..=plan.nodes).map(fresh).collect(),
             is_healed: false,
             declared_lost: None,
+            restored: None,
         };
         cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
         for node in cluster.node_ids() {
@@ -182,6 +187,7 @@ impl SimCluster {
         self.disk(node).empty();
         self.init_disk(node);
         self.node_mut(node).disks_lost += 1;
+        self.node_mut(node).restored_uuid = None;
     }
 
     /// Kills a node, which comes back with an empty disk. All other nodes are restarted to accept the new disk, unless
@@ -207,6 +213,7 @@ impl SimCluster {
             disk.write(&self.plan.options.dir.join(path), bytes);
         }
         self.node_mut(node).restored_uuid = Some(uuid);
+        self.node_mut(node).is_joining = false;
     }
 
     pub(super) fn uuid(&self, node: u16) -> u128 {

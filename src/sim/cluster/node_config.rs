@@ -7,6 +7,7 @@ use super::{PORT, SimCluster, address};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
+use crate::node::shared::backup_files::Replication;
 use crate::rt::resolve::AddressCache;
 use crate::sim::zones::{ZONES, configured_zone, draw_replicas};
 use crate::wire::proof::Secret;
@@ -76,13 +77,19 @@ impl SimCluster {
         self.node(node).secrets.set(numbered_secrets(numbers));
     }
 
-    fn initial_members(&self) -> Vec<u16> {
-        (1..=self.plan.initial_members()).collect()
+    /// Returns what the members of epoch 0 are started with.
+    fn initial_settings(&self) -> (Topology, Replication) {
+        self.restored.clone().unwrap_or_else(|| {
+            let plan = &self.plan;
+            let members: Vec<u16> = (1..=plan.initial_members()).collect();
+            (self.topology(&members), Replication { n: plan.copies, w: plan.write_quorum, r: plan.read_quorum })
+        })
     }
 
     pub(in crate::sim) fn first_epoch(&self) -> Epoch {
         let node = |name: &str| self.node_ids().find(|node| self.name(*node) == name).map(|node| self.uuid(node));
-        Epoch::first(0, &self.topology(&self.initial_members()), self.plan.copies, node)
+        let (topology, replication) = self.initial_settings();
+        Epoch::first(0, &topology, replication.n, node)
     }
 
     /// Only a third of the seeds have full anti-entropy passes, which would hide the mistakes of routine ones.
@@ -93,9 +100,10 @@ impl SimCluster {
     pub(super) fn cluster_config(&self, node: u16) -> ClusterSettings {
         let plan = &self.plan;
         let is_joining = self.is_joining(node);
-        let listed = if is_joining { vec![node] } else { self.initial_members() };
-        let topology = self.topology(&listed);
-        let addresses: AddressCache = listed.iter().map(|other| vec![address(*other)]).collect();
+        let (initial, replication) = self.initial_settings();
+        let topology = if is_joining { self.topology(&[node]) } else { initial };
+        let listed = self.names().filter(|(_, name)| topology.find(name).is_some());
+        let addresses: AddressCache = listed.map(|(other, _)| vec![address(other)]).collect();
         for other in self.node_ids() {
             addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
         }
@@ -107,8 +115,8 @@ impl SimCluster {
             me: topology.find(&self.name(node)).expect("it is in its own list"),
             topology,
             addresses,
-            write_quorum: plan.write_quorum,
-            read_quorum: plan.read_quorum,
+            write_quorum: replication.w,
+            read_quorum: replication.r,
             timeout: plan.timeout,
             comparing: AntiEntropyConfig {
                 every: plan.repair_every,
@@ -120,7 +128,7 @@ impl SimCluster {
             secrets: plan.secret.then(|| self.node(node).secrets.clone()),
             accept: accepted.into_iter().collect(),
             changes: ReconfigOptions {
-                copies: plan.copies,
+                copies: replication.n,
                 waits: is_joining,
                 move_rate: plan.changes.map_or(1, |changes| changes.move_rate),
                 ..ReconfigOptions::default()

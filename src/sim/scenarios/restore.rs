@@ -1,4 +1,4 @@
-//! Scenario: all members are restored from a backup, and audited again.
+//! Scenario: all members are restored from a backup, and audited again. Any other nodes are added before that.
 //!
 //! The audit continues the history as it was at the time of the backup. Earlier writes must be there, later ones must
 //! not, and those in between have an unknown outcome. Each transaction must be there wholly or not at all.
@@ -6,15 +6,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::backup::{BackupSet, Files};
-use crate::base::checksummed;
+use super::backup::{BackupSet, Files, json_in, uuid_in};
 use crate::checker::history::{self, Outcome, Record, RecordedOp};
 use crate::checker::transactions::call::{Call, CallResult};
-use crate::node::shared::backup_files::IDENTITY;
+use crate::cluster::ring::Topology;
+use crate::node::peer::membership::members_file;
+use crate::node::shared::backup_files::{LABEL, Replication};
 use crate::sim::cluster::SimCluster;
+use crate::sim::operator::Operator;
 use crate::sim::plan::Plan;
 use crate::sim::recorder::Recorder;
-use crate::sim::{Violation, advance, audit_keys, transaction_client, until_all_serve};
+use crate::sim::{Violation, advance, audit_keys, transaction_client, until_all_serve, until_concluded};
 
 /// The time within which the restored members must connect, and finish the transactions in their backups.
 const RECOVERY_WAIT: Duration = Duration::from_secs(10);
@@ -28,7 +30,15 @@ pub(in crate::sim) fn run(
     recorder: &Recorder,
     set: &BackupSet,
 ) -> Result<(), Violation> {
-    for (node, files) in (1..).zip(&set.members) {
+    cluster.restored = set.members.values().next().and_then(decided_settings);
+    for node in cluster.node_ids() {
+        let Some(files) = set.members.get(&node) else {
+            cluster.restart_as_joining(node);
+            continue;
+        };
+        if decided_settings(files) != cluster.restored {
+            return Err(Violation(format!("the backup of node {node} has another configuration than the first")));
+        }
         let no_identity = || Violation(format!("the backup of node {node} has no identity"));
         cluster.restore(node, uuid_in(files).ok_or_else(no_identity)?, files);
     }
@@ -40,10 +50,12 @@ pub(in crate::sim) fn run(
     Ok(())
 }
 
-fn uuid_in(files: &Files) -> Option<u128> {
-    let (_, bytes) = files.iter().find(|(path, _)| path.ends_with(IDENTITY[0]))?;
-    let identity: serde_json::Value = checksummed::decode(bytes, u32::MAX).ok()?;
-    u128::from_str_radix(identity["node_uuid"].as_str()?, 16).ok()
+/// Returns the settings that `kvstore restore` takes from a backup, if a membership change has decided them.
+fn decided_settings(files: &Files) -> Option<(Topology, Replication)> {
+    let members = json_in(files, members_file::FILE).filter(|members| members["decided"] == true)?;
+    // Settings cannot express the tokens that a member has inherited, so its rows move after the restore.
+    let topology = Topology::of_fields(members["topology"].as_str()?.split(";places=").next()?)?;
+    Some((topology, serde_json::from_value(json_in(files, LABEL)?["replication"].take()).ok()?))
 }
 
 fn audit(
@@ -54,9 +66,16 @@ fn audit(
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
     advance(cluster, RECOVERY_WAIT)?;
+    let copies = cluster.restored.as_ref().map_or(plan.copies, |(_, replication)| replication.n);
+    if let Some(mut operator) = Operator::new(cluster, &Rc::new(Plan { copies, ..plan.clone() }), restored) {
+        until_concluded(cluster, &mut operator, restored)?;
+        advance(cluster, RECOVERY_WAIT)?;
+    }
     // A backup has no hints, so the audit is that of a plan which loses them, and has no anti-entropy.
     let mut audited = Plan { repair_every: None, victim: None, contenders: 0, ..plan.clone() };
     audited.faults.kills = true;
+    // A verified backup has no damage, so no read may fail.
+    audited.faults.flip = false;
     audit_keys(cluster, &Rc::new(audited), transaction_clients, restored)?;
     restored
         .transaction_calls

@@ -34,8 +34,8 @@ impl Scenarios {
         if faults.flip && plan.short_grace().is_some() {
             return Scenarios::default();
         }
-        // Only the command line verifies a backup, detects an empty member, and restores a changed membership.
-        let may_back_up = !faults.are_none() && !faults.flip && !faults.new_disk && plan.changes.is_none();
+        // A member on a new disk may not know yet that it is empty.
+        let may_back_up = !faults.are_none() && !faults.new_disk;
         // An upgrade ends processes, and with them their hints.
         let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
         let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);
