@@ -51,14 +51,16 @@ impl ConditionalClient {
         self.connection.close_if_stale(&self.recorder);
         let invoke = self.rt.now();
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
+        let is_transaction = request.starts_with(b"POST /txn");
         let (reply, complete) = self.connection.send(node, &[request], timeout).await.remove(0);
         let is_done = matches!(reply, Reply::Answer { status: 200 | 404 | 412, .. });
         let excuse = || {
-            let has_timed_out = self.may_time_out && complete.since(invoke) >= self.plan.timeout;
+            let has_timed_out = complete.since(invoke) >= self.plan.timeout;
             let excuses = &self.recorder.excuses;
             excuses
                 .for_refusal(node, invoke, &reply)
-                .or(has_timed_out.then_some(Excuse::ShortTimeout))
+                .or((has_timed_out && self.may_time_out).then_some(Excuse::ShortTimeout))
+                .or_else(|| excuses.for_contention(&reply).filter(|_| has_timed_out && is_transaction))
                 .or_else(|| excuses.for_preemption(&self.plan, invoke, &reply))
         };
         let allowed = if must_succeed { self.recorder.require(is_done, excuse) } else { Ok(()) };

@@ -22,6 +22,7 @@ pub(super) enum Excuse {
     MembershipChange,
     ForgottenPromise,
     SlowProposer,
+    SerialLocks,
 }
 
 impl Excuse {
@@ -33,6 +34,7 @@ impl Excuse {
             Excuse::MembershipChange => &mut report.excused_membership_change,
             Excuse::ForgottenPromise => &mut report.excused_forgotten_promise,
             Excuse::SlowProposer => &mut report.excused_slow_proposer,
+            Excuse::SerialLocks => &mut report.excused_serial_locks,
         }
     }
 }
@@ -44,6 +46,8 @@ pub(super) struct Excuses {
     pub(super) changing_until: Cell<Instant>,
     /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
     pub(super) forgets_promises: Cell<bool>,
+    /// True if transactions handle one key at a time, and so hold their locks several times as long.
+    pub(super) locks_serially: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -54,6 +58,11 @@ impl Excuses {
         let is_unsettled = self.unsettled_until.borrow().get(&node) > Some(&invoke);
         let is_refused = REFUSALS.iter().any(|text| reply.show().contains(text));
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
+    }
+
+    /// Excuses a transaction that has lasted the whole timeout, if it has queued behind others that lock serially.
+    pub(super) fn for_contention(&self, reply: &Reply) -> Option<Excuse> {
+        (self.locks_serially.get() && reply.show().contains("\"contended\"")).then_some(Excuse::SerialLocks)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -80,13 +89,14 @@ mod tests {
     use crate::sim::{key_groups, run_recorded, variation};
 
     /// How often each excuse may be used in 10,000 requests.
-    const CEILINGS: [(Excuse, u64); 6] = [
+    const CEILINGS: [(Excuse, u64); 7] = [
         (Excuse::NotMember, 400),
         (Excuse::NoLocalReplica, 400),
         (Excuse::ShortTimeout, 200),
         (Excuse::MembershipChange, 15),
         (Excuse::ForgottenPromise, 10),
         (Excuse::SlowProposer, 3),
+        (Excuse::SerialLocks, 1),
     ];
     /// The same for the excuse of the transaction checker.
     const LOCK_BALLOT_CEILING: u64 = 10;

@@ -156,6 +156,10 @@ impl Variation {
         self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
+    pub(super) fn locks_serially(&self) -> bool {
+        self.shrunk.contains(&Limit::TransactionWave)
+    }
+
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {
         if !is_healed && self.shrunk_until_healed.contains(&Limit::SocketBuffers) { 2 << 10 } else { SOCKET_BYTES }
     }
