@@ -76,7 +76,12 @@ impl Coordinator {
         self.transactions.spawn(async move |_| listing.await.0, Coordinator::finish_idle_records);
     }
 
-    fn finish_idle_records(&mut self, records: LocalRecords) {
+    fn finish_idle_records(&mut self, mut records: LocalRecords) {
+        if let Some(members) = self.replicas().members {
+            // A former replica keeps its rows after a restore or a change of `-peers`, and no release reaches it.
+            let partitioner = self.shards.partitioner();
+            records.retain(|(key, _)| members.placement.is_replica(partitioner.hash(key).slice(), members.config.me));
+        }
         let now = self.now();
         let transactions = &mut self.transactions;
         self.shards.counters.set(Metric::TransactionRecords, records.len() as u64);

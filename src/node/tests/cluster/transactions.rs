@@ -188,3 +188,14 @@ fn a_restarted_node_finishes_its_transactions_and_reads_see_them_whole_at_once()
         count
     });
 }
+
+#[test]
+fn a_former_replica_leaves_its_records_to_the_current_ones() {
+    let mut cluster = TestCluster::running(1);
+    assert!(cluster.request(A, &txn([json!({"key": "k", "value": "v"})])).starts_with("200"));
+    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.replication_factor = 1;
+    let cluster = cluster.started();
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.nodes().for_each(|node| assert_eq!(cluster.metric(node, "transaction_records"), 0));
+}
