@@ -161,13 +161,10 @@ impl File {
 
     pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<Buf> {
         let len = buf.len();
-        let in_flight = self.core.in_flight();
-        let (_counted, operation) = match self.durability {
-            Durability::None => (in_flight.on_thread(), Operation::Write),
-            durability => {
-                let flush = durability == Durability::Flush;
-                (in_flight.durable_write(len), Operation::DurableWrite { flush })
-            }
+        let _counted = self.core.in_flight().on_thread();
+        let operation = match self.durability {
+            Durability::None => Operation::Write,
+            durability => Operation::DurableWrite { flush: durability == Durability::Flush },
         };
         let (buf, count) = self.transfer(operation, buf, pos).await?;
         if count < len {

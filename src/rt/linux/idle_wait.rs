@@ -10,15 +10,11 @@
 //! set, and a barrier is sent to all CPUs. An idle wait costs one. Under load the next request is a few microseconds
 //! away, so most waits end here, and the CPU idles in the meantime.
 //!
-//! An idle wait begins with busy polling if an event is imminent, because sleeping and being woken takes longer and
-//! costs both sides more CPU time (docs/decisions/0010-busy-polling.md). There are two such cases:
-//! - One short write is all that is in flight, so that few clients wait for it, and the disk has been fast.
-//! - The recent waits were short ([`SpinPolicy`]): a client that sends its next request as soon as it has a response is
-//!   back within 20 µs. This does not apply when many clients arrive one by one, because it is then cheaper to sleep
-//!   until several requests have gathered.
+//! An idle wait begins with busy polling if the recent waits were short ([`SpinPolicy`]), because sleeping and being
+//! woken takes longer and costs both sides more CPU time (docs/decisions/0010-busy-polling.md). It is cheaper to sleep
+//! while a disk write is in flight, or while many clients arrive one by one.
 //!
-//! Each poll yields the CPU first. Otherwise a client on this CPU, or a kernel worker that must complete the write on
-//! it, would have to wait until the core sleeps.
+//! Each poll yields the CPU first. Otherwise a client on this CPU would have to wait until the core sleeps.
 //!
 //! The idle wait handles every event that would wake the executor:
 //! - Sockets are in the epoll set.
@@ -38,13 +34,6 @@ use std::time::{Duration, Instant};
 use super::alarm::Alarm;
 use crate::base::time;
 use crate::rt::epoll::Epoll;
-
-/// How long a core may busy-poll for a disk write: twice the latency of a healthy disk, and little compared with a slow
-/// one.
-pub(super) const SPIN_FOR_DISK_MAX: Duration = Duration::from_micros(200);
-
-/// After a write that took longer than this, the core sleeps through the next write. The limit allows for two wake-ups.
-pub(super) const QUICK_WRITE_MAX: Duration = Duration::from_micros(300);
 
 /// How long a core may busy-poll for a client. A client that sends its next request immediately is back within 20 µs.
 const SPIN_FOR_CLIENT_MAX: Duration = Duration::from_micros(50);
@@ -194,7 +183,7 @@ mod tests {
             let case = format!("awake for {spin_time:?}, asleep for {sleep_time:?}");
             waker.wake_by_ref();
             alarm.reset();
-            let outcome = idle_wait(spin_time.min(SPIN_FOR_DISK_MAX), Duration::ZERO);
+            let outcome = idle_wait(spin_time.min(SPIN_FOR_CLIENT_MAX), Duration::ZERO);
             assert!(matches!(outcome, WaitOutcome::TimedOut), "{case}: {outcome:?}");
             waker.wake_by_ref();
             let outcome = idle_wait(spin_time, sleep_time);

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use socket2::Socket;
 
-use super::idle_wait::{SPIN_FOR_DISK_MAX, SpinPolicy, WaitOutcome, idle_wait};
+use super::idle_wait::{SpinPolicy, WaitOutcome, idle_wait};
 use super::reactor_yield::YieldedTask;
 use super::ready_queue::{Connection, ReadyQueue};
 use super::uring::ArmedPoll;
@@ -355,7 +355,6 @@ impl Net {
         let began = self.core.now();
         let pause = deadline.map_or(longest, |deadline| deadline.since(began).min(longest));
         let alarm = self.core.alarm();
-        let in_flight = self.core.in_flight();
         alarm.reset();
         let outcome = if ready(&mut Context::from_waker(waker)) {
             WaitOutcome::Events(0)
@@ -363,17 +362,10 @@ impl Net {
             WaitOutcome::Woken
         } else {
             self.set.ready_events.clear();
-            let is_lone = in_flight.is_lone_write();
-            let spin_time = if is_lone && in_flight.was_quick() {
-                SPIN_FOR_DISK_MAX
-            } else if !is_lone && self.has_few_ready {
-                self.spin_policy.spin_time()
-            } else {
-                Duration::ZERO
-            };
-            let spin_time = spin_time.min(pause);
+            let awaits_client = self.has_few_ready && !self.core.in_flight().needs_other_threads();
+            let spin_time = if awaits_client { self.spin_policy.spin_time().min(pause) } else { Duration::ZERO };
             let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);
-            if !is_lone && self.has_few_ready {
+            if awaits_client {
                 let first = self.set.ready_events.first().map(|event| event.u64);
                 self.spin_policy.record_wait(began..self.core.now(), first);
             }
