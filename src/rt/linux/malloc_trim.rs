@@ -60,7 +60,7 @@ pub fn keep_little() {
 #[cfg(not(target_env = "gnu"))]
 pub fn keep_little() {}
 
-/// Makes the allocator reuse the buffers of long scans, whose page faults would take a tenth of their time. glibc raises
+/// Makes the allocator reuse the buffers of long scans, whose page faults would take 7 % of their time. glibc raises
 /// its thresholds to the largest buffer that was freed. `mallopt` would also keep them from rising further.
 pub(crate) fn keep_buffers() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_BUFFER_BYTES)));
