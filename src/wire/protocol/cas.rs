@@ -72,7 +72,7 @@ impl Upgrade {
             Command::Read => return None,
             Command::Peek | Command::Step(..) => return Some(Upgrade::TRANSACTIONS),
             Command::Measure | Command::Expire(_) => {
-                let requirement = "this step of a transaction needs a kvstore later than 0.10.0";
+                let requirement = "this step of a transaction needs kvstore 0.11.0";
                 return Some(Upgrade { protocol_version: PROTOCOL_VERSION_COMMIT_VERSIONS, requirement });
             }
             Command::Write(write) => write,

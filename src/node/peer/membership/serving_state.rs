@@ -196,7 +196,7 @@ impl Membership {
 
     /// Fails if a member is too old to keep history.
     pub(crate) fn may_read_past(&self) -> Result<(), NotServing> {
-        self.check_upgraded(PROTOCOL_VERSION_HISTORY, "reading the past needs a version later than 0.10.0")
+        self.check_upgraded(PROTOCOL_VERSION_HISTORY, "reading the past needs kvstore 0.11.0")
     }
 
     /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
