@@ -106,7 +106,7 @@ pub struct Report {
     /// Transactions that were contended for the whole timeout, where each locks one key at a time.
     pub(crate) excused_serial_locks: u64,
     /// The runs whose last membership changes were late only by the time that `MOVE_RATE` required.
-    pub(crate) excused_move_rate: u64,
+    pub excused_move_rate: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
     pub trace: u64,
 }

@@ -232,7 +232,7 @@ fn violation_at_op(op: u64, violation: &Violation) -> Violation {
 #[test]
 #[ignore = "long run"]
 fn clusters_keep_their_guarantees_under_faults() {
-    // `.ci/run` runs thousands more, with a release build.
+    // `.ci/run` runs others, with a release build.
     let sum = run_seeds("clusters_keep_their_guarantees_under_faults", 200, sim::run_seed);
     if runs_default_seeds() {
         let sim::report::Report {
@@ -275,7 +275,15 @@ fn clusters_keep_their_guarantees_under_faults() {
         for count in [sum.upgrades, sum.failed_backups, sum.restores, sum.faulty_purges, sum.deduplicated] {
             assert!(count > 2, "{sum:?}");
         }
+        assert_excuses_stay_under_their_ceilings(&sum);
     }
+}
+
+/// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
+fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
+    assert!(sum.excused_move_rate <= 1, "{sum:?}");
+    assert!(sum.excused_preempted_attempt <= sum.past_answered / 100, "{sum:?}");
+    assert!(sum.excused_unordered_keys <= sum.past_answered * 2 / 5, "{sum:?}");
 }
 
 /// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
