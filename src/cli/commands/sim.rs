@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(code, ExitCode::SUCCESS, "{text}");
         assert!(text.starts_with("Plan { seed: 0,"), "{text}");
         assert!(text.contains("\nReport { acked: "), "{text}");
-        inject(Some(Bug::HintGetsNewVersion));
+        inject(Some(Bug::LastArrivalWins));
         // The first seed that triggers the bug changes whenever the messages between nodes change.
         let mut runs = (0..100).map(|seed| capture(|out| replay(seed, out)));
         let failure = runs.find(|(code, _)| *code == ExitCode::FAILURE);
