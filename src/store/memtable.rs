@@ -229,7 +229,7 @@ pub(super) const REFILL_MAX: usize = 128;
 const SKIP_ENTRIES_MAX: usize = 16 << 10;
 
 impl MemtableCursor {
-    /// Creates a cursor that reads `refill` entries ahead. It has no current entry before the first `seek`.
+    /// Creates a cursor that reads `refill` entries ahead at first. It has no current entry before a `seek`.
     pub(crate) fn new(table: &Rc<RefCell<Memtable>>, refill: usize) -> MemtableCursor {
         MemtableCursor {
             table: Rc::clone(table),

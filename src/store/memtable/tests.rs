@@ -64,7 +64,7 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
     for n in 0..20 {
         put(2 * n, 1, &[n as u8; 100]);
     }
-    let mut cursor = MemtableCursor::new(&table, 8);
+    let mut cursor = MemtableCursor::new(&table, 5);
     assert!(cursor.head().is_none());
     cursor.seek(Bound::Included(&key(2)));
     // Insert a new key between two that were read ahead, overwrite one that was read ahead, and insert a key beyond
@@ -83,7 +83,7 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
     let mut want: Vec<_> = (1..20).map(|n| (key(2 * n), live(1, &[n as u8; 100]).to_owned())).collect();
     want.insert(10, (key(21), live(1, b"in time").to_owned()));
     assert_eq!(seen, want[..seen.len()]);
-    assert_eq!(seen.len(), 16, "the table was emptied when the third refill came");
+    assert_eq!(seen.len(), 5 + 10, "the table was emptied when the third refill came");
 }
 
 #[test]
