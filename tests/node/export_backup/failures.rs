@@ -61,6 +61,20 @@ fn a_damaged_backup_does_not_replace_the_leftover_of_an_earlier_run() {
 }
 
 #[test]
+fn a_damaged_backup_makes_the_node_find_the_damage() {
+    let mut test_node = TestNode::with(&rows(3));
+    test_node.run_ok("compact -q");
+    let tables = output(command_of("find", test_node.1.path()).args(["-name", "*.sst"])).stdout;
+    let table = test_node.1.path().join(String::from_utf8_lossy(&tables).lines().next().expect("a table"));
+    let mut bytes = std::fs::read(&table).expect("it is readable");
+    bytes[10] ^= 1;
+    std::fs::write(table, bytes).expect("it is writable");
+    let text = combined_output(&test_node.run_with_input("backup -to b", ""));
+    assert!(text.contains("is damaged"), "{text}");
+    assert!(test_node.0.has_printed("checksum"), "{}", test_node.0.printed());
+}
+
+#[test]
 fn a_download_counts_only_once_it_is_verified() {
     let test_node = TestNode::with(&rows(3));
     let run = fail_with_damage(&test_node);
