@@ -402,7 +402,7 @@ impl Slot {
 const PREFETCH_DISTANCE: usize = 8;
 /// The number of bytes that are prefetched of one key or value. The hardware prefetcher handles the rest, because it
 /// recognises a sequential copy.
-const PREFETCH_BYTES_MAX: usize = 256;
+pub(super) const PREFETCH_BYTES_MAX: usize = 256;
 
 /// A pointer to bytes in an arena or, for a probe, in the caller's slice.
 #[derive(Clone, Copy)]
