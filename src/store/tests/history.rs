@@ -11,6 +11,7 @@ use super::{TestShard, options, world};
 use crate::base::condition::record::{Lock, Record, RecordState, record_key};
 use crate::base::history::windows::Windows;
 use crate::base::history::{NEVER, PageEnd, PastView, Selection};
+use crate::base::limits::TOMBSTONE_AGE_MIN;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
 use crate::base::scan::{Direction, ScanRange};
@@ -176,6 +177,30 @@ fn the_past_matches_a_model_through_compactions_purges_power_cuts_and_a_transfer
             }
         });
     }
+}
+
+/// Seed 6001865: a clock that was ahead for a moment purged a tombstone, and a lock then hid the deleted value.
+#[test]
+fn a_tombstone_is_purged_only_after_a_much_later_write_or_after_its_window() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let window = Duration::from_secs(300);
+        let mut shard = open(&rt, Options { gc_grace: Duration::ZERO, ..options() }, Windows::uniform(window)).await;
+        shard.shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
+        for key in ["first", "second"] {
+            shard.store_row(key, Entry { version: Version::at_ms(rt.wall_ms()), state: State::Deleted }).await;
+            shard.compact().await;
+            shard.pass(2 * TOMBSTONE_AGE_MIN).await;
+            shard.compact().await;
+            assert!(shard.stored_entry(key.as_bytes()).await.is_some(), "{key}");
+        }
+        assert_eq!(shard.stored_entry(b"first").await, None);
+        for _ in 0..2 * window.as_secs() {
+            shard.pass(Duration::from_secs(1)).await;
+        }
+        assert_eq!(shard.stored_entry(b"second").await, None);
+    });
 }
 
 async fn transfer(sender: &TestShard, receiver: &mut TestShard) {

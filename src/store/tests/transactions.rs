@@ -29,7 +29,7 @@ impl TestShard {
         self.wait_for_writes(0).await;
     }
 
-    async fn stored_entry(&self, key: &[u8]) -> Option<OwnedEntry> {
+    pub(super) async fn stored_entry(&self, key: &[u8]) -> Option<OwnedEntry> {
         let found = self.store.get_from_disk(key, KeyHash::of(key));
         found.await.unwrap()
     }

@@ -106,7 +106,7 @@ impl TestShard {
         self.store.manual_compaction.status(&self.store)
     }
 
-    async fn compact(&self) -> CompactionStatus {
+    pub(in crate::store::tests) async fn compact(&self) -> CompactionStatus {
         self.store.manual_compaction.start(&self.store);
         self.store.rt.sleep(5 * SECOND).await;
         assert!(!self.compaction_status().running);
