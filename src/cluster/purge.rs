@@ -255,7 +255,8 @@ impl Tracker {
         if self.started_empty {
             // A member's `received_ms` shows that all replicas had those tombstones. A directory that has run without
             // interruption since it was empty was either one of these replicas, or was filled by them afterwards.
-            let theirs = seen.reported().map(|theirs| theirs.received_ms);
+            // `purged_ms` shows the same, and may be all that a recently added member knows.
+            let theirs = seen.reported().map(|theirs| theirs.received_ms.max(theirs.purged_ms));
             received_ms = theirs.fold(received_ms, u64::max);
         }
         let own_began = self.usable(seen, seen.own_pass).map(|pass| pass.began);

@@ -241,3 +241,14 @@ fn only_a_new_directory_takes_its_age_from_the_majority() {
         assert_eq!(tracker.watermarks().age_ms(), expected_ms);
     }
 }
+
+/// Otherwise it would count as an old copy after a restart.
+#[test]
+fn a_new_directory_without_a_confirmed_clock_is_as_recent_as_the_purges_that_it_stores() {
+    let mut node = Node::new(Watermarks::default(), true);
+    node.is_clock_confirmed = false;
+    let watermarks = Watermarks { baseline_ms: 995_000, purged_ms: 990_000, ..Watermarks::default() };
+    node.peers[0].report = Some(Report { pass: None, watermarks });
+    node.step(1_001);
+    assert_eq!((node.stored.purged_ms, node.stored.age_ms()), (990_000, 990_000));
+}
