@@ -200,14 +200,6 @@ impl Tracker {
         is_first
     }
 
-    /// Handles the `purged_ms` of a peer's handshake. A new directory adopts it without waiting for a report, because
-    /// its baseline may come from wrong clocks, and it would then count as outdated after a restart.
-    pub(crate) fn note_purged(&mut self, purged_ms: u64) {
-        if self.started_empty {
-            self.watermarks.received_ms = self.watermarks.received_ms.max(purged_ms);
-        }
-    }
-
     pub(crate) fn mark_outdated(&mut self) {
         self.watermarks.outdated = true;
     }

@@ -162,7 +162,6 @@ impl Purging {
         if let Some(controller) = &mut self.controller {
             // A handshake may have found the directory outdated, which must be stored and sent to the other cores.
             self.state.stored.outdated |= members.rollback_guard.tombstones.is_outdated;
-            controller.tracker.note_purged(members.rollback_guard.peers_purged_ms);
             controller.advance(&mut self.state, members, port);
             self.update_rollback_guard(members);
         }
