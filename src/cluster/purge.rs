@@ -138,6 +138,11 @@ impl Watermarks {
         self.received_ms.max(self.baseline_ms)
     }
 
+    /// Supplies the baseline if there is none. A new directory may store other watermarks before it knows the time.
+    pub(crate) fn or_baseline(self, baseline_ms: u64) -> Watermarks {
+        if self.baseline_ms == 0 { Watermarks { baseline_ms, ..self } } else { self }
+    }
+
     /// Returns the watermarks to store in a backup. Returns `None` if nothing has been received yet, in which case the
     /// backup is checked by its age.
     ///
@@ -198,6 +203,14 @@ impl Tracker {
             self.watermarks.baseline_ms = wall_ms;
         }
         is_first
+    }
+
+    /// Handles the `purged_ms` of a peer's handshake. A new directory adopts it without waiting for a report, because
+    /// its baseline may come from wrong clocks, and it would then count as outdated after a restart.
+    pub(crate) fn note_purged(&mut self, purged_ms: u64) {
+        if self.started_empty {
+            self.watermarks.received_ms = self.watermarks.received_ms.max(purged_ms);
+        }
     }
 
     pub(crate) fn mark_outdated(&mut self) {

@@ -252,3 +252,21 @@ fn a_new_directory_without_a_confirmed_clock_is_as_recent_as_the_purges_that_it_
     node.step(1_001);
     assert_eq!((node.stored.purged_ms, node.stored.age_ms()), (990_000, 990_000));
 }
+
+#[test]
+fn only_a_new_directory_adopts_the_purges_of_a_handshake() {
+    for (started_empty, expected_ms) in [(true, 990_000), (false, 0)] {
+        let mut tracker = Node::new(Watermarks::default(), started_empty).tracker;
+        tracker.set_first_baseline(5);
+        tracker.note_purged(990_000);
+        assert_eq!(tracker.watermarks().age_ms(), expected_ms);
+    }
+}
+
+#[test]
+fn the_rows_give_the_age_of_a_directory_only_if_it_has_stored_no_baseline() {
+    for (baseline_ms, expected_ms) in [(0, 999_000), (5, 990_000)] {
+        let stored = Watermarks { baseline_ms, received_ms: 990_000, ..Watermarks::default() };
+        assert_eq!(stored.or_baseline(999_000).age_ms(), expected_ms);
+    }
+}

@@ -90,10 +90,10 @@ impl Purging {
         port: &mut Port<Msg>,
     ) {
         let mut file = SmallFile::new(members.dir.join(purge_file::FILE));
-        let watermarks =
-            stored.unwrap_or(Watermarks { baseline_ms: age_ms.unwrap_or_default(), ..Watermarks::default() });
+        let stored = stored.unwrap_or_default();
+        let watermarks = stored.or_baseline(age_ms.unwrap_or_default());
         // The age is recorded at once, because the directory looks newer after it has run.
-        if stored.is_none() && age_ms.is_some() {
+        if watermarks != stored {
             let bytes = purge_file::encode(watermarks);
             if let Err(why) = file.write_now(&members.rt, &bytes).await {
                 members.logger.warn(&why);
@@ -162,6 +162,7 @@ impl Purging {
         if let Some(controller) = &mut self.controller {
             // A handshake may have found the directory outdated, which must be stored and sent to the other cores.
             self.state.stored.outdated |= members.rollback_guard.tombstones.is_outdated;
+            controller.tracker.note_purged(members.rollback_guard.peers_purged_ms);
             controller.advance(&mut self.state, members, port);
             self.update_rollback_guard(members);
         }

@@ -44,6 +44,8 @@ pub(crate) struct RollbackGuard {
     /// The state that was last sent to the other cores.
     shared: RollbackState,
     pub(super) tombstones: TombstoneHistory,
+    /// The latest time up to which a peer has purged tombstones, according to its handshake.
+    pub(super) peers_purged_ms: u64,
 }
 
 /// Which tombstones the data directory has had, according to its durable watermarks.
@@ -69,6 +71,7 @@ impl RollbackGuard {
     /// Returns true if the handshake response of the authenticated peer `name` shows a rollback. Core 0 then declares
     /// it.
     pub(super) fn check_handshake(&mut self, peers: &Peers, name: &str, handshake: &Handshake) -> bool {
+        self.peers_purged_ms = self.peers_purged_ms.max(handshake.purged_ms);
         let is_behind = self.is_behind(peers, handshake.seen_generation);
         let is_outdated = self.may_lack_purged_tombstones(peers, handshake.purged_ms);
         if is_behind {
