@@ -93,7 +93,8 @@ impl Scheduler {
             (Some(compaction), _) => Some(compaction),
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {
-                let verification = self.verification_due.borrow().first().copied().map(Work::Verify);
+                let table = self.verification_due.borrow().first().copied();
+                let verification = table.filter(|_| !store.is_level_0_long()).map(Work::Verify);
                 Some((0.0, next_to_drain(store, &state).map(Work::Compact).or(verification)?))
             }
         }

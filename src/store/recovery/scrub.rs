@@ -95,12 +95,15 @@ pub(in crate::store) async fn scrub(job: &Job<'_>, id: u64) -> Result<(), JobErr
 }
 
 /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
-/// verification ends early if level 0 needs a compaction.
+/// verification ends early if level 0 needs a compaction, and is then due again.
 pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobError> {
     job.store.scheduler.verification_due.borrow_mut().remove(&id);
     let levels = job.store.levels();
     if let Some(scrub) = Scrub::of(job, &levels, id) {
         scrub.find_bad_parts(|| !job.store.is_level_0_long()).await?;
+        if job.store.is_level_0_long() {
+            job.store.scheduler.verification_due.borrow_mut().insert(id);
+        }
     }
     Ok(())
 }

@@ -117,5 +117,6 @@ fn a_verification_makes_way_for_a_compaction_of_level_0() {
         let before = reads();
         shard.run_job(Work::Verify(table)).await;
         assert_eq!(reads(), before);
+        assert!(shard.store.scheduler.verification_due.borrow().contains(&table), "it is repeated later");
     });
 }
