@@ -189,6 +189,11 @@ impl Merge {
         self.streams[at].phase == Phase::Ended
     }
 
+    /// True if no further page of any stream follows.
+    pub(crate) fn has_all_pages(&self) -> bool {
+        self.streams.iter().all(|stream| stream.phase == Phase::Ended)
+    }
+
     /// Returns the last key that this stream has examined, or `None` before its first page.
     #[must_use]
     pub fn examined(&self, at: usize) -> Option<&[u8]> {

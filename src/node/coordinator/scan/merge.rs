@@ -457,9 +457,10 @@ impl ScanMerge {
         self.merge.held_bytes() + listing.map_or(0, Listing::held_bytes)
     }
 
-    /// Estimates the bytes that will follow the `written` ones, assuming that a scan with a limit reaches it.
+    /// Estimates the bytes that will follow the `written` ones, assuming that a scan with a limit reaches it unless
+    /// all its pages have arrived.
     pub(crate) fn expected_bytes(&self, written: usize) -> usize {
-        if !self.is_limited() || self.rows_written == 0 {
+        if !self.is_limited() || self.rows_written == 0 || self.merge.pages().has_all_pages() {
             return self.held_bytes();
         }
         (written as u64).div_ceil(self.rows_written).saturating_mul(self.rows_left) as usize
