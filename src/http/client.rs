@@ -4,13 +4,24 @@
 //! A response that is complete in the input is borrowed from it. The parser is stricter than a browser, because it
 //! talks only to kvstore: a response that kvstore would not send is an error.
 
+use std::mem::MaybeUninit;
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+
 use super::chunked::Chunked;
+use super::fields;
 use super::request::Method;
 use super::server::response::put_decimal;
 use crate::base::limits::HEAD_BYTES_MAX;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::http::in_client::*;
+
+/// The most header fields that a response may have.
+const RESPONSE_FIELDS_MAX: usize = 64;
+
+static END_OF_HEAD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\r\n\r\n"));
 
 /// Appends one request. `target` must be encoded already; `fields` are further header fields. A body is sent
 /// with its length; `None` sends no length, as curl does for a POST without data.
@@ -93,6 +104,13 @@ pub struct Answer<'a> {
     fields: &'a [u8],
 }
 
+/// A response without its body, and the fields that say where the body ends.
+struct Head<'a> {
+    answer: Answer<'a>,
+    transfer_encoding: Option<&'a [u8]>,
+    content_length: Option<&'a [u8]>,
+}
+
 #[derive(Debug)]
 struct Pending {
     head: Vec<u8>,
@@ -112,10 +130,7 @@ impl<'a> Answer<'a> {
     /// The first field of this name, in any case.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&'a [u8]> {
-        self.fields.split(|&byte| byte == b'\n').find_map(|line| {
-            let colon = line.iter().position(|&byte| byte == b':')?;
-            line[..colon].eq_ignore_ascii_case(name.as_bytes()).then(|| line[colon + 1..].trim_ascii())
-        })
+        fields::values(self.fields, name).next()
     }
 
     /// The header fields as they came, with the blank line.
@@ -126,33 +141,43 @@ impl<'a> Answer<'a> {
 
     /// Parses a whole head.
     fn parse(head: &'a [u8]) -> Result<Answer<'a>, &'static str> {
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut parsed = httparse::Response::new(&mut headers);
-        let is_complete = parsed.parse(head).is_ok_and(|status| status.is_complete());
+        Head::parse(head).map(|head| head.answer)
+    }
+}
+
+impl<'a> Head<'a> {
+    fn parse(head: &'a [u8]) -> Result<Head<'a>, &'static str> {
+        let mut headers = [MaybeUninit::uninit(); RESPONSE_FIELDS_MAX];
+        let mut parsed = httparse::Response::new(&mut []);
+        let result =
+            httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, head, &mut headers);
+        let is_complete = result.is_ok_and(|status| status.is_complete());
         let (Some(status), Some(version), true) = (parsed.code, parsed.version, is_complete) else {
             return Err("bad head of an answer");
         };
-        let line_bytes = memchr::memchr(b'\n', head).map_or(head.len(), |at| at + 1);
-        let mut answer = Answer { status, keep_alive: true, body: b"", fields: &head[line_bytes..] };
-        answer.keep_alive = match answer.field("connection") {
-            Some(options) => {
-                let is = |name: &str| {
-                    let mut options = options.split(|&byte| byte == b',');
-                    options.any(|option| option.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
-                };
-                !is("close") && (version == 1 || is("keep-alive"))
-            }
-            None => version == 1,
+        let field = |name: &str| {
+            let found = parsed.headers.iter().find(|field| field.name.eq_ignore_ascii_case(name));
+            found.map(|field| field.value)
         };
-        Ok(answer)
+        let has_option = |name: &str| {
+            let mut options = field("connection").unwrap_or_default().split(|&byte| byte == b',');
+            options.any(|option| option.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+        };
+        let keep_alive = !has_option("close") && (version == 1 || has_option("keep-alive"));
+        let line_bytes = memchr::memchr(b'\n', head).map_or(head.len(), |at| at + 1);
+        Ok(Head {
+            answer: Answer { status, keep_alive, body: b"", fields: &head[line_bytes..] },
+            transfer_encoding: field("transfer-encoding"),
+            content_length: field("content-length"),
+        })
     }
 
     /// How the body ends, by RFC 9112 6.3 for answers; `to` is the method of the request.
     fn rest(&self, to: Method, body_bytes_max: usize) -> Result<RemainingBody, &'static str> {
-        if to == Method::Head || matches!(self.status, 100..200 | 204 | 304) {
+        if to == Method::Head || matches!(self.answer.status, 100..200 | 204 | 304) {
             return Ok(RemainingBody::Length(0));
         }
-        match (self.field("transfer-encoding"), self.field("content-length")) {
+        match (self.transfer_encoding, self.content_length) {
             (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
                 Ok(RemainingBody::Chunked(Chunked::new()))
             }
@@ -183,7 +208,7 @@ impl ResponseParser {
             return self.next_pending(0, input);
         }
         let from = self.searched.saturating_sub(3).min(input.len());
-        let Some(found) = memchr::memmem::find(&input[from..], b"\r\n\r\n") else {
+        let Some(found) = END_OF_HEAD.find(&input[from..]) else {
             // Fail early, because a server of another protocol may send nothing more until it receives data.
             if !input.iter().zip(b"HTTP/").all(|(found, expected)| found == expected) {
                 return ParsedResponse::Bad { text: "bad head of an answer" };
@@ -196,7 +221,7 @@ impl ResponseParser {
         };
         self.searched = 0;
         let (head, after) = input.split_at(from + found + 4);
-        let parsed = Answer::parse(head).and_then(|answer| Ok((answer, answer.rest(to, self.body_bytes_max)?)));
+        let parsed = Head::parse(head).and_then(|head| Ok((head.answer, head.rest(to, self.body_bytes_max)?)));
         match parsed {
             Err(text) => ParsedResponse::Bad { text },
             // After a 101 the connection speaks something else: no other answer follows.
@@ -376,6 +401,17 @@ mod tests {
         };
         assert_eq!(answer.field("x-kv-NEXT"), Some(&b"a"[..]));
         assert_eq!(answer.field("X-Kv"), None);
+    }
+
+    #[test]
+    fn framing_fields_are_read_in_any_case_and_without_blanks() {
+        for (bytes, expected) in [
+            ("HTTP/1.1 200 OK\r\nCONTENT-length:\t 1 \t\r\nconnection: x, Close\r\n\r\na", "200 a close; |"),
+            ("HTTP/1.0 200 OK\r\nContent-Length:1\r\nConnection: Keep-Alive \r\n\r\na", "200 a; |"),
+            ("HTTP/1.1 200 OK\r\ntransfer-encoding: Chunked \r\n\r\n1\r\na\r\n0\r\n\r\n", "200 a; |"),
+        ] {
+            assert_eq!(replay(bytes.as_bytes(), bytes.len(), &[Method::Get]), expected);
+        }
     }
 
     #[test]

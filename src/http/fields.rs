@@ -19,7 +19,7 @@ pub fn pairs(fields: &[u8]) -> Vec<Pair<'_>> {
 }
 
 /// Returns the values of the fields with this name, without allocating. The parser has already accepted `fields`.
-pub(crate) fn values<'a>(fields: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+pub(crate) fn values<'a>(fields: &'a [u8], name: &str) -> impl Iterator<Item = &'a [u8]> {
     let mut start = 0;
     memchr::memchr_iter(b'\n', fields).filter_map(move |end| {
         let line = &fields[std::mem::replace(&mut start, end + 1)..end];
