@@ -75,6 +75,8 @@ pub struct Report {
     pub upgrades: u64,
     /// Attempts to back up a cluster that have failed.
     pub failed_backups: u64,
+    /// Attempts during which most faults were suspended.
+    pub(crate) undisturbed_backups: u64,
     /// Those of them in which the verification found damage.
     pub(crate) damaged_backups: u64,
     /// Clusters that were restored from a backup.
@@ -161,6 +163,7 @@ impl Report {
         self.rolled += other.rolled;
         self.upgrades += other.upgrades;
         self.failed_backups += other.failed_backups;
+        self.undisturbed_backups += other.undisturbed_backups;
         self.damaged_backups += other.damaged_backups;
         self.restores += other.restores;
         self.faulty_purges += other.faulty_purges;

@@ -124,7 +124,9 @@ impl BackupClient {
             self.rt.sleep(Duration::from_millis(rng.u64(1..pause_ms_max))).await;
             self.name = format!("{DOWNLOAD_PREFIX}{}", self.rt.now().0);
             self.recorder.defers_changes.set(attempt > 0 || self.plan.seed.is_multiple_of(2));
-            self.recorder.suspends_faults.set(attempt >= ATTEMPTS_MAX / 2);
+            let is_undisturbed = attempt >= ATTEMPTS_MAX / 2;
+            self.recorder.suspends_faults.set(is_undisturbed);
+            self.recorder.count(|counts| counts.undisturbed_backups += u64::from(is_undisturbed));
             let set = self.attempt().await;
             self.recorder.suspends_faults.set(false);
             self.recorder.defers_changes.set(false);
