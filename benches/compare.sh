@@ -439,6 +439,10 @@ transactions() { # row connections
         rest "${trio[@]}"
         http "$1" kvstore "${trio[*]}" "${flags[@]}" -m POST -d "{\"items\":[${ours%,}]}" "$url/txn"
         rest "${trio[@]}"
+        if [ -n "$old_kvstore" ]; then
+            http "$1" old "${old_trio[*]}" "${flags[@]}" -m POST -d "{\"items\":[${ours%,}]}" http://127.0.0.1:28171/txn
+            rest "${old_trio[@]}"
+        fi
         http "$1" conditional "${trio[*]}" "${flags[@]}" -m PUT -d "$value" "$url/kv/{{key}}?if=any"
         rest "${trio[@]}"
         [ -z "${leader-}" ] || http "$1" etcd "${etcds[*]}" "${flags[@]}" -m POST -d "{\"success\":[${theirs%,}]}" \
@@ -449,9 +453,15 @@ transactions() { # row connections
 # Transfers between a few accounts through all three nodes. Up to 1 % of them may end as contended.
 transfers() {
     wanted transfer3 || return 0
+    local flags=(-workload transfer -keys 10 -c 16 -max-errors 1)
     for round in $(seq "$rounds"); do
         rest "${trio[@]}"
-        http transfer3 kvstore "${trio[*]}" -workload transfer -keys 10 -c 16 -max-errors 1 127.0.0.1:2818{1,2,3}
+        http transfer3 kvstore "${trio[*]}" "${flags[@]}" 127.0.0.1:2818{1,2,3}
+        if [ -n "$old_kvstore" ]; then
+            rest "${trio[@]}"
+            http transfer3 old "${old_trio[*]}" "${flags[@]}" 127.0.0.1:2817{1,2,3}
+            rest "${old_trio[@]}"
+        fi
     done
 }
 
