@@ -117,6 +117,18 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
 }
 
 #[test]
+fn a_forwarded_write_is_sent_again_if_its_proposer_stops_waiting_for_an_intent() {
+    // One of these nodes forwards to the other.
+    for node in [B, C] {
+        let cluster = with_majorities(1).started();
+        interrupt_apply(&cluster, "k", "none");
+        // Resolving the intent then takes more than three quarters of the timeout.
+        cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(Duration::from_millis(350)));
+        cluster.expect(node, "PUT /kv/k95?if=present", "v", "200");
+    }
+}
+
+#[test]
 fn a_stopping_node_retries_conflicts() {
     let cluster = with_majorities(1).started();
     let start = |n: usize| start_client(&cluster, A, vec![transfer(n % 3, (n + 1) % 3)]);
