@@ -25,7 +25,7 @@ pub(super) struct Blocked<A> {
     /// The intent of the last chosen row.
     pub intent: Option<TransactionId>,
     /// The first check that met this intent, or the last one that found it overdue.
-    since: Option<Instant>,
+    pub since: Option<Instant>,
     pub was_overdue: bool,
 }
 

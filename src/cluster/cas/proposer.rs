@@ -172,8 +172,10 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         timeout: Duration,
         is_forwarded: impl Fn(&A) -> bool,
     ) -> Option<TransactionId> {
+        // Most intents are resolved through this queue before their second check.
+        let is_new = self.queue.is_intent_new();
         let overdue = self.queue.check_blocked(now, timeout, is_forwarded);
-        if self.is_idle() {
+        if self.is_idle() && !is_new {
             self.queue.retry_blocked();
         }
         overdue

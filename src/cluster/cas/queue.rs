@@ -26,7 +26,7 @@ pub(crate) struct CasQueue<A, F> {
     active: Vec<Request<A>>,
     /// The requests that have arrived since the current step began.
     waiting: Vec<Request<A>>,
-    /// The requests that an earlier step has found blocked. Any later chosen row may answer them.
+    /// The requests that wait for an intent. Any later chosen row may answer them.
     blocked: Blocked<A>,
     /// The results that the caller has not yet collected.
     results: VecDeque<(A, CasResult<F>)>,
@@ -77,8 +77,16 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     }
 
     /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
+    ///
+    /// A lock joins the blocked requests if there are any, because its read would only delay the owner of the intent.
+    /// It may be evaluated on a row from before its arrival, since it takes effect only by a round of its own.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-        self.waiting.push(Request { waiter, proposal, deadline, attempts: Vec::new(), blocked_since: None });
+        let request = Request { waiter, proposal, deadline, attempts: Vec::new(), blocked_since: None };
+        if self.has_blocked() && request.locks_for().is_some() {
+            self.blocked.requests.push(request);
+        } else {
+            self.waiting.push(request);
+        }
     }
 
     /// Removes and returns the next result, together with its waiter.
@@ -110,6 +118,11 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// Returns the intent for which requests wait, and whether its resolution has been started.
     pub(crate) fn blocking_intent(&self) -> Option<(TransactionId, bool)> {
         self.blocked.intent.filter(|_| self.has_blocked()).map(|id| (id, self.blocked.was_overdue))
+    }
+
+    /// True if the intent has appeared since the last call of [`CasQueue::check_blocked`].
+    pub(crate) fn is_intent_new(&self) -> bool {
+        self.blocked.since.is_none()
     }
 
     /// Takes note of an intent that the key probably has, before any row is chosen.

@@ -186,6 +186,23 @@ fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
 }
 
 #[test]
+fn a_known_intent_is_read_again_only_from_its_second_check() {
+    let id = |started_ms| TransactionId { started_ms, record: 1, attempt: 1 };
+    let locked = Metadata { intent: Some(id(1)), ..Metadata::rewritten(plain(5)) }.wrap(ballot(6), State::text("1"));
+    let lock = Proposal { command: Command::Step(TransactionStep::Lock { adds_data: true }, id(2)), ..READ };
+    let mut driver = Driver::new(true, READ);
+    driver.expect(Done, "Read");
+    driver.expect(Found(Some(locked)), "Finished");
+    assert!(driver.proposer.enqueue((), lock, DEADLINE));
+    driver.expect(Done, "Finished");
+    for action in ["Finished", "Read"] {
+        driver.proposer.check_blocked(driver.now.instant, Duration::from_secs(2), |()| false);
+        driver.expect(Done, action);
+    }
+    driver.expect(Found(Some(row(7))), "reserve 1 above 7");
+}
+
+#[test]
 fn a_full_queue_takes_reads_but_no_writes() {
     let mut driver = Driver::accepting();
     let mut enqueue = |proposal| driver.proposer.enqueue((), proposal, DEADLINE);
