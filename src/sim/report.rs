@@ -77,7 +77,7 @@ pub struct Report {
     pub failed_backups: u64,
     /// Attempts during which most faults were suspended.
     pub(crate) undisturbed_backups: u64,
-    /// Those of them in which the verification found damage.
+    /// Attempts in which the verification found damage.
     pub(crate) damaged_backups: u64,
     /// Clusters that were restored from a backup.
     pub restores: u64,
