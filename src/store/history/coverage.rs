@@ -9,7 +9,8 @@ use crate::base::limits::READ_AHEAD_MS_MAX;
 pub(crate) struct Coverage {
     /// For each key, the time from which the shard has kept every row that it has received.
     pub since: KeyTimes,
-    /// The time at which the shard was created empty, unless other replicas have sent it the earlier rows.
+    /// The time at which the shard was created empty, unless other replicas have sent it the earlier rows. It is
+    /// [`NEVER`] in the first `INDEX`.
     pub created_ms: u64,
     /// The shard lacks rows from before this time, which other replicas may have. It is [`NEVER`] while the shard also
     /// lacks current rows, and 0 if it lacks none.
@@ -21,8 +22,8 @@ impl Coverage {
         Coverage { since: KeyTimes::uniform(NEVER), created_ms: 0, lost_ms: 0 }
     }
 
-    pub(super) fn of_empty_shard(now_ms: u64) -> Coverage {
-        Coverage { since: KeyTimes::uniform(0), created_ms: now_ms, lost_ms: 0 }
+    pub(super) fn of_empty_shard() -> Coverage {
+        Coverage { since: KeyTimes::uniform(0), created_ms: NEVER, lost_ms: 0 }
     }
 
     /// Returns the earliest time at which each key can be read.

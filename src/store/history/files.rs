@@ -59,7 +59,7 @@ impl Store {
     pub(in crate::store) async fn open_history(&self) -> Result<(), FileError> {
         let history = &self.history;
         if self.state.borrow().max_version().hlc == 0 {
-            history.update_coverage(|coverage| *coverage = Coverage::of_empty_shard(self.rt.wall_ms()));
+            history.update_coverage(|coverage| *coverage = Coverage::of_empty_shard());
         }
         if !history.has_dir.get() {
             return Ok(());
@@ -85,6 +85,17 @@ impl Store {
         }
         history.orphans.borrow_mut().extend(unlisted.into_iter().filter(|name| table_id(name).is_some()));
         Ok(())
+    }
+
+    /// Gives a new shard its `INDEX` before its first row. Without one, a crash would restart its history, and it would
+    /// then discard the past that other replicas send it.
+    pub(in crate::store) async fn create_history(&self) {
+        let is_new = self.state.borrow().max_version().hlc == 0 && self.history.coverage().created_ms == NEVER;
+        if is_new {
+            // This `INDEX` allows no read, because it cannot say yet whether the shard replaces a lost one.
+            self.save_history().await.ok();
+            self.history.update_coverage(|coverage| coverage.created_ms = self.rt.wall_ms());
+        }
     }
 
     async fn validate(&self, decoded: Result<Index, Corrupt>) -> Result<Index, Corrupt> {

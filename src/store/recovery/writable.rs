@@ -43,6 +43,7 @@ impl Store {
             }
         };
         self.shared.add(self);
+        self.create_history().await;
         if let Some(unapplied) = &unapplied
             && let Err(error) = self.replay_unapplied(unapplied).await
         {

@@ -258,6 +258,25 @@ fn rows_leave_the_disk_with_their_own_window_and_when_history_is_turned_off() {
 }
 
 #[test]
+fn a_new_shard_that_loses_power_after_its_first_write_can_still_be_given_the_past() {
+    let world = world(2);
+    let rt = world.boot(1, 1).remove(0);
+    let at = world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        shard.put_now("k", "1").await
+    });
+    world.crash(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        assert!(shard.value_at("k", at).await.is_err(), "it may have replaced a disk, and lack rows");
+        // A node does this when other replicas send it the earlier rows.
+        shard.store.history.update_coverage(|coverage| coverage.created_ms = 0);
+        assert_eq!(shard.value_at("k", at).await, Ok(Some("1".to_owned())));
+    });
+}
+
+#[test]
 fn history_begins_again_after_a_program_without_it_has_dropped_rows() {
     let world = world(2);
     let rt = world.boot(1, 1).remove(0);
