@@ -31,6 +31,8 @@ pub struct Report {
     pub multi_gets: u64,
     /// Deletions of a prefix that were completed.
     pub prefix_deletions: u64,
+    /// Keys that may be absent, because an earlier deletion of their prefix got no response.
+    pub excused_late_deletion: u64,
     /// Reads of the past that were answered. All pages of a scan count as one.
     pub past_answered: u64,
     /// Reads of the past that were refused for missing history or a wrong clock.
@@ -141,6 +143,7 @@ impl Report {
         self.listings += other.listings;
         self.multi_gets += other.multi_gets;
         self.prefix_deletions += other.prefix_deletions;
+        self.excused_late_deletion += other.excused_late_deletion;
         self.past_answered += other.past_answered;
         self.past_refused += other.past_refused;
         self.past_failed += other.past_failed;

@@ -57,6 +57,8 @@ struct PrefixClient {
 /// A request that has failed.
 struct Failed {
     may_have_written: bool,
+    /// True if it was sent, and got no response.
+    is_unanswered: bool,
 }
 
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, workload: Workload) -> Directories {
@@ -124,6 +126,7 @@ impl PrefixClient {
                     self.client.await_next_burst().await;
                 }
             }
+            self.client.recorder.count(|counts| counts.excused_late_deletion += directory.excused_keys);
             directories.borrow_mut().push(directory);
         }
         self.client.finish();
@@ -177,6 +180,9 @@ impl PrefixClient {
         let result = self.send_paged(Method::Post, &target).await;
         if result.as_ref().is_err_and(|failed| !failed.may_have_written) {
             return result.map(drop);
+        }
+        if result.as_ref().is_err_and(|failed| failed.is_unanswered) {
+            directory.unanswered_deletions.push(prefix.to_owned());
         }
         let expected = directory.delete(prefix, result.is_ok());
         let deleted: u64 = result?.iter().filter_map(|page| page["deleted"].as_u64()).sum();
@@ -250,7 +256,9 @@ impl PrefixClient {
         let mut cursor = String::new();
         for page in 0..PAGES_MAX {
             let result = self.send(method, &format!("{target}{limit}{cursor}"), None).await;
-            lines.extend(result.map_err(|failed| Failed { may_have_written: failed.may_have_written || page > 0 })?);
+            lines.extend(
+                result.map_err(|failed| Failed { may_have_written: failed.may_have_written || page > 0, ..failed })?,
+            );
             match self.client.cursor() {
                 Some(next) => cursor = format!("&cursor={next}"),
                 None => return Ok(lines),
@@ -273,7 +281,7 @@ impl PrefixClient {
             lines_of(reply).map(Some)
         };
         let (_, result) = self.client.execute(node, (&target, request), self.must_succeed, interpret).await;
-        result.unwrap_or(Err(Failed { may_have_written: true }))
+        result.unwrap_or(Err(Failed { may_have_written: true, is_unanswered: false }))
     }
 }
 
@@ -304,5 +312,5 @@ fn lines_of(reply: &Reply) -> Result<Result<Vec<Value>, Failed>, String> {
         Reply::Unasked => false,
         _ => return Err("the response does not fit the request".to_owned()),
     };
-    Ok(Err(Failed { may_have_written }))
+    Ok(Err(Failed { may_have_written, is_unanswered: matches!(reply, Reply::Lost) }))
 }

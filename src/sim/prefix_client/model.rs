@@ -40,12 +40,15 @@ impl Writes {
 pub(in crate::sim) struct Directory {
     pub path: String,
     keys: BTreeMap<String, Writes>,
+    /// The prefixes whose deletion got no response, so that it may not have listed its keys yet.
+    pub(super) unanswered_deletions: Vec<String>,
+    /// The number of keys that were created after such a deletion, and may be removed by it.
+    pub(super) excused_keys: u64,
 }
 
 impl Directory {
     pub(super) fn new(path: String) -> Directory {
-        let keys = BTreeMap::new();
-        Directory { path, keys }
+        Directory { path, keys: BTreeMap::new(), unanswered_deletions: Vec::new(), excused_keys: 0 }
     }
 
     /// True if most keys have a write with an unknown outcome, so that little can be checked.
@@ -61,6 +64,10 @@ impl Directory {
     /// Records a put that was acknowledged, or whose outcome is unknown. `None` is the expiry of its value.
     pub(super) fn put(&mut self, key: &str, value: Option<u64>, is_acked: bool) {
         let writes = self.keys.entry(key.to_owned()).or_default();
+        if !writes.in_doubt.contains(&None) && self.unanswered_deletions.iter().any(|prefix| key.starts_with(prefix)) {
+            writes.in_doubt.push(None);
+            self.excused_keys += 1;
+        }
         if is_acked {
             writes.acked = value;
         } else {
@@ -160,5 +167,18 @@ mod tests {
         assert!(allows(&directory, "a") && allows(&directory, ""));
         directory.put("a", Some(2), true);
         assert!(!allows(&directory, "a"));
+    }
+
+    /// Seed 8017860: a node ran a deletion long after the client had given up on it.
+    #[test]
+    fn an_unanswered_deletion_may_remove_later_keys_with_its_prefix() {
+        let mut directory = Directory::new(String::new());
+        directory.unanswered_deletions.push("a".to_owned());
+        for key in ["a0", "a0", "c/1"] {
+            directory.put(key, Some(1), true);
+        }
+        assert!(allows(&directory, "a0 c/") && allows(&directory, "c/"));
+        assert!(!allows(&directory, "a0"));
+        assert_eq!(directory.excused_keys, 1);
     }
 }
