@@ -282,6 +282,7 @@ fn clusters_keep_their_guarantees_under_faults() {
 /// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
 fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1, "{sum:?}");
+    assert!(sum.excused_late_deletion <= sum.listings / 10, "{sum:?}");
     assert!(sum.excused_preempted_attempt <= sum.past_answered / 100, "{sum:?}");
     assert!(sum.excused_unordered_keys <= sum.past_answered * 2 / 5, "{sum:?}");
 }
