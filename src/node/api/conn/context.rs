@@ -9,7 +9,7 @@ use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::Monitor;
 use crate::node::api::prefix_rules::PrefixRules;
-use crate::node::api::request::op::Op;
+use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::cluster_view::Connectivity;
@@ -54,8 +54,9 @@ impl Context<'_> {
     /// worth asking again.
     #[inline]
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
+        let Op::Data(op) = op else { return false };
         self.connectivity != Connectivity::All && self.must_wait_for_peers(op)
-            || matches!(op, Op::Scan { tenant, .. } if !self.admit_scan(token, *tenant))
+            || matches!(op, DataOp::Scan { tenant, .. } if !self.admit_scan(token, *tenant))
     }
 
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
@@ -67,13 +68,11 @@ impl Context<'_> {
 
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
     /// `op` needs.
-    fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
+    fn must_wait_for_peers(&self, op: &DataOp<'_>) -> bool {
         if self.stopping {
             return false;
         }
-        let Some(level) = op.startup_level() else {
-            return false;
-        };
+        let level = op.startup_level();
         self.connectivity == Connectivity::Pending || self.coordinator.admission().exceeds_default_quorum(level)
     }
 }

@@ -23,7 +23,7 @@ use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::etags::TagLists;
-use crate::node::api::request::op::{KeyWrite, Op};
+use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
 use crate::node::api::request::write_options::check_expiry;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
@@ -47,17 +47,18 @@ impl Responder {
     pub(super) fn execute(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         let request_id = self.next_request_id();
         let waiting = match *op {
-            _ if context.connectivity == Connectivity::Pending && op.accesses_keys() => Err(Failure::Closed.into()),
-            _ if context.is_leaving() && op.accesses_keys() => Err(leaving_error(op)),
-            Op::Get { ref key, level, after, ref mut tags } => match context.coordinator.admission().read_quorum(level)
-            {
-                Ok(needed) => {
-                    let required = ReadOptions { needed, after };
-                    return self.get(context, options, request_id, key, required, tags.take());
+            Op::Data(_) if context.connectivity == Connectivity::Pending => Err(Failure::Closed.into()),
+            Op::Data(ref op) if context.is_leaving() => Err(leaving_error(op)),
+            Op::Data(DataOp::Get { ref key, level, after, ref mut tags }) => {
+                match context.coordinator.admission().read_quorum(level) {
+                    Ok(needed) => {
+                        let required = ReadOptions { needed, after };
+                        return self.get(context, options, request_id, key, required, tags.take());
+                    }
+                    Err(denied) => Err(denied.into()),
                 }
-                Err(denied) => Err(denied.into()),
-            },
-            Op::Write(ref mut request) => write(context, request_id, request),
+            }
+            Op::Data(DataOp::Write(ref mut request)) => write(context, request_id, request),
             _ => return self.dispatch(context, options, op.take()),
         };
         self.wait_or_refuse(context, options, waiting);
@@ -67,59 +68,74 @@ impl Responder {
     /// an arm here.
     #[inline(never)]
     fn dispatch(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: Op<'_>) {
+        let op = match op {
+            Op::Data(op) => op,
+            Op::Node(op) => return self.dispatch_to_node(context, options, op),
+        };
         let request_id = self.next_request_id();
-        let encoder = context.encoder;
         let waiting = match op {
-            Op::Get { .. } | Op::Write(_) => unreachable!("`execute` starts it without moving it"),
-            Op::Peer => unreachable!("the connection upgrades itself"),
-            Op::Scan { .. } | Op::MultiGet { .. } | Op::Past(_) | Op::DeletePrefix(_) if context.is_memory_full => {
+            DataOp::Get { .. } | DataOp::Write(_) => unreachable!("`execute` starts it without moving it"),
+            DataOp::Scan { .. } | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::DeletePrefix(_)
+                if context.is_memory_full =>
+            {
                 Err(Failure::Busy.into())
             }
-            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
+            DataOp::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
                 let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
                 scan(context, request_id, query, level, row_format, tenant)
             }
-            Op::MultiGet { keys, level, row_format } => {
+            DataOp::MultiGet { keys, level, row_format } => {
                 let order = context.coordinator.read_order(&keys);
                 let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
-            Op::Past(request) => PastRead::start(context, request_id, *request).map(Box::new).map(State::Past),
-            Op::Batch(items, level) => write_batch(context, request_id, &items, level),
-            Op::DeletePrefix(request) => {
+            DataOp::Past(request) => PastRead::start(context, request_id, *request).map(Box::new).map(State::Past),
+            DataOp::Batch(items, level) => write_batch(context, request_id, &items, level),
+            DataOp::DeletePrefix(request) => {
                 PrefixDeletion::start(context, request_id, *request).map(Box::new).map(State::PrefixDeletion)
             }
-            Op::Transaction(request) => PendingTransaction::start(context, request_id, request, options.json)
+            DataOp::Transaction(request) => PendingTransaction::start(context, request_id, request, options.json)
                 .map(Box::new)
                 .map(State::Transaction),
-            Op::TerraformState(request) => {
+            DataOp::TerraformState(request) => {
                 StateChange::start(context, request_id, *request).map(Box::new).map(State::Terraform)
             }
-            Op::Watch(request) => WatchResponse::start(context, request_id, *request).map(Box::new).map(State::Watch),
-            Op::Backup(request) => {
+            DataOp::Watch(request) => {
+                WatchResponse::start(context, request_id, *request).map(Box::new).map(State::Watch)
+            }
+        };
+        self.wait_or_refuse(context, options, waiting);
+    }
+
+    fn dispatch_to_node(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: NodeOp) {
+        let request_id = self.next_request_id();
+        let encoder = context.encoder;
+        let waiting = match op {
+            NodeOp::Peer => unreachable!("the connection upgrades itself"),
+            NodeOp::Backup(request) => {
                 BackupResponse::start(context, request_id, *request).map(Box::new).map(State::Backup)
             }
-            Op::Compaction { starts } => compaction(context, request_id, starts),
-            Op::Repair { starts } => repair(context, request_id, starts),
-            Op::Cluster => cluster_status(context, request_id),
-            Op::Reconfigure(request) => reconfigure(context, request_id, request),
-            Op::Top { of_cluster } => top(context, request_id, of_cluster),
-            Op::Health => node_status(context, request_id, StatusPurpose::Health),
-            Op::Root { endpoints } => node_status(context, request_id, StatusPurpose::FrontPage { endpoints }),
-            Op::Metrics { prometheus, scope } => {
+            NodeOp::Compaction { starts } => compaction(context, request_id, starts),
+            NodeOp::Repair { starts } => repair(context, request_id, starts),
+            NodeOp::Cluster => cluster_status(context, request_id),
+            NodeOp::Reconfigure(request) => reconfigure(context, request_id, request),
+            NodeOp::Top { of_cluster } => top(context, request_id, of_cluster),
+            NodeOp::Health => node_status(context, request_id, StatusPurpose::Health),
+            NodeOp::Root { endpoints } => node_status(context, request_id, StatusPurpose::FrontPage { endpoints }),
+            NodeOp::Metrics { prometheus, scope } => {
                 let purpose = if prometheus { StatusPurpose::Prometheus } else { StatusPurpose::Metrics };
                 node_status(context, request_id, purpose).map(|_| State::Admin(scope))
             }
-            Op::Ready => return self.ready(context, options),
-            Op::OpenApi => return self.push_response(context, options, |out| encoder.openapi(out, options)),
-            Op::Collection(prefix) => {
+            NodeOp::Ready => return self.ready(context, options),
+            NodeOp::OpenApi => return self.push_response(context, options, |out| encoder.openapi(out, options)),
+            NodeOp::Collection(prefix) => {
                 let encode = |out: &mut _| collection::encode(out, options.frame, &encoder.date, &prefix);
                 return self.push_response(context, options, encode);
             }
-            Op::Page(file) => {
+            NodeOp::Page(file) => {
                 return self.push_response(context, options, |out| file.encode(out, options.frame, &encoder.date));
             }
-            Op::Options { allow, requested_headers } => {
+            NodeOp::Options { allow, requested_headers } => {
                 let encode = |out: &mut _| encoder.options(out, options, allow, &requested_headers);
                 return self.push_response(context, options, encode);
             }
@@ -220,12 +236,8 @@ impl Responder {
 
 /// Returns the error for a request that arrives while the node is being drained.
 #[cold]
-fn leaving_error(op: &Op<'_>) -> ApiError {
-    let write = match op {
-        Op::Transaction(request) => request.writes(),
-        _ => matches!(op, Op::Write(_) | Op::Batch(..) | Op::DeletePrefix(_) | Op::TerraformState(_)),
-    };
-    Denied::NotServing { why: NotServing::leaving(), write }.into()
+fn leaving_error(op: &DataOp<'_>) -> ApiError {
+    Denied::NotServing { why: NotServing::leaving(), write: op.writes() }.into()
 }
 
 /// Starts a scan.

@@ -36,7 +36,7 @@ use self::pipeline::Pipeline;
 use self::responder::{Responder, Stage};
 use super::auth::access_policy;
 use super::request;
-use super::request::op::Op;
+use super::request::op::{NodeOp, Op};
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
@@ -328,7 +328,7 @@ impl Conn {
                     let responder = &mut self.responder;
                     let received = (request, &caller);
                     match &mut decoded {
-                        Ok(Op::Peer) => {
+                        Ok(Op::Node(NodeOp::Peer)) => {
                             let fields = request.fields.to_vec();
                             if self.accept_peer(context, options, &fields, &input[used..]) {
                                 return input.len();

@@ -26,7 +26,7 @@ use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::etags::TagLists;
-use crate::node::api::request::op::{Access, Op};
+use crate::node::api::request::op::{Access, DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::outcome::Outcome;
 
@@ -198,13 +198,13 @@ impl Pipeline {
 
     /// Returns true if the write `op` might take effect before an earlier write to the same key.
     fn might_overtake(&self, op: &Op<'_>) -> bool {
-        let is_conditional = matches!(op, Op::Write(write)
+        let is_conditional = matches!(op, Op::Data(DataOp::Write(write))
             if write.options.condition.is_some() || write.options.idempotency_key.is_some());
         if !self.has_barrier && !is_conditional {
             return false;
         }
         let own = match op {
-            Op::Write(write) => KeyBarrier::on(&write.key),
+            Op::Data(DataOp::Write(write)) => KeyBarrier::on(&write.key),
             _ => KeyBarrier::All,
         };
         self.slots.iter().any(|slot| match slot.state {
@@ -419,6 +419,7 @@ mod tests {
     use crate::base::consistency::ConsistencyLevel;
     use crate::base::scan::Direction;
     use crate::base::version::Version;
+    use crate::node::api::request::op::NodeOp;
     use crate::node::api::response::row_format::RowFormat;
     use crate::node::coordinator::batch::Content;
     use std::borrow::Cow;
@@ -453,7 +454,7 @@ mod tests {
         let key = Cow::Owned(b"k".to_vec());
         let write_options = Default::default();
         let delete = Op::write(key, Content::Deleted, write_options);
-        assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Health));
+        assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Node(NodeOp::Health)));
         pipeline.push(slot(State::Held(delete)));
         assert!(pipeline.fill(read, Outcome::Found(None)) && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_none());
@@ -469,7 +470,7 @@ mod tests {
         let key = Cow::Owned(b"k".to_vec());
         let level = ConsistencyLevel::Default;
         let after = Version::ZERO;
-        pipeline.push(slot(State::Held(Op::Get { key, level, after, tags: None })));
+        pipeline.push(slot(State::Held(Op::Data(DataOp::Get { key, level, after, tags: None }))));
         assert!(pipeline.is_held() && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.fill(write, Outcome::Found(None)));
         assert!(pipeline.take_startable(|_| false).is_some());

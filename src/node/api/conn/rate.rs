@@ -3,7 +3,7 @@
 use super::context::Context;
 use crate::base::limits::TOKEN_RATE_ITEMS_PER_REQUEST;
 use crate::node::api::auth::tokens::Grant;
-use crate::node::api::request::op::Op;
+use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::error::ApiError;
 
 impl Context<'_> {
@@ -12,8 +12,9 @@ impl Context<'_> {
     pub(super) fn charge(&self, grant: &Grant, decoded: &mut Result<Op<'_>, ApiError>) {
         let counters = &self.encoder.counters.tokens;
         counters.count_request(grant.index);
+        let requests = if let Ok(Op::Data(op)) = decoded { cost(op) } else { 1 };
         if let Some(rate) = &grant.rate
-            && let Err(wait) = rate.take(self.now, decoded.as_ref().map_or(1, cost))
+            && let Err(wait) = rate.take(self.now, requests)
             // Waiting would not help an invalid request, and the log must show a lack of rights.
             && decoded.is_ok()
         {
@@ -25,13 +26,15 @@ impl Context<'_> {
 }
 
 /// Returns the number of requests as which an operation counts.
-fn cost(op: &Op<'_>) -> u64 {
+fn cost(op: &DataOp<'_>) -> u64 {
     let items = match op {
-        Op::Batch(items, _) => items.len(),
-        Op::MultiGet { keys, .. } => keys.len(),
-        Op::Transaction(request) => request.items.len(),
-        Op::Past(request) => return cost(&request.read),
-        _ => 1,
+        DataOp::Batch(items, _) => items.len(),
+        DataOp::MultiGet { keys, .. } => keys.len(),
+        DataOp::Transaction(request) => request.items.len(),
+        DataOp::Past(request) => return cost(&request.read),
+        DataOp::Get { .. } | DataOp::Write(_) | DataOp::TerraformState(_) => 1,
+        // The number of keys in a range is not known in advance.
+        DataOp::Scan { .. } | DataOp::DeletePrefix(_) | DataOp::Watch(_) => 1,
     };
     items.div_ceil(TOKEN_RATE_ITEMS_PER_REQUEST).max(1) as u64
 }

@@ -18,7 +18,7 @@ use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
 use crate::node::api::prefix_rules::size_check::violated_limit;
-use crate::node::api::request::op::Op;
+use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::outcome::Outcome;
@@ -161,7 +161,9 @@ impl Responder {
     /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
     #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
-        if let Some(rules) = context.prefix_rules {
+        if let Some(rules) = context.prefix_rules
+            && let Op::Data(op) = op
+        {
             if !context.coordinator.exceeded_limits().is_empty() && self.refuse_beyond_limit(context, options, op) {
                 return;
             }
@@ -184,7 +186,7 @@ impl Responder {
 
     /// Refuses an operation that a size limit forbids. Returns true if it has.
     #[cold]
-    fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &Op<'_>) -> bool {
+    fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &DataOp<'_>) -> bool {
         let Some(usage) = violated_limit(context.coordinator.exceeded_limits(), op) else {
             return false;
         };

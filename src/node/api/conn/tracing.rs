@@ -11,7 +11,7 @@ use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::monitor::subject::{Subject, access_at, group_at};
 use crate::node::api::monitor::trace::{Arrival, TraceId};
 use crate::node::api::request::Caller;
-use crate::node::api::request::op::Op;
+use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::request::refused::{self, Refused};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
@@ -31,7 +31,7 @@ impl Responder {
     ) {
         // Most reads are answered at once, so a read gets its trace only if it turns out to wait.
         let untraced_key = match *op {
-            Op::Get { key: Cow::Borrowed(key), .. } if !context.monitor.logs(false) => {
+            Op::Data(DataOp::Get { key: Cow::Borrowed(key), .. }) if !context.monitor.logs(false) => {
                 self.count(context, received, op, 1);
                 Some(key)
             }
@@ -125,7 +125,7 @@ impl Responder {
         }
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
-        if !matches!(op, Op::Get { .. } | Op::Write(_)) || context.monitor.logs(arrival.writes) {
+        if !matches!(op, Op::Data(DataOp::Get { .. } | DataOp::Write(_))) || context.monitor.logs(arrival.writes) {
             context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms);
         }
         id

@@ -10,7 +10,7 @@ use crate::cluster::live_merge::Isolation;
 use crate::cluster::quorum::Required;
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
-use crate::node::api::request::op::{Op, PastRequest};
+use crate::node::api::request::op::{DataOp, PastRequest};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
@@ -37,12 +37,12 @@ impl PastRead {
         request: PastRequest,
     ) -> Result<PastRead, ApiError> {
         let (query, level) = match (&request.read, request.changes) {
-            (Op::Get { key, level, .. }, Some(page)) => {
+            (DataOp::Get { key, level, .. }, Some(page)) => {
                 (PastQuery::Changes { key: key.to_vec(), entries_max: page.entries_max }, level)
             }
-            (Op::Get { key, level, .. }, None) => (PastQuery::Keys(vec![key.to_vec()]), level),
-            (Op::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.clone()), level),
-            (Op::Scan { from, to, level, .. }, _) => {
+            (DataOp::Get { key, level, .. }, None) => (PastQuery::Keys(vec![key.to_vec()]), level),
+            (DataOp::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.clone()), level),
+            (DataOp::Scan { from, to, level, .. }, _) => {
                 (PastQuery::Range([from, to].map(|bound| bound.as_deref().map(Vec::from))), level)
             }
             _ => unreachable!("only these reads take a time"),
@@ -65,7 +65,7 @@ impl PastRead {
     ) -> StreamProgress {
         let response_start = context.out.len();
         if self.scan.is_none() {
-            if let (Some(Ok(_)), Op::Scan { tenant, .. }) = (&self.result, &self.request.read)
+            if let (Some(Ok(_)), DataOp::Scan { tenant, .. }) = (&self.result, &self.request.read)
                 && !context.admit_scan(self.connection, *tenant)
             {
                 return StreamProgress::Waiting;
@@ -97,20 +97,23 @@ impl PastRead {
         }
         let PastRows { at, rows, .. } = found;
         self.unsent_time = Some(at);
-        match self.request.read.take() {
-            Op::Get { tags, .. } => {
+        match &mut self.request.read {
+            DataOp::Get { tags, .. } => {
                 let entry = rows[0].as_ref().map(OwnedEntry::as_entry);
-                let options = tags.map_or(options, |tags| tags.select(options, entry));
+                let options = tags.as_ref().map_or(options, |tags| tags.select(options, entry));
                 context.encoder.found_at(context.out, options, entry, at.wall_ms());
             }
-            Op::MultiGet { keys, level, row_format } => {
-                let mut mget = MultiGet::new(keys, Vec::new(), level, row_format);
-                rows.into_iter().enumerate().for_each(|(index, row)| mget.record(index, Outcome::Found(row)));
+            DataOp::MultiGet { keys, level, row_format } => {
+                let mut mget = MultiGet::new(std::mem::take(keys), Vec::new(), *level, *row_format);
+                for (index, row) in rows.into_iter().enumerate() {
+                    mget.record(index, Outcome::Found(row));
+                }
                 mget.encode(context.encoder, context.out, options, at.wall_ms());
             }
-            Op::Scan { from, to, rows_max, row_format, reverse, delimiter, tenant, .. } => {
-                let query = (scan_query([from, to], rows_max, row_format, reverse, delimiter), row_format);
-                let client = (self.connection, tenant);
+            DataOp::Scan { from, to, rows_max, row_format, reverse, delimiter, tenant, .. } => {
+                let bounds = [from.take(), to.take()];
+                let query = (scan_query(bounds, *rows_max, *row_format, *reverse, delimiter.take()), *row_format);
+                let client = (self.connection, *tenant);
                 self.scan = Some(ScanResponse::start(context, client, query, self.needed, Isolation::Snapshot(at))?);
             }
             _ => unreachable!("only these reads take a time"),
@@ -139,7 +142,9 @@ fn put_changes(context: &mut Context<'_>, options: ResponseOptions, format: RowF
     } else {
         body.push(b'[');
         for (index, entry) in changes.enumerate() {
-            body.extend((index > 0).then_some(b','));
+            if index > 0 {
+                body.push(b',');
+            }
             put_change(&mut body, entry);
         }
         body.extend_from_slice(b"]\n");

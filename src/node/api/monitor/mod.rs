@@ -18,7 +18,7 @@ use self::request_log::{RequestLog, put_fields};
 use self::subject::{Subject, audited_action, downloads_file};
 use self::trace::{Arrival, Trace, TraceId};
 use self::warnings::Warnings;
-use super::request::op::Op;
+use super::request::op::{DataOp, Op};
 use super::response::error::ApiError;
 use crate::base::time::{Instant, nanos};
 use crate::node::shared::logging::Logger;
@@ -147,11 +147,11 @@ impl Monitor {
     pub(super) fn note_op(&mut self, id: TraceId, op: &Op<'_>, header_fields: &[u8], now_ms: u64) {
         self.note_fields(id, Some(op));
         let trace = &mut self.traces[id.index()];
-        trace.is_timed = op.accesses_keys() && !matches!(op, Op::Watch(_));
-        if matches!(op, Op::Transaction(_) | Op::TerraformState(_)) {
+        trace.is_timed = matches!(op, Op::Data(op) if !matches!(op, DataOp::Watch(_)));
+        if matches!(op, Op::Data(DataOp::Transaction(_) | DataOp::TerraformState(_))) {
             trace.details().is_transaction = true;
         }
-        if let Op::Past(request) = op {
+        if let Op::Data(DataOp::Past(request)) = op {
             trace.details().clock_wait = request.time.wait_max(now_ms);
         }
         if let Subject::Prefix(prefix) = Subject::of(op) {
@@ -189,7 +189,7 @@ impl Monitor {
 
     fn note_fields(&mut self, id: TraceId, op: Option<&Op<'_>>) {
         let writes = match op {
-            Some(Op::Transaction(request)) => request.writes(),
+            Some(Op::Data(DataOp::Transaction(request))) => request.writes(),
             _ => self.traces[id.index()].arrival.writes,
         };
         if self.logs(writes) {

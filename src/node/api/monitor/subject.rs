@@ -3,7 +3,7 @@
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::quote::quoted;
 use crate::http::fields;
-use crate::node::api::request::op::{KeyWrite, Op};
+use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::shared::backup_files::{BackupPart, BackupRequest, HoldStep, Holder};
 
@@ -23,45 +23,39 @@ pub(in crate::node::api) enum Subject<'o> {
 }
 
 impl<'o> Subject<'o> {
-    /// The match has no wildcard, so a new operation does not compile until it is logged and counted.
     #[inline]
     pub(in crate::node::api) fn of(op: &'o Op<'_>) -> Subject<'o> {
         match op {
-            Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => Subject::Key(key),
-            Op::Batch(items, _) => Subject::Keys(items.len()),
-            Op::Transaction(request) => Subject::Keys(request.items.len()),
-            Op::TerraformState(request) => Subject::Key(request.key.as_bytes()),
-            Op::MultiGet { keys, .. } => Subject::Keys(keys.len()),
-            Op::DeletePrefix(request) => Subject::Prefix(&request.prefix),
-            Op::Past(request) => Subject::of_past(&request.read),
-            Op::Collection(prefix) => Subject::Prefix(prefix),
-            Op::Watch(watch) if watch.keys.exact => Subject::Key(&watch.keys.prefix),
-            Op::Watch(watch) => Subject::Prefix(&watch.keys.prefix),
-            Op::Scan { from, to, .. } => match to.as_deref().unwrap_or_default() {
-                [prefix @ .., 0xff] => Subject::Prefix(prefix),
-                to => Subject::Range(from.as_deref().unwrap_or_default(), to),
-            },
-            Op::Backup(_)
-            | Op::Compaction { .. }
-            | Op::Repair { .. }
-            | Op::Reconfigure(_)
-            | Op::Metrics { .. }
-            | Op::Top { .. }
-            | Op::Cluster
-            | Op::Health
-            | Op::Ready
-            | Op::OpenApi
-            | Op::Page(_)
-            | Op::Root { .. }
-            | Op::Options { .. }
-            | Op::Peer => Subject::None,
+            Op::Data(op) => Subject::of_data(op),
+            Op::Node(NodeOp::Collection(prefix)) => Subject::Prefix(prefix),
+            Op::Node(_) => Subject::None,
         }
     }
 
-    /// Keeps the recursion out of [`Subject::of`], which could not be inlined with it.
+    /// The match has no wildcard, so a new operation does not compile until it is logged and counted.
+    #[inline]
+    fn of_data(op: &'o DataOp<'_>) -> Subject<'o> {
+        match op {
+            DataOp::Get { key, .. } | DataOp::Write(KeyWrite { key, .. }) => Subject::Key(key),
+            DataOp::Batch(items, _) => Subject::Keys(items.len()),
+            DataOp::Transaction(request) => Subject::Keys(request.items.len()),
+            DataOp::TerraformState(request) => Subject::Key(request.key.as_bytes()),
+            DataOp::MultiGet { keys, .. } => Subject::Keys(keys.len()),
+            DataOp::DeletePrefix(request) => Subject::Prefix(&request.prefix),
+            DataOp::Past(request) => Subject::of_past(&request.read),
+            DataOp::Watch(watch) if watch.keys.exact => Subject::Key(&watch.keys.prefix),
+            DataOp::Watch(watch) => Subject::Prefix(&watch.keys.prefix),
+            DataOp::Scan { from, to, .. } => match to.as_deref().unwrap_or_default() {
+                [prefix @ .., 0xff] => Subject::Prefix(prefix),
+                to => Subject::Range(from.as_deref().unwrap_or_default(), to),
+            },
+        }
+    }
+
+    /// Keeps the recursion out of [`Subject::of_data`], which could not be inlined with it.
     #[inline(never)]
-    fn of_past(read: &'o Op<'_>) -> Subject<'o> {
-        Subject::of(read)
+    fn of_past(read: &'o DataOp<'_>) -> Subject<'o> {
+        Subject::of_data(read)
     }
 
     /// The number of accesses that `/top` counts.
@@ -77,35 +71,24 @@ impl<'o> Subject<'o> {
 
 /// Returns the key of one access of an operation, unless that is a range, and whether the access writes.
 pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<&'o [u8]>, bool) {
+    if let Op::Data(op) = op { data_access_at(op, at) } else { (None, false) }
+}
+
+fn data_access_at<'o>(op: &'o DataOp<'_>, at: usize) -> (Option<&'o [u8]>, bool) {
     match op {
-        Op::Get { key, .. } => (Some(key), false),
-        Op::Write(write) => (Some(&write.key), true),
-        Op::Batch(items, _) => (Some(items[at].key.as_bytes()), true),
-        Op::Transaction(request) => {
+        DataOp::Get { key, .. } => (Some(key), false),
+        DataOp::Write(write) => (Some(&write.key), true),
+        DataOp::Batch(items, _) => (Some(items[at].key.as_bytes()), true),
+        DataOp::Transaction(request) => {
             let item = &request.items[at];
             (Some(item.key.as_bytes()), item.write.is_some())
         }
-        Op::TerraformState(request) => (Some(request.key.as_bytes()), true),
-        Op::MultiGet { keys, .. } => (Some(&keys[at]), false),
-        Op::Watch(watch) => (watch.keys.exact.then_some(&watch.keys.prefix[..]), false),
-        Op::Past(request) => access_at(&request.read, at),
-        Op::DeletePrefix(_) => (None, true),
-        Op::Scan { .. }
-        | Op::Backup(_)
-        | Op::Compaction { .. }
-        | Op::Repair { .. }
-        | Op::OpenApi
-        | Op::Collection(_)
-        | Op::Page(_)
-        | Op::Peer
-        | Op::Metrics { .. }
-        | Op::Cluster
-        | Op::Top { .. }
-        | Op::Reconfigure(_)
-        | Op::Health
-        | Op::Ready
-        | Op::Root { .. }
-        | Op::Options { .. } => (None, false),
+        DataOp::TerraformState(request) => (Some(request.key.as_bytes()), true),
+        DataOp::MultiGet { keys, .. } => (Some(&keys[at]), false),
+        DataOp::Watch(watch) => (watch.keys.exact.then_some(&watch.keys.prefix[..]), false),
+        DataOp::Past(request) => data_access_at(&request.read, at),
+        DataOp::DeletePrefix(_) => (None, true),
+        DataOp::Scan { .. } => (None, false),
     }
 }
 
@@ -120,22 +103,30 @@ pub(in crate::node::api) fn group_at<'o>(partitioner: Partitioner, op: &'o Op<'_
 
 /// Describes an operation that is audited in `node.log`.
 pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String> {
-    Some(match op {
-        Op::DeletePrefix(request) => format!("delete prefix {}", quoted(&request.prefix)),
-        Op::Batch(items, _) => {
+    match op {
+        Op::Data(DataOp::DeletePrefix(request)) => Some(format!("delete prefix {}", quoted(&request.prefix))),
+        Op::Data(DataOp::Batch(items, _)) => {
             let prefix = quoted(deleted_prefix(items, header_fields)?);
-            format!("delete prefix {prefix} by a batch of {} keys", items.len())
+            Some(format!("delete prefix {prefix} by a batch of {} keys", items.len()))
         }
-        Op::Compaction { starts: true } => "start compaction".to_owned(),
-        Op::Repair { starts: true } => "start repair".to_owned(),
-        Op::Reconfigure(None) => "cancel membership change".to_owned(),
-        Op::Reconfigure(Some(change)) if !change.dry_run => {
+        Op::Data(_) => None,
+        Op::Node(op) => audited_order(op),
+    }
+}
+
+/// Describes an operator's order. The match has no wildcard, so a new order cannot go unaudited by mistake.
+fn audited_order(op: &NodeOp) -> Option<String> {
+    Some(match op {
+        NodeOp::Compaction { starts: true } => "start compaction".to_owned(),
+        NodeOp::Repair { starts: true } => "start repair".to_owned(),
+        NodeOp::Reconfigure(None) => "cancel membership change".to_owned(),
+        NodeOp::Reconfigure(Some(change)) if !change.dry_run => {
             let mut fields = serde_json::json!(change);
             let is_default = |value: &str| ["[]", "{}", "false"].contains(&value);
             fields.as_object_mut()?.retain(|_, value| !is_default(&value.to_string()));
             format!("change membership {fields}")
         }
-        Op::Backup(request) => match &**request {
+        NodeOp::Backup(request) => match &**request {
             BackupRequest::Create(name) => format!("create backup {name}"),
             BackupRequest::Hold(Holder::Client(name), HoldStep::Begin) => {
                 format!("hold transactions for backup {name}")
@@ -152,39 +143,23 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             }
             _ => return None,
         },
-        Op::Compaction { starts: false } | Op::Repair { starts: false } | Op::Reconfigure(Some(_)) => return None,
-        Op::Get { .. }
-        | Op::Write(_)
-        | Op::Transaction(_)
-        | Op::TerraformState(_)
-        | Op::Scan { .. }
-        | Op::MultiGet { .. }
-        | Op::Past(_)
-        | Op::Watch(_)
-        | Op::OpenApi
-        | Op::Collection(_)
-        | Op::Page(_)
-        | Op::Peer
-        | Op::Metrics { .. }
-        | Op::Cluster
-        | Op::Top { .. }
-        | Op::Health
-        | Op::Ready
-        | Op::Root { .. }
-        | Op::Options { .. } => return None,
+        NodeOp::Compaction { .. } | NodeOp::Repair { .. } | NodeOp::Reconfigure(_) => return None,
+        NodeOp::Metrics { .. } | NodeOp::Cluster | NodeOp::Top { .. } | NodeOp::Health | NodeOp::Ready => return None,
+        NodeOp::OpenApi | NodeOp::Page(_) | NodeOp::Root { .. } => return None,
+        NodeOp::Collection(_) | NodeOp::Options { .. } | NodeOp::Peer => return None,
     })
 }
 
 /// True if an operation downloads a single file of a backup.
 pub(super) fn downloads_file(op: &Op<'_>) -> bool {
-    matches!(op, Op::Backup(request) if matches!(**request, BackupRequest::Download(_, BackupPart::File(_))))
+    matches!(op, Op::Node(NodeOp::Backup(request)) if matches!(**request, BackupRequest::Download(_, BackupPart::File(_))))
 }
 
 /// True if this item of a batch or a transaction is a deletion.
 pub(super) fn deletes_at(op: &Op<'_>, at: usize) -> bool {
     match op {
-        Op::Batch(items, _) => items[at].content == Content::Deleted,
-        Op::Transaction(request) => matches!(request.items[at].write, Some((Content::Deleted, _))),
+        Op::Data(DataOp::Batch(items, _)) => items[at].content == Content::Deleted,
+        Op::Data(DataOp::Transaction(request)) => matches!(request.items[at].write, Some((Content::Deleted, _))),
         _ => false,
     }
 }

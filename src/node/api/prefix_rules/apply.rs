@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use super::{Interval, PrefixRules, Rule, RuleId};
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
-use crate::node::api::request::op::{KeyWrite, Op, TransactionRequest, WatchMode};
+use crate::node::api::request::op::{DataOp, KeyWrite, TransactionRequest, WatchMode};
 use crate::node::coordinator::admission::DefaultLevels;
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
@@ -13,20 +13,20 @@ use crate::node::coordinator::expiry::Expiry;
 impl PrefixRules {
     /// Applies the rules to an operation, on a node with these defaults. Returns the rule that has chosen its level.
     #[inline(never)]
-    pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) -> Option<RuleId> {
+    pub(in crate::node::api) fn apply(&self, op: &mut DataOp<'_>, node: DefaultLevels) -> Option<RuleId> {
         let choice = |default| LevelChoice { default, may_lower: true, has_zone: node.has_zone };
         let read = choice(node.read);
         let write = choice(node.write);
         match op {
-            Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
-            Op::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
-            Op::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
-            Op::Past(request) => self.apply(&mut request.read, node),
-            Op::Watch(watch) => match &mut watch.mode {
+            DataOp::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
+            DataOp::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
+            DataOp::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
+            DataOp::Past(request) => self.apply(&mut request.read, node),
+            DataOp::Watch(watch) => match &mut watch.mode {
                 WatchMode::LongPoll(poll) => read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]),
                 WatchMode::Lines | WatchMode::Events => None,
             },
-            Op::Write(KeyWrite { key, content, effect, options }) => {
+            DataOp::Write(KeyWrite { key, content, effect, options }) => {
                 let interval = self.of_key(key);
                 interval.rule.fill_expiry(&mut options.expiry, content, effect);
                 // An idempotency key takes effect only with a majority.
@@ -39,18 +39,18 @@ impl PrefixRules {
                 };
                 choice.fill(&mut options.level, [interval])
             }
-            Op::Batch(items, level) => {
+            DataOp::Batch(items, level) => {
                 for item in items.iter_mut() {
                     let rule = self.of_key(item.key.as_bytes()).rule;
                     rule.fill_expiry(&mut item.expiry, &item.content, &mut Effect::Replace);
                 }
                 write.fill(level, items.iter().map(|item| self.of_key(item.key.as_bytes())))
             }
-            Op::Transaction(request) => {
+            DataOp::Transaction(request) => {
                 let choice = if request.writes() { write } else { read };
                 self.apply_to_transaction(request, choice.at_least(ConsistencyLevel::Quorum))
             }
-            Op::DeletePrefix(request) => {
+            DataOp::DeletePrefix(request) => {
                 let least = match node.write {
                     ConsistencyLevel::LocalQuorum => node.write,
                     _ => ConsistencyLevel::Quorum,
@@ -59,22 +59,7 @@ impl PrefixRules {
                 write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)))
             }
             // A state and its lock never expire, and always use a majority.
-            Op::TerraformState(_) => None,
-            Op::Backup(_)
-            | Op::Compaction { .. }
-            | Op::Repair { .. }
-            | Op::OpenApi
-            | Op::Collection(_)
-            | Op::Page(_)
-            | Op::Peer
-            | Op::Metrics { .. }
-            | Op::Cluster
-            | Op::Top { .. }
-            | Op::Reconfigure(_)
-            | Op::Health
-            | Op::Ready
-            | Op::Root { .. }
-            | Op::Options { .. } => None,
+            DataOp::TerraformState(_) => None,
         }
     }
 

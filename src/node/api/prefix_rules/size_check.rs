@@ -1,12 +1,15 @@
 //! Pure. Decides whether an operation writes a value below a prefix that is beyond its size limit.
 
 use crate::base::condition::proposal::Effect;
-use crate::node::api::request::op::{Op, StateAction};
+use crate::node::api::request::op::{DataOp, StateAction};
 use crate::node::coordinator::batch::Content;
 use crate::node::shared::prefix_usage::PrefixUsage;
 
 /// Returns the first of the `exceeded` limits that forbids the operation.
-pub(in crate::node::api) fn violated_limit<'l>(exceeded: &'l [PrefixUsage], op: &Op<'_>) -> Option<&'l PrefixUsage> {
+pub(in crate::node::api) fn violated_limit<'l>(
+    exceeded: &'l [PrefixUsage],
+    op: &DataOp<'_>,
+) -> Option<&'l PrefixUsage> {
     let check = |key: &[u8], content: &Content<'_>, effect: Effect| {
         if matches!(content, Content::Deleted) || effect == Effect::KeepValue {
             return None;
@@ -14,17 +17,20 @@ pub(in crate::node::api) fn violated_limit<'l>(exceeded: &'l [PrefixUsage], op: 
         exceeded.iter().find(|usage| key.starts_with(usage.prefix.as_bytes()))
     };
     match op {
-        Op::Write(write) => check(&write.key, &write.content, write.effect),
-        Op::Batch(items, _) => items.iter().find_map(|item| check(item.key.as_bytes(), &item.content, Effect::Replace)),
-        Op::Transaction(request) => request.items.iter().find_map(|item| {
+        DataOp::Write(write) => check(&write.key, &write.content, write.effect),
+        DataOp::Batch(items, _) => {
+            items.iter().find_map(|item| check(item.key.as_bytes(), &item.content, Effect::Replace))
+        }
+        DataOp::Transaction(request) => request.items.iter().find_map(|item| {
             let (content, effect) = item.write.as_ref()?;
             check(item.key.as_bytes(), content, *effect)
         }),
-        Op::TerraformState(request) => match &request.action {
+        DataOp::TerraformState(request) => match &request.action {
             StateAction::Write(state) => check(request.key.as_bytes(), state, Effect::Replace),
             StateAction::Lock(holder) => check(request.locks.first()?.key.as_bytes(), holder, Effect::Replace),
             StateAction::Unlock { .. } | StateAction::DeleteOrUnlock => None,
         },
-        _ => None,
+        DataOp::DeletePrefix(_) => None,
+        DataOp::Get { .. } | DataOp::Scan { .. } | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::Watch(_) => None,
     }
 }

@@ -5,7 +5,7 @@ use crate::base::consistency::ConsistencyLevel::{All, Default as Unset, LocalQuo
 use crate::http::server::parser::{Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::request::decode;
-use crate::node::api::request::op::Op;
+use crate::node::api::request::op::{DataOp, Op};
 use crate::node::coordinator::admission::DefaultLevels;
 
 fn rules(levels: &[(&str, ConsistencyLevel)]) -> PrefixRules {
@@ -22,12 +22,15 @@ fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
     let Next::Request { request, .. } = parser.next(bytes.as_bytes(), &|_| None) else {
         panic!("{line} is not a request")
     };
-    let mut op = decode(&request, &AccessPolicy::default(), false, &mut Default::default()).expect(line);
+    let Op::Data(mut op) = decode(&request, &AccessPolicy::default(), false, &mut Default::default()).expect(line)
+    else {
+        panic!("{line} has no keys")
+    };
     let levels = [("a/", All), ("a/free/", Unset), ("a/one/", One), ("l/", LocalQuorum), ("o/", One), ("q/", Quorum)];
     rules(&levels).apply(&mut op, node);
     let text = match &op {
         // The options of its items have a level too, which is not used.
-        Op::Transaction(request) => format!("level: {:?}", request.level),
+        DataOp::Transaction(request) => format!("level: {:?}", request.level),
         op => format!("{op:?}"),
     };
     let is_wanted = text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?})"));

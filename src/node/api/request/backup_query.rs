@@ -1,6 +1,6 @@
 //! Pure. Decodes the requests for backups.
 
-use super::op::Op;
+use super::op::{NodeOp, Op};
 use super::routes::{Route, Target};
 use super::{parameters, routes};
 use crate::http::query;
@@ -27,7 +27,7 @@ pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         let [name] = parameters(request, &routes::BACKUP_PARAMS)?;
         backup_name(name.as_deref())
     };
-    Ok(Op::Backup(Box::new(match request.method {
+    Ok(Op::Node(NodeOp::Backup(Box::new(match request.method {
         Method::Post => BackupRequest::Create(only_name()?),
         Method::Delete => BackupRequest::Remove(only_name()?),
         _ => match parameters(request, &routes::BACKUP_GET_PARAMS)? {
@@ -38,7 +38,7 @@ pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
                 BackupRequest::Download(backup_name(name.as_deref())?, part)
             }
         },
-    })))
+    }))))
 }
 
 pub(super) fn hold(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
@@ -46,7 +46,7 @@ pub(super) fn hold(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let holder = Holder::Client(backup_name(name.as_deref())?);
     let step = step.as_deref().and_then(HoldStep::new);
     let step = step.ok_or(ApiError::BadParameter(HoldStep::RULE))?;
-    Ok(Op::Backup(Box::new(BackupRequest::Hold(holder, step))))
+    Ok(Op::Node(NodeOp::Backup(Box::new(BackupRequest::Hold(holder, step)))))
 }
 
 pub(super) fn report(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
@@ -54,7 +54,7 @@ pub(super) fn report(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let name = backup_name(name.as_deref())?;
     let state = state.as_deref().and_then(DownloadState::new);
     let state = state.ok_or(ApiError::BadParameter(DownloadState::RULE))?;
-    Ok(Op::Backup(Box::new(BackupRequest::Report(name, state))))
+    Ok(Op::Node(NodeOp::Backup(Box::new(BackupRequest::Report(name, state)))))
 }
 
 fn backup_name(given: Option<&[u8]>) -> Result<BackupName, ApiError> {

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use self::bad_body::BodyError;
 use self::etags::TagLists;
-use self::op::{Op, PrefixDeleteRequest};
+use self::op::{DataOp, NodeOp, Op, PrefixDeleteRequest};
 use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
 use self::write_options::{KEEP_IN_BATCH, WriteOptions};
 use super::auth::access_policy;
@@ -143,15 +143,15 @@ fn decode_allowed<'a>(
         checksum::check(request)?;
     }
     let mut decoded = decode_body(request, head);
-    if matches!(&decoded, Ok(Op::Transaction(transaction)) if transaction.writes()) {
+    if matches!(&decoded, Ok(Op::Data(DataOp::Transaction(transaction))) if transaction.writes()) {
         policy.tokens.authorize(request.authorization, Right::Write)?;
     }
     if let (Some(scope), Ok(op)) = (scope, &mut decoded) {
-        if let Op::TerraformState(request) = op {
+        if let Op::Data(DataOp::TerraformState(request)) = op {
             // A token for `a/` may use the state `a/lock`, but neither see nor release `a.lock`.
             request.locks.retain(|lock| scope.check(lock.key.as_bytes()).is_ok());
         }
-        if let Op::Metrics { scope: shown, .. } = op {
+        if let Op::Node(NodeOp::Metrics { scope: shown, .. }) = op {
             *shown = Some(Box::new(scope.clone()));
         }
         scope_check::check(scope, op)?;
@@ -180,7 +180,7 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
                     format!("{error}")
                 )))
             };
-            Ok(Op::Reconfigure(Some(request.map_err(bad)?)))
+            Ok(Op::Node(NodeOp::Reconfigure(Some(request.map_err(bad)?))))
         }
         DecodedHead::Put(write_options) => {
             let (key, content, body_options) = body::parse_put(request.body)?;
@@ -220,7 +220,7 @@ fn batch<'a>(mut items: Vec<BatchItem<'a>>, options: &WriteOptions) -> Result<Op
             item.expiry.get_or_insert(expiry);
         }
     }
-    Ok(Op::Batch(items, options.level))
+    Ok(Op::Data(DataOp::Batch(items, options.level)))
 }
 
 fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
@@ -286,7 +286,7 @@ fn decode_head<'a>(
     if route.target == Target::Root && matches!(request.method, Method::Get | Method::Head) {
         let tokens = &policy.tokens;
         let endpoints = tokens.authorize(request.authorization, Right::Read).is_ok();
-        return Ok(DecodedHead::Complete(Op::Root { endpoints }));
+        return Ok(DecodedHead::Complete(Op::Node(NodeOp::Root { endpoints })));
     }
     decode_route(route, request)
 }
@@ -364,41 +364,41 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     let op = match (route.target, request.method) {
         (Target::Metrics, Method::Get | Method::Head) => {
-            Op::Metrics { prometheus: wants_prometheus(request)?, scope: None }
+            Op::Node(NodeOp::Metrics { prometheus: wants_prometheus(request)?, scope: None })
         }
         (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
-        (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
+        (Target::Cluster, Method::Get | Method::Head) => Op::Node(NodeOp::Cluster),
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
         }
-        (Target::Cluster, Method::Delete) => parameters(request, &[]).map(|[]| Op::Reconfigure(None))?,
+        (Target::Cluster, Method::Delete) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Reconfigure(None)))?,
         (Target::Compact, Method::Get | Method::Head | Method::Post) => {
             let starts = request.method == Method::Post;
-            parameters(request, &[]).map(|[]| Op::Compaction { starts })?
+            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Compaction { starts }))?
         }
         (Target::Repair, Method::Get | Method::Head | Method::Post) => {
-            parameters(request, &[]).map(|[]| Op::Repair { starts: request.method == Method::Post })?
+            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Repair { starts: request.method == Method::Post }))?
         }
         (Target::Bytes, Method::Propfind) => collection(request)?,
         (Target::Top, Method::Get | Method::Head) => {
             let [cluster] = parameters(request, &routes::TOP_PARAMS)?;
             let of_cluster = multi_row_query::parse_switch(cluster)
                 .map_err(|_| ApiError::BadParameter("cluster is true or false"))?;
-            Op::Top { of_cluster }
+            Op::Node(NodeOp::Top { of_cluster })
         }
         (Target::TerraformState, _) => {
             let head = tfstate::decode_head(request, route.allow)?;
             return Ok(DecodedHead::TerraformState(Box::new(head)));
         }
-        (Target::Peer, Method::Get) => Op::Peer,
-        (Target::Health, Method::Get | Method::Head) => Op::Health,
-        (Target::Ready, Method::Get | Method::Head) => Op::Ready,
+        (Target::Peer, Method::Get) => Op::Node(NodeOp::Peer),
+        (Target::Health, Method::Get | Method::Head) => Op::Node(NodeOp::Health),
+        (Target::Ready, Method::Get | Method::Head) => Op::Node(NodeOp::Ready),
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::BackupDownload, Method::Post) => backup_query::report(request)?,
-        (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
+        (Target::OpenApi, Method::Get | Method::Head) => Op::Node(NodeOp::OpenApi),
         (Target::Page, Method::Get | Method::Head) => {
-            Op::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?)
+            Op::Node(NodeOp::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?))
         }
         _ => return Err(ApiError::Method { allow: route.allow }),
     };
@@ -421,7 +421,7 @@ fn key_from_query(key: Option<Cow<'_, [u8]>>) -> Result<Cow<'_, [u8]>, ApiError>
 }
 
 fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
-    Op::Options { allow, requested_headers: access_policy::requested_headers(request.fields).into() }
+    Op::Node(NodeOp::Options { allow, requested_headers: access_policy::requested_headers(request.fields).into() })
 }
 
 /// Returns the key of a path below `/kv/`, which is the rest of the path including any slashes.
@@ -436,7 +436,7 @@ fn collection(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         return Err(ApiError::NoWebDav);
     }
     let prefix = query::decode_path(&request.path[BYTES_PATH.len()..])?;
-    parameters(request, &[]).map(|[]| Op::Collection(prefix.into()))
+    parameters(request, &[]).map(|[]| Op::Node(NodeOp::Collection(prefix.into())))
 }
 
 /// Refuses to create a key that is not UTF-8. A scan could not return it, because its response is JSON.
@@ -561,14 +561,14 @@ fn get<'a>(
         None => Version::ZERO,
     };
     match wait {
-        None => Ok(Op::Get {
-            key,
-            level,
-            after,
-            tags: (request.is_conditional || request.has_range).then(|| TagLists::of(request)).flatten(),
-        }),
+        None => Ok(Op::Data(DataOp::Get { key, level, after, tags: tag_lists(request) })),
         Some(wait) => watch_query::poll(request, &key, (level, after), &wait),
     }
+}
+
+#[inline(always)]
+fn tag_lists(request: &Request<'_>) -> Option<Box<TagLists>> {
+    if request.is_conditional || request.has_range { TagLists::of(request) } else { None }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::body::parse_keys;
-use super::op::Op;
+use super::op::{DataOp, Op};
 use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
 use super::write_options::merge_levels;
 use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
@@ -58,7 +58,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         }
         row_format => row_format,
     };
-    let scan = Op::Scan {
+    let scan = DataOp::Scan {
         from,
         to,
         rows_max,
@@ -106,9 +106,9 @@ pub(super) fn mget_head(request: &Request<'_>) -> Result<(ConsistencyLevel, RowF
 pub(super) fn mget_body(
     body: &[u8],
     (level, row_format): (ConsistencyLevel, RowFormat),
-) -> Result<Op<'static>, ApiError> {
+) -> Result<DataOp<'static>, ApiError> {
     let (keys, body_level) = parse_keys(body)?;
-    Ok(Op::MultiGet { keys, level: merge_levels(level, body_level)?, row_format })
+    Ok(DataOp::MultiGet { keys, level: merge_levels(level, body_level)?, row_format })
 }
 
 /// Decodes `GET /mget`.
@@ -124,7 +124,7 @@ pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
         1..=MGET_KEYS_MAX => {
             let level = level(consistency, replicas)?;
-            Ok(Op::MultiGet { keys, level, row_format: row_format(format, false)? }.at(parse_time(at)?))
+            Ok(DataOp::MultiGet { keys, level, row_format: row_format(format, false)? }.at(parse_time(at)?))
         }
         _ => Err(ApiError::TooManyKeys),
     }

@@ -23,6 +23,14 @@ use crate::node::watch::resume_token::ResumeToken;
 /// The operation that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
+    Data(DataOp<'a>),
+    Node(NodeOp),
+}
+
+/// An operation that reads or writes keys. Scopes, prefix rules, size limits and rates match it without a wildcard, so
+/// a new one does not compile until each has a rule for it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DataOp<'a> {
     Get {
         key: Cow<'a, [u8]>,
         level: ConsistencyLevel,
@@ -56,6 +64,11 @@ pub(crate) enum Op<'a> {
     Past(Box<PastRequest>),
     /// A watch stream or a long poll.
     Watch(Box<WatchRequest>),
+}
+
+/// An operation that describes or administers the node or its cluster.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NodeOp {
     Backup(Box<BackupRequest>),
     /// The status of this node's manual compaction, after starting one if `starts` is true.
     Compaction {
@@ -96,7 +109,7 @@ pub(crate) enum Op<'a> {
     /// `OPTIONS`: the allowed methods, and for a CORS preflight the header fields that the page wants to send.
     Options {
         allow: &'static str,
-        requested_headers: Cow<'a, [u8]>,
+        requested_headers: Box<[u8]>,
     },
 }
 
@@ -104,7 +117,7 @@ pub(crate) enum Op<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PastRequest {
     /// The same read of the present: a `Get`, a `MultiGet` or a `Scan`.
-    pub read: Op<'static>,
+    pub read: DataOp<'static>,
     pub time: ReadTime,
     /// Set if the request lists the changes of the key up to that time.
     pub changes: Option<ChangesPage>,
@@ -240,150 +253,108 @@ impl<'a> Op<'a> {
     #[inline]
     pub(crate) fn write(key: Cow<'a, [u8]>, content: Content<'a>, options: WriteOptions) -> Op<'a> {
         let effect = options.put_effect();
-        Op::Write(KeyWrite { key, content, effect, options })
-    }
-
-    /// Turns a read into one of the past, if it has a time.
-    pub(super) fn at(self, time: Option<ReadTime>) -> Op<'a> {
-        match time {
-            Some(time) => Op::Past(Box::new(PastRequest { read: self.into_owned(), time, changes: None })),
-            None => self,
-        }
+        Op::Data(DataOp::Write(KeyWrite { key, content, effect, options }))
     }
 
     /// Moves the operation out, and leaves a placeholder. Operations are large, so they are passed by reference until
     /// something has to keep one.
     pub(crate) fn take(&mut self) -> Op<'a> {
-        std::mem::replace(self, Op::Health)
+        std::mem::replace(self, Op::Node(NodeOp::Health))
     }
 
     /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
-    #[rustfmt::skip] // Keeps each variant on one or two lines.
     pub(crate) fn into_owned(self) -> Op<'static> {
-        let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
         match self {
-            Op::Get { key, level, after, tags } => Op::Get { key: own(key), level, after, tags },
-            Op::Write(KeyWrite { key, content, effect, options }) => {
-                Op::Write(KeyWrite { key: own(key), content: content.into_owned(), effect, options })
-            }
-            Op::Batch(items, level) => Op::Batch(
-                items.into_iter().map(BatchItem::into_owned).collect(),
-                level,
-            ),
-            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
-                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter, tenant }
-            }
-            Op::Transaction(request) => Op::Transaction(request.into_owned()),
-            Op::TerraformState(request) => Op::TerraformState(request),
-            Op::DeletePrefix(request) => Op::DeletePrefix(request),
-            Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
-            Op::Past(request) => Op::Past(request),
-            Op::Watch(watch) => Op::Watch(watch),
-            Op::Backup(request) => Op::Backup(request),
-            Op::Compaction { starts } => Op::Compaction { starts },
-            Op::Repair { starts } => Op::Repair { starts },
-            Op::OpenApi => Op::OpenApi,
-            Op::Collection(prefix) => Op::Collection(prefix),
-            Op::Page(file) => Op::Page(file),
-            Op::Peer => Op::Peer,
-            Op::Metrics { prometheus, scope } => Op::Metrics { prometheus, scope },
-            Op::Cluster => Op::Cluster,
-            Op::Top { of_cluster } => Op::Top { of_cluster },
-            Op::Reconfigure(request) => Op::Reconfigure(request),
-            Op::Health => Op::Health,
-            Op::Ready => Op::Ready,
-            Op::Root { endpoints } => Op::Root { endpoints },
-            Op::Options { allow, requested_headers } => {
-                Op::Options { allow, requested_headers: own(requested_headers) }
-            }
+            Op::Data(op) => Op::Data(op.into_owned()),
+            Op::Node(op) => Op::Node(op),
         }
-    }
-
-    /// Returns true if the operation reads or writes keys.
-    pub(crate) fn accesses_keys(&self) -> bool {
-        self.startup_level().is_some()
-    }
-
-    /// Returns the consistency level for which a starting node must have reached enough peers, or `None` if the
-    /// operation neither reads nor writes keys.
-    pub(crate) fn startup_level(&self) -> Option<ConsistencyLevel> {
-        Some(match self {
-            Op::Get { level, .. } | Op::Scan { level, .. } | Op::MultiGet { level, .. } | Op::Batch(_, level) => *level,
-            Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
-            Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Op::Past(request) if request.read.startup_level() == Some(ConsistencyLevel::All) => ConsistencyLevel::All,
-            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) | Op::Past(_) => ConsistencyLevel::Quorum,
-            Op::Write(write) => match write.options.level {
-                ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
-                level => level,
-            },
-            Op::Watch(_) => ConsistencyLevel::Default,
-            Op::Backup(_)
-            | Op::Compaction { .. }
-            | Op::Repair { .. }
-            | Op::OpenApi
-            | Op::Collection(_)
-            | Op::Page(_)
-            | Op::Peer
-            | Op::Metrics { .. }
-            | Op::Cluster
-            | Op::Top { .. }
-            | Op::Reconfigure(_)
-            | Op::Health
-            | Op::Ready
-            | Op::Root { .. }
-            | Op::Options { .. } => return None,
-        })
     }
 
     /// Returns true if the response may be sent in chunks.
     pub(crate) fn is_streamed(&self) -> bool {
         match self {
-            Op::Scan { .. } | Op::Backup(_) | Op::Watch(_) => true,
-            Op::Past(request) => matches!(request.read, Op::Scan { .. }),
-            Op::Get { .. }
-            | Op::Write(_)
-            | Op::DeletePrefix(_)
-            | Op::Batch(..)
-            | Op::Transaction(_)
-            | Op::TerraformState(_)
-            | Op::MultiGet { .. }
-            | Op::Compaction { .. }
-            | Op::Repair { .. }
-            | Op::OpenApi
-            | Op::Collection(_)
-            | Op::Page(_)
-            | Op::Peer
-            | Op::Metrics { .. }
-            | Op::Cluster
-            | Op::Top { .. }
-            | Op::Reconfigure(_)
-            | Op::Health
-            | Op::Ready
-            | Op::Root { .. }
-            | Op::Options { .. } => false,
+            Op::Data(DataOp::Past(request)) => matches!(request.read, DataOp::Scan { .. }),
+            Op::Data(op) => matches!(op, DataOp::Scan { .. } | DataOp::Watch(_)),
+            Op::Node(op) => matches!(op, NodeOp::Backup(_)),
         }
     }
 
     /// Returns how the operation accesses stored data.
     pub(crate) fn access(&self) -> Access {
         match self {
-            Op::Get { .. } | Op::Compaction { .. } | Op::Repair { .. } | Op::Metrics { .. } => Access::Read,
-            Op::Scan { .. } | Op::MultiGet { .. } | Op::Past(_) | Op::Watch(_) | Op::Backup(_) => Access::Scan,
-            // Like a scan, these wait for all earlier requests.
-            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => Access::Scan,
-            Op::Write(_) | Op::Batch(..) => Access::Write,
-            Op::Health
-            | Op::Cluster
-            | Op::Top { .. }
-            | Op::Reconfigure(_)
-            | Op::Ready
-            | Op::OpenApi
-            | Op::Collection(_)
-            | Op::Page(_)
-            | Op::Peer
-            | Op::Root { .. }
-            | Op::Options { .. } => Access::None,
+            Op::Data(DataOp::Get { .. }) => Access::Read,
+            Op::Data(DataOp::Write(_) | DataOp::Batch(..)) => Access::Write,
+            // Like a scan, any other operation on keys waits for all earlier requests.
+            Op::Data(_) | Op::Node(NodeOp::Backup(_)) => Access::Scan,
+            Op::Node(NodeOp::Compaction { .. } | NodeOp::Repair { .. } | NodeOp::Metrics { .. }) => Access::Read,
+            Op::Node(_) => Access::None,
+        }
+    }
+}
+
+impl<'a> DataOp<'a> {
+    /// Turns a read into one of the past, if it has a time.
+    pub(super) fn at(self, time: Option<ReadTime>) -> Op<'a> {
+        Op::Data(match time {
+            Some(time) => DataOp::Past(Box::new(PastRequest { read: self.into_owned(), time, changes: None })),
+            None => self,
+        })
+    }
+
+    fn into_owned(self) -> DataOp<'static> {
+        let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
+        match self {
+            Self::Get { key, level, after, tags } => DataOp::Get { key: own(key), level, after, tags },
+            Self::Write(KeyWrite { key, content, effect, options }) => {
+                DataOp::Write(KeyWrite { key: own(key), content: content.into_owned(), effect, options })
+            }
+            Self::Batch(items, level) => DataOp::Batch(items.into_iter().map(BatchItem::into_owned).collect(), level),
+            Self::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => DataOp::Scan {
+                from: from.map(own),
+                to: to.map(own),
+                rows_max,
+                level,
+                row_format,
+                reverse,
+                delimiter,
+                tenant,
+            },
+            Self::Transaction(request) => DataOp::Transaction(request.into_owned()),
+            Self::TerraformState(request) => DataOp::TerraformState(request),
+            Self::DeletePrefix(request) => DataOp::DeletePrefix(request),
+            Self::MultiGet { keys, level, row_format } => DataOp::MultiGet { keys, level, row_format },
+            Self::Past(request) => DataOp::Past(request),
+            Self::Watch(watch) => DataOp::Watch(watch),
+        }
+    }
+
+    /// Returns the consistency level for which a starting node must have reached enough peers.
+    pub(crate) fn startup_level(&self) -> ConsistencyLevel {
+        match self {
+            Self::Get { level, .. }
+            | Self::Scan { level, .. }
+            | Self::MultiGet { level, .. }
+            | Self::Batch(_, level) => *level,
+            Self::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
+            Self::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
+            Self::Past(request) if request.read.startup_level() == ConsistencyLevel::All => ConsistencyLevel::All,
+            Self::DeletePrefix(_) | Self::Transaction(_) | Self::TerraformState(_) | Self::Past(_) => {
+                ConsistencyLevel::Quorum
+            }
+            Self::Write(write) => match write.options.level {
+                ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
+                level => level,
+            },
+            Self::Watch(_) => ConsistencyLevel::Default,
+        }
+    }
+
+    /// Returns true if the operation may change a key.
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Write(_) | Self::Batch(..) | Self::DeletePrefix(_) | Self::TerraformState(_) => true,
+            Self::Transaction(request) => request.writes(),
+            Self::Get { .. } | Self::Scan { .. } | Self::MultiGet { .. } | Self::Past(_) | Self::Watch(_) => false,
         }
     }
 }

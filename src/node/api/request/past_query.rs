@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use super::multi_row_query::{parse_limit, row_format};
-use super::op::{ChangesPage, Op, PastRequest};
+use super::op::{ChangesPage, DataOp, Op, PastRequest};
 use super::routes::HISTORY_PARAMS;
-use super::{key_from_query, level, parameters};
+use super::{key_from_query, level, parameters, tag_lists};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::history::read_time::ReadTime;
 use crate::base::limits::HISTORY_PAGE_ENTRIES_MAX;
@@ -27,7 +27,7 @@ pub(super) fn get<'a>(
         return Err(ApiError::BadParameter("at cannot be combined with wait or X-KV-After"));
     }
     let time = ReadTime::parse(at).ok_or(ApiError::BadTime)?;
-    Ok(super::get(request, key, level, None)?.at(Some(time)))
+    Ok(DataOp::Get { key, level, after: Version::ZERO, tags: tag_lists(request) }.at(Some(time)))
 }
 
 pub(super) fn history(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
@@ -43,6 +43,6 @@ pub(super) fn history(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     };
     let entries_max = limit.min(HISTORY_PAGE_ENTRIES_MAX as u64) as usize;
     let changes = Some(ChangesPage { entries_max, row_format: row_format(format, false)? });
-    let read = Op::Get { key: key.into(), level: level(consistency, replicas)?, after: Version::ZERO, tags: None };
-    Ok(Op::Past(Box::new(PastRequest { read, time, changes })))
+    let read = DataOp::Get { key: key.into(), level: level(consistency, replicas)?, after: Version::ZERO, tags: None };
+    Ok(Op::Data(DataOp::Past(Box::new(PastRequest { read, time, changes }))))
 }

@@ -19,7 +19,8 @@ fn decode_to_text(text: &str) -> String {
         &|head| body_limit(head, &policy, false),
     ) {
         Next::Request { request, .. } => match decode(&request, &policy, true, &mut Caller::default()) {
-            Ok(op) => format!("{op:?}")
+            Ok(Op::Node(op)) => format!("{op:?}"),
+            Ok(Op::Data(op)) => format!("{op:?}")
                 .replace(
                     ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], idempotency_key: None",
                     "",

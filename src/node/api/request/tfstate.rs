@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::de::IgnoredAny;
 
 use super::bad_body::BodyError;
-use super::op::{Op, StateAction, StateLock, StateRequest};
+use super::op::{DataOp, Op, StateAction, StateLock, StateRequest};
 use super::routes::{TFSTATE_PARAMS, TFSTATE_PATH};
 use super::{check_new_key, get, parameters, validate_key};
 use crate::base::consistency::ConsistencyLevel;
@@ -117,7 +117,7 @@ pub(super) fn decode_body<'a>(request: &Request<'a>, head: StateHead) -> Result<
         // The lock at the other address may belong to a run on another state, which has not been saved yet.
         locks.truncate(1);
     }
-    Ok(Op::TerraformState(Box::new(StateRequest { key, locks, id, action })))
+    Ok(Op::Data(DataOp::TerraformState(Box::new(StateRequest { key, locks, id, action }))))
 }
 
 /// Returns the locks that concern a request to the address `key`.

@@ -1,6 +1,6 @@
 //! Pure. Decodes `POST /txn`.
 
-use super::op::{Op, TransactionRequest};
+use super::op::{DataOp, Op, TransactionRequest};
 use super::write_options::merge_levels;
 use super::{body, level, parameters, routes};
 use crate::base::consistency::ConsistencyLevel;
@@ -28,5 +28,5 @@ pub(super) fn decode_head(request: &Request<'_>) -> Result<ConsistencyLevel, Api
 pub(super) fn decode_body(body: &[u8], in_query: ConsistencyLevel) -> Result<Op<'_>, ApiError> {
     let (items, in_body) = body::parse_transaction(body)?;
     let level = merge_levels(in_query, in_body)?;
-    Ok(Op::Transaction(TransactionRequest { items, level }))
+    Ok(Op::Data(DataOp::Transaction(TransactionRequest { items, level })))
 }

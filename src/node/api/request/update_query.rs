@@ -1,6 +1,6 @@
 //! Pure. Decodes `POST /incr` and `POST /expire`, which change a key's row without sending a value.
 
-use super::op::{KeyWrite, Op};
+use super::op::{DataOp, KeyWrite, Op};
 use super::write_options::WriteOptions;
 use super::{BodyError, check_new_key, key_from_query, level, parameters, routes};
 use crate::base::condition::Condition;
@@ -34,7 +34,7 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         Some(b"present") => true,
         Some(_) => return Err(ApiError::BadCondition(ONLY_IF_PRESENT)),
     };
-    Ok(Op::Write(KeyWrite { key, content: Content::of(b""), effect, options: write_options }))
+    Ok(Op::Data(DataOp::Write(KeyWrite { key, content: Content::of(b""), effect, options: write_options })))
 }
 
 /// Decodes `POST /expire`.
@@ -48,12 +48,12 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         return Err(ApiError::BadParameter(NO_EXPIRY));
     }
     write_options.condition.get_or_insert(Condition::Any);
-    Ok(Op::Write(KeyWrite {
+    Ok(Op::Data(DataOp::Write(KeyWrite {
         key,
         content: Content::of(b""),
         effect: Effect::KeepValue,
         options: write_options.merge(&WriteOptions::default(), Some(request.fields))?,
-    }))
+    })))
 }
 
 /// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.

@@ -1,6 +1,6 @@
 //! Pure. Decodes the queries of `/watch` and of long polls.
 
-use super::op::{LongPoll, Op, WatchMode, WatchRequest};
+use super::op::{DataOp, LongPoll, Op, WatchMode, WatchRequest};
 use super::routes::WATCH_PARAMS;
 use super::{NO_KEY, parameters, validate_key};
 use crate::base::changefeed::WatchedKeys;
@@ -37,12 +37,12 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let pairs = fields::pairs(request.fields);
     let last = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
     let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|token| !token.is_empty());
-    Ok(Op::Watch(Box::new(WatchRequest {
+    Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: prefix.into(), exact },
         after: after.map(ResumeToken::parse).or(with_state.then(ResumeToken::default)),
         mode: if Accept::names(request.fields, "text/event-stream") { WatchMode::Events } else { WatchMode::Lines },
         authorization: request.authorization.map(Box::from),
-    })))
+    }))))
 }
 
 /// Decodes a long poll, which is a read of one key with the parameter `wait`.
@@ -56,10 +56,10 @@ pub(super) fn poll(
     let wait = wait.ok_or(ApiError::BadParameter(
         "wait is at most 10 minutes: a whole number of seconds, or with a unit as in 500ms, 30s, 5m",
     ))?;
-    Ok(Op::Watch(Box::new(WatchRequest {
+    Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: key.into(), exact: true },
         after: Some(ResumeToken::default()),
         mode: WatchMode::LongPoll(LongPoll { wait, level, after }),
         authorization: request.authorization.map(Box::from),
-    })))
+    }))))
 }
