@@ -3,6 +3,9 @@
 
 use crate::base::limits::HEADER_FIELDS_MAX;
 
+/// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
+pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
+
 /// One field: its name as sent, and its value without surrounding blanks.
 pub type Pair<'a> = (&'a str, &'a [u8]);
 

@@ -14,3 +14,6 @@ pub mod request;
 pub mod response;
 pub(crate) mod server;
 pub mod status;
+
+/// The message of a `backup_conflict` that passes. Clients recognise it, because lasting conflicts have the same code.
+pub(crate) const BACKUP_BUSY_TEXT: &str = "a backup is being made or removed; try again after that";

@@ -1,7 +1,9 @@
 //! A blocking HTTP client, for the commands and tools that talk to a node from outside.
 //!
-//! [`connection`] keeps a connection open for many requests, and [`once`] opens one for a single request.
+//! [`connection`] keeps a connection open for many requests, and [`once`] opens one for a single request. `client` adds
+//! failover, retries and typed errors.
 
+pub(crate) mod client;
 pub mod connection;
 pub mod once;
 

@@ -1,22 +1,21 @@
 //! `kvstore compact`: makes each named node free all the disk space that it can. The nodes take turns, so that only one
 //! replica is slowed down at a time.
 
-use super::nodes::Nodes;
-use super::options::CommonOptions;
 use super::per_node::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, for_each_node, request_status};
 use super::progress::{Progress, megabytes};
 use crate::cli::StartError;
 use crate::http::request::Method;
+use crate::remote::client::{Client, Options};
 use crate::store::compaction::manual::CompactionStatus;
 
 const PATH: &str = "/compact";
 
-pub(super) fn compact(options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn compact(options: Options) -> Result<(), StartError> {
     for_each_node(options, |node| compact_node(node).map(|freed| format!("freed {}", megabytes(freed))))
 }
 
 /// Starts the compaction of one node and waits for it. Returns the bytes that it has freed.
-fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
+fn compact_node(node: &mut Client) -> Result<u64, StartError> {
     let name = node.current().to_owned();
     let mut progress = Progress::start(node.options().quiet);
     let mut status: CompactionStatus = request_status(node, Method::Post, PATH)?;

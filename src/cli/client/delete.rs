@@ -8,15 +8,14 @@ use std::io::IsTerminal;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::nodes::{Nodes, put_parameter};
-use super::options::{CommonOptions, Range, WriteOptions};
-use super::pages::Pages;
-use super::response::{RequestKind, UNKNOWN_OUTCOME_HINT, check_response};
-use super::{UNKNOWN, confirm, not_done, print, warn};
+use super::failure::{explain, prepend_hint};
+use super::pages::{Pages, Range};
+use super::{confirm, not_done, print, warn};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
 use crate::cli::server::log::escape;
 use crate::http::request::Method;
+use crate::remote::client::{Client, Error, Kind, Options, WriteOptions, put_parameter};
 
 /// The number of keys that the node deletes for one request, which must take less than `-timeout`.
 const KEYS_PER_REQUEST: u64 = 5000;
@@ -37,43 +36,32 @@ struct Deletion {
     more: bool,
 }
 
-pub(super) fn keys(nodes: &mut Nodes, keys: &[Vec<u8>], write_options: WriteOptions) -> Result<(), StartError> {
+pub(super) fn keys(nodes: &mut Client, keys: &[Vec<u8>], write_options: WriteOptions) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
-        let mut target = "/delete".to_owned();
-        put_parameter(&mut target, "key", key);
-        let deleted = nodes.write(Method::Post, target, None, write_options);
-        deleted.map_err(with_deleted_count(at as u64, Some(keys.len() as u64)))?;
+        nodes
+            .delete(key, write_options)
+            .map_err(|error| with_deleted_count(error, at as u64, Some(keys.len() as u64)))?;
     }
     Ok(())
 }
 
-/// Returns a function that adds to a failure's hint how many keys had already been deleted, out of `all` if that is
-/// known.
-fn with_deleted_count(done: u64, all: Option<u64>) -> impl FnOnce(StartError) -> StartError {
+/// Adds to the hint how many keys had already been deleted, out of `all` if that is known.
+fn with_deleted_count(error: Error, done: u64, all: Option<u64>) -> StartError {
     let of_all = all.map_or_else(String::new, |all| format!(" of {all}"));
-    move |failure| match done {
-        0 => failure,
-        _ => StartError { hint: format!("{done}{of_all} keys were deleted before; {}", failure.hint), ..failure },
+    match done {
+        0 => error.into(),
+        _ => prepend_hint(&format!("{done}{of_all} keys were deleted before"), error.into()),
     }
 }
 
 /// Like [`with_deleted_count`], for a prefix, of which a request with an unknown outcome may have deleted any part.
-fn with_prefix_progress(done: u64, all: Option<u64>) -> impl FnOnce(StartError) -> StartError {
-    move |failure| match failure.exit {
-        UNKNOWN => {
-            let progress = match done {
-                0 => "some keys may have been deleted".to_owned(),
-                _ => format!("at least {} deleted", count_text(done)),
-            };
-            let advice = match failure.hint.as_str() {
-                UNKNOWN_OUTCOME_HINT => "run the command again",
-                specific => specific,
-            };
-            let hint = format!("{progress}, and some may remain; {advice}");
-            StartError { hint, ..failure }
-        }
-        _ => with_deleted_count(done, all)(failure),
-    }
+fn with_prefix_progress(error: Error, done: u64, all: Option<u64>) -> StartError {
+    let progress = match (error.kind, done) {
+        (Kind::Unknown, 0) => "some keys may have been deleted".to_owned(),
+        (Kind::Unknown, _) => format!("at least {} deleted", count_text(done)),
+        _ => return with_deleted_count(error, done, all),
+    };
+    prepend_hint(&format!("{progress}, and some may remain"), explain(error, "run the command again"))
 }
 
 fn count_text(keys: u64) -> String {
@@ -84,14 +72,14 @@ fn count_text(keys: u64) -> String {
 }
 
 /// Deletes the keys with a prefix, and prints their number.
-pub(super) fn prefix(options: CommonOptions, prefix: Vec<u8>, mode: DeleteMode) -> Result<(), StartError> {
-    let nodes = &mut Nodes::new(options)?;
+pub(super) fn prefix(options: Options, prefix: Vec<u8>, mode: DeleteMode) -> Result<(), StartError> {
+    let nodes = &mut Client::from_settings(options)?;
     let must_ask = mode == DeleteMode::AskOnTerminal && std::io::stdin().is_terminal();
     // This read also finds a member that answers, because a write does not fail over from a silent node.
     let status = match nodes.options().r {
         Some(_) => None,
         None => Some(match nodes.cluster_status() {
-            Err(failure) if !nodes.has_reached_node() => return Err(failure),
+            Err(error) if error.status().is_none() => return Err(error.into()),
             // The first release has no `/cluster` endpoint.
             status => status.unwrap_or_default(),
         }),
@@ -104,11 +92,13 @@ pub(super) fn prefix(options: CommonOptions, prefix: Vec<u8>, mode: DeleteMode) 
     let mut deleted = 0;
     let is_done = status.is_some()
         && !must_ask
-        && delete_on_node(nodes, &range.prefix, &mut deleted).map_err(with_prefix_progress(deleted, None))?;
+        && delete_on_node(nodes, &range.prefix, &mut deleted)
+            .map_err(|error| with_prefix_progress(error, deleted, None))?;
     if !is_done {
         // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that
         // are written later.
-        let keys = keys_to_delete(nodes, &range, status.as_ref()).map_err(with_deleted_count(deleted, None))?;
+        let keys =
+            keys_to_delete(nodes, &range, status.as_ref()).map_err(|error| with_deleted_count(error, deleted, None))?;
         let question = format!("delete {}", count_text(keys.len() as u64));
         if must_ask && !keys.is_empty() && !confirm(&question) {
             return Err(not_done(StartError::new(
@@ -135,27 +125,23 @@ fn print_dry_run(keys: &[String], quiet: bool) -> Result<(), StartError> {
 
 /// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.
 /// The requests name no key and have no body, so a node that does not know `prefix` deletes nothing.
-fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result<bool, StartError> {
+fn delete_on_node(nodes: &mut Client, prefix: &[u8], deleted: &mut u64) -> Result<bool, Error> {
     let mut target = format!("/delete?limit={KEYS_PER_REQUEST}");
     put_parameter(&mut target, "prefix", prefix);
     let mut start = String::new();
     loop {
-        let response = nodes.post_unchecked(format!("{target}&start={start}"))?;
-        let status = response.status;
-        let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
-        let response = match check_response(response, RequestKind::Write, nodes.current()) {
+        let sent = nodes.write(Method::Post, format!("{target}&start={start}"), None, WriteOptions::default());
+        let response = match sent {
             Ok(response) => response,
-            Err(failure) => {
-                *deleted += json["deleted"].as_u64().unwrap_or(0);
+            Err(error) => {
+                *deleted += error.body["deleted"].as_u64().unwrap_or(0);
                 // Listing can still succeed after a `400` from an older node, or without a majority.
-                let may_list = failure.exit != UNKNOWN && matches!(status, 400 | 500..);
-                return if may_list { Ok(false) } else { Err(failure) };
+                let may_list = error.kind != Kind::Unknown && matches!(error.status(), Some(400 | 500..));
+                return if may_list { Ok(false) } else { Err(error) };
             }
         };
-        let deletion = Deletion::deserialize(json).map_err(|_| StartError {
-            exit: UNKNOWN,
-            ..StartError::new("the response to a deletion is malformed", "a proxy must pass on the body as it is")
-        })?;
+        let malformed = |_| Error { kind: Kind::Unknown, ..Error::malformed("a deletion") };
+        let deletion: Deletion = serde_json::from_slice(&response.body).map_err(malformed)?;
         *deleted += deletion.deleted;
         if !deletion.more {
             return Ok(true);
@@ -164,12 +150,12 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
     }
 }
 
-fn delete_in_batches(nodes: &mut Nodes, prefix: &[u8], keys: &[String], deleted: &mut u64) -> Result<(), StartError> {
+fn delete_in_batches(nodes: &mut Client, prefix: &[u8], keys: &[String], deleted: &mut u64) -> Result<(), StartError> {
     let all = *deleted + keys.len() as u64;
     for chunk in keys.chunks(IMPORT_BATCH_ROWS) {
         let item = |key| serde_json::json!({"key": key, "delete": true});
         let sent = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>(), Some(prefix));
-        sent.map_err(with_prefix_progress(*deleted, Some(all)))?;
+        sent.map_err(|error| with_prefix_progress(error, *deleted, Some(all)))?;
         *deleted += chunk.len() as u64;
     }
     Ok(())
@@ -179,8 +165,8 @@ fn delete_in_batches(nodes: &mut Nodes, prefix: &[u8], keys: &[String], deleted:
 /// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` or `-consistency` is respected, and so is
 /// a node whose reads already use a majority, of all replicas or of its zone. If the majority read fails, the
 /// configured R is used, with a warning.
-fn keys_to_delete(nodes: &mut Nodes, range: &Range, status: Option<&Value>) -> Result<Vec<String>, StartError> {
-    let list = |nodes: &mut Nodes, mut pages: Pages| -> Result<Vec<String>, StartError> {
+fn keys_to_delete(nodes: &mut Client, range: &Range, status: Option<&Value>) -> Result<Vec<String>, Error> {
+    let list = |nodes: &mut Client, mut pages: Pages| -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
         while let Some(page) = pages.next(nodes)? {
             keys.extend(page.keys()?);
@@ -208,9 +194,9 @@ fn keys_to_delete(nodes: &mut Nodes, range: &Range, status: Option<&Value>) -> R
         }
         return Ok(keys);
     }
-    list(nodes, pages().with_majority()).or_else(|failure: StartError| {
+    list(nodes, pages().with_majority()).or_else(|error| {
         let keys = list(nodes, pages())?;
-        let why = failure.error;
+        let why = error.message;
         let text = format!("no majority could list the keys, so some may not be deleted ({why})");
         // The exit code does not show this, so `-q` does not hide it.
         warn(false, &text);
@@ -221,17 +207,14 @@ fn keys_to_delete(nodes: &mut Nodes, range: &Range, status: Option<&Value>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remote::client::Cause;
 
     #[test]
     fn an_unknown_outcome_keeps_a_specific_hint_and_does_not_count_zero_keys() {
-        let hint_after = |done, hint: &str| {
-            let failure = StartError { exit: UNKNOWN, ..StartError::new("failed", hint) };
-            with_prefix_progress(done, None)(failure).hint
-        };
-        assert_eq!(
-            hint_after(0, UNKNOWN_OUTCOME_HINT),
-            "some keys may have been deleted, and some may remain; run the command again"
-        );
-        assert_eq!(hint_after(7, "check the proxy"), "at least 7 keys deleted, and some may remain; check the proxy");
+        let error = |cause| Error::new(Kind::Unknown, cause, "failed".to_owned());
+        let hint = with_prefix_progress(error(Cause::Refused(503)), 0, None).hint;
+        assert_eq!(hint, "some keys may have been deleted, and some may remain; run the command again");
+        let hint = with_prefix_progress(error(Cause::Malformed), 7, None).hint;
+        assert!(hint.starts_with("at least 7 keys deleted, and some may remain; a proxy must"), "{hint}");
     }
 }

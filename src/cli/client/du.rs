@@ -9,11 +9,8 @@ use std::io::IsTerminal;
 use serde_json::json;
 
 use super::ndjson::escape_separators;
-use super::nodes::Nodes;
-use super::options::Range;
-use super::pages::{KeySize, Pages};
+use super::pages::{KeySize, Pages, Range};
 use super::progress::Progress;
-use super::response::RequestKind;
 use super::{print, warn};
 use crate::base::quote::escape_invisible;
 use crate::base::units::show_bytes;
@@ -21,6 +18,7 @@ use crate::cli::StartError;
 use crate::http::request::Method;
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::remote::Request;
+use crate::remote::client::{Client, RequestKind};
 
 /// The arguments of `kvstore du`.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,7 +39,7 @@ struct Group {
     bytes: u64,
 }
 
-pub(super) fn du(nodes: &mut Nodes, du: &Du) -> Result<(), StartError> {
+pub(super) fn du(nodes: &mut Client, du: &Du) -> Result<(), StartError> {
     let text = match (du.largest, du.json) {
         (None, false) => group_table(&groups(nodes, du)?) + &limit_table(&limits(nodes, &du.prefix)),
         (None, true) => group_lines(&groups(nodes, du)?, &du.prefix) + &limit_lines(&limits(nodes, &du.prefix)),
@@ -52,12 +50,12 @@ pub(super) fn du(nodes: &mut Nodes, du: &Du) -> Result<(), StartError> {
 }
 
 /// Visits the keys with a prefix in ascending order.
-fn scan(nodes: &mut Nodes, prefix: &str, mut visit: impl FnMut(KeySize)) -> Result<(), StartError> {
+fn scan(nodes: &mut Client, prefix: &str, mut visit: impl FnMut(KeySize)) -> Result<(), StartError> {
     let range = Range { prefix: prefix.into(), ..Range::default() };
     let mut pages = Pages::new(&range, None, true).with_sizes();
     let mut progress = Progress::start(nodes.options().quiet || !std::io::stderr().is_terminal());
     while let Some(page) = pages.next(nodes)? {
-        let rows = page.sizes()?;
+        let rows: Vec<KeySize> = page.parse()?;
         if let Some(last) = rows.last() {
             let bytes = rows.iter().map(|row| row.bytes as usize).sum();
             progress.add(page.rows, bytes, &last.key);
@@ -68,7 +66,7 @@ fn scan(nodes: &mut Nodes, prefix: &str, mut visit: impl FnMut(KeySize)) -> Resu
 }
 
 /// Returns the groups one level down, largest first.
-fn groups(nodes: &mut Nodes, du: &Du) -> Result<Vec<Group>, StartError> {
+fn groups(nodes: &mut Client, du: &Du) -> Result<Vec<Group>, StartError> {
     // The first group has the keys without a common prefix. The keys of each other group are adjacent.
     let mut groups = vec![Group::default()];
     scan(nodes, &du.prefix, |row| {
@@ -91,7 +89,7 @@ fn common_prefix<'a>(key: &'a str, du: &Du) -> Option<&'a str> {
 }
 
 /// Returns the `count` keys with the largest values, largest first.
-fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySize>, StartError> {
+fn largest_keys(nodes: &mut Client, prefix: &str, count: u64) -> Result<Vec<KeySize>, StartError> {
     let mut kept = BinaryHeap::new();
     scan(nodes, prefix, |row| {
         kept.push((Reverse(row.bytes), row.key));
@@ -104,11 +102,11 @@ fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySi
 }
 
 /// Returns the size limits that apply to any key with this prefix.
-fn limits(nodes: &mut Nodes, prefix: &str) -> Vec<PrefixUsage> {
+fn limits(nodes: &mut Client, prefix: &str) -> Vec<PrefixUsage> {
     let metrics: BTreeMap<String, u64> = match nodes.call(Request::new(Method::Get, "/metrics"), RequestKind::Read) {
         Ok(response) => serde_json::from_slice(&response.body).unwrap_or_default(),
         Err(failure) => {
-            warn(nodes.options().quiet, &format!("size limits are not shown: {}", failure.error));
+            warn(nodes.options().quiet, &format!("size limits are not shown: {}", failure.message));
             return Vec::new();
         }
     };

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
+use super::failure::prepend_hint;
 use super::ndjson::ExportLine;
-use super::nodes::Nodes;
-use super::options::{CommonOptions, Range};
-use super::pages::{Pages, fix_time};
+use super::pages::{Pages, Range, fix_time};
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
 use crate::base::condition::record::{Record, RecordState};
@@ -28,6 +27,7 @@ use crate::cli::config::paths::check_input_path;
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
 use crate::node::api::response::row_format::{put_last_line, put_line};
+use crate::remote::client::{Client, Options};
 use crate::rt::blocking_fs::AppendFile;
 use crate::rt::{Rt, linux};
 use crate::store::format::Owner;
@@ -57,13 +57,13 @@ struct Output {
 
 const CHECK_HINT: &str = "kvstore check names all damage, and kvstore salvage copies what is left";
 
-pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartError> {
     let quiet = options.quiet;
     export.dirs.iter().chain(&export.file).try_for_each(|path| check_input_path(path))?;
     if !export.dirs.is_empty() {
         return from_dirs(export, quiet).map_err(not_done);
     }
-    let mut nodes = Nodes::new(options)?.for_bulk();
+    let mut nodes = Client::from_settings(options)?.for_bulk();
     let mut output = Output::open(&mut export, quiet)?;
     if nodes.options().as_of.is_some() {
         let at = fix_time(&mut nodes, &export.range)?;
@@ -75,11 +75,8 @@ pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), S
             Ok(Some(page)) if output.add(page.text.as_bytes(), page.rows)? => {}
             Ok(Some(_)) => return Ok(()),
             Ok(None) => return output.end(),
-            Err(failure) if output.progress.rows == 0 => return Err(failure),
-            Err(failure) => {
-                let hint = format!("-continue FILE completes what was written; {}", failure.hint);
-                return Err(StartError { hint, ..failure });
-            }
+            Err(error) if output.progress.rows == 0 => return Err(error.into()),
+            Err(error) => return Err(prepend_hint("-continue FILE completes what was written", error.into())),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! `kvstore history`: prints the pages of `/history`.
 
-use super::nodes::{Nodes, put_parameter};
-use super::{NOT_FOUND, not_done, print};
+use super::{NOT_FOUND, print};
 use crate::base::quote::quoted;
 use crate::cli::StartError;
+use crate::remote::client::{Client, Error, put_parameter};
 
-pub(super) fn history(nodes: &mut Nodes, key: &[u8], entries_max: u64) -> Result<(), StartError> {
+pub(super) fn history(nodes: &mut Client, key: &[u8], entries_max: u64) -> Result<(), StartError> {
+    let malformed_page = || Error::malformed("/history");
     let mut next = Some(Vec::new());
     let mut entries = 0;
     while let Some(cursor) = next.filter(|_| entries < entries_max) {
@@ -27,8 +28,4 @@ pub(super) fn history(nodes: &mut Nodes, key: &[u8], entries_max: u64) -> Result
         return Err(StartError { exit: NOT_FOUND, ..StartError::new(error, "kvstore status shows how far that is") });
     }
     Ok(())
-}
-
-fn malformed_page() -> StartError {
-    not_done(StartError::new("the response is malformed", "a proxy must pass on the body and X-KV-Cursor as they are"))
 }

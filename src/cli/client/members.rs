@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::nodes::Nodes;
-use super::options::CommonOptions;
-use super::{NOT_DONE, confirm, print, warn};
+use super::{confirm, print, warn};
 use crate::base::units::show_bytes;
 use crate::cli::server::log;
 use crate::cli::{StartError, text_table};
@@ -23,6 +21,7 @@ use crate::cluster::epoch::CANCEL;
 use crate::cluster::ring::ring_name;
 use crate::http::request::Method;
 use crate::remote::Request;
+use crate::remote::client::{Client, Error, Kind, Options, RequestKind};
 use crate::rt::threaded::Clock;
 
 /// The pause between two polls of a running change, and between retries of a request that must wait.
@@ -47,8 +46,8 @@ pub(super) enum ClusterAction {
     Cancel,
 }
 
-pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(), StartError> {
-    let mut client = AdminClient { quiet: options.quiet, nodes: Nodes::new(options)?.for_admin()? };
+pub(super) fn members(action: ClusterAction, options: Options) -> Result<(), StartError> {
+    let mut client = AdminClient { quiet: options.quiet, nodes: Client::from_settings(options)? };
     match action {
         ClusterAction::Show { json: true } => {
             print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop)
@@ -57,7 +56,7 @@ pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(
         ClusterAction::Change { change, yes, waits } => client.run_change(&change, yes, waits),
         ClusterAction::Cancel => {
             client.fetch_member_status()?;
-            let decided = client.call(Request::new(Method::Delete, "/cluster"))?;
+            let decided = client.call(Request::new(Method::Delete, "/cluster")).map_err(explain)?;
             let what = text(&decided["what"]);
             client.print_line(&format!(
                 "epoch {}: \"{}\" is cancelled; the members are unchanged",
@@ -68,9 +67,24 @@ pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(
     }
 }
 
+/// Converts an error for this command, whose exit codes differ from those of the others.
+fn explain(error: Error) -> StartError {
+    let message = text(&error.body["message"]);
+    let if_unknown = "the request may or may not have taken effect; kvstore cluster shows whether it has";
+    let hint = match (error.code(), error.status()) {
+        ("", _) if error.kind == Kind::Unknown => return StartError::new(error.message, if_unknown),
+        ("", _) => return error.into(),
+        ("bad_order", _) => return StartError::usage(message, "kvstore cluster -help"),
+        (_, Some(401 | 403)) => "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send",
+        (_, Some(404 | 405)) => "the node may be older than this program: kvstore status shows its version",
+        _ => "kvstore cluster shows the members and what they are doing",
+    };
+    StartError::new(message, hint)
+}
+
 /// A client of the `/cluster` endpoint, which authenticates with the admin token.
 struct AdminClient {
-    nodes: Nodes,
+    nodes: Client,
     quiet: bool,
 }
 
@@ -80,60 +94,47 @@ impl AdminClient {
     }
 
     /// Sends a request and returns the JSON response. Retries for as long as the node answers `change_later`.
-    fn call(&mut self, request: Request) -> Result<Value, StartError> {
+    fn call(&mut self, request: Request) -> Result<Value, Error> {
+        let kind = if request.method == Method::Get { RequestKind::Read } else { RequestKind::Write };
         let mut waited_for = String::new();
         loop {
-            let (node, response) = self.nodes.request_once(request.clone())?;
+            let response = self.nodes.send_once(request.clone(), kind)?;
             let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            if matches!(response.status, 200 | 202) && json["epoch"].is_u64() {
+                return Ok(json);
+            }
+            if json["error"] != "change_later" {
+                return Err(Error::of_response(&response, RequestKind::Read, self.nodes.current()));
+            }
             let message = text(&json["message"]);
-            let hint = match (response.status, json["error"].as_str()) {
-                (200 | 202, _) if json["epoch"].is_u64() => return Ok(json),
-                (_, Some("change_later")) => {
-                    if message != waited_for {
-                        warn(self.quiet, &format!("{message}; waiting for that"));
-                    }
-                    waited_for = message;
-                    self.nodes.sleep(POLL_INTERVAL);
-                    continue;
-                }
-                (_, Some("bad_order")) => {
-                    return Err(StartError::usage(message, "kvstore cluster -help"));
-                }
-                (401 | 403, Some(_)) => "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send",
-                (404 | 405, Some(_)) => "the node may be older than this program: kvstore status shows its version",
-                (_, Some(_)) => "kvstore cluster shows the members and what they are doing",
-                (status, None) => {
-                    let error = format!("{node} answers {status}, not as a node of kvstore");
-                    return Err(StartError {
-                        exit: NOT_DONE,
-                        ..StartError::new(error, "-at or KVSTORE_URL names a node")
-                    });
-                }
-            };
-            return Err(StartError::new(message, hint));
+            if message != waited_for {
+                warn(self.quiet, &format!("{message}; waiting for that"));
+            }
+            waited_for = message;
+            self.nodes.sleep(POLL_INTERVAL);
         }
     }
 
-    fn fetch_status(&mut self) -> Result<Value, StartError> {
+    fn fetch_status(&mut self) -> Result<Value, Error> {
         self.call(Request::new(Method::Get, "/cluster"))
     }
 
     /// Like [`AdminClient::fetch_status`], but skips nodes that are not members as long as there are other URLs.
     fn fetch_member_status(&mut self) -> Result<Value, StartError> {
         for _ in 1..self.nodes.options().nodes.len() {
-            let status = self.fetch_status()?;
+            let status = self.fetch_status().map_err(explain)?;
             if !status["not_member"].is_string() {
                 return Ok(status);
             }
             self.nodes.switch_to_next();
         }
-        self.fetch_status()
+        self.fetch_status().map_err(explain)
     }
 
     fn post_change(&mut self, change: &ChangeRequest) -> Result<Value, StartError> {
         let mut request = Request::new(Method::Post, "/cluster");
         request.body = serde_json::to_vec(change).ok();
-        self.call(request)
+        self.call(request).map_err(explain)
     }
 
     fn run_change(&mut self, change: &ChangeRequest, yes: bool, waits: bool) -> Result<(), StartError> {
@@ -192,16 +193,10 @@ impl AdminClient {
         let mut final_polls = 0;
         loop {
             self.nodes.sleep(POLL_INTERVAL);
+            let hint = "the change continues: run kvstore cluster -at with another member to see its progress";
             let now = match self.fetch_status() {
-                Ok(now) => now,
-                Err(failure) if failure.exit == NOT_DONE => {
-                    return Err(StartError {
-                        hint: "the change continues: run kvstore cluster -at with another member to see its progress"
-                            .to_owned(),
-                        ..failure
-                    });
-                }
-                Err(failure) => return Err(failure),
+                Err(error) if error.code().is_empty() => return Err(StartError { hint: hint.into(), ..error.into() }),
+                status => status.map_err(explain)?,
             };
             // The polled node may crash or leave the cluster, so the other members are added as fallbacks.
             self.nodes.add_nodes(names(&now), now["not_member"].is_string());

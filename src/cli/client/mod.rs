@@ -16,23 +16,21 @@
 
 mod backup;
 mod compact;
-mod credentials;
+mod connect;
 mod delete;
 mod du;
 mod export;
+mod failure;
 mod flags;
 mod history;
 pub(super) mod import;
 pub(super) mod lock;
 mod members;
 pub(super) mod ndjson;
-mod nodes;
-mod options;
 mod pages;
 mod per_node;
 pub(super) mod progress;
 mod repair;
-mod response;
 mod revert;
 pub(super) mod syntax;
 mod top;
@@ -46,12 +44,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use self::flags::{Action, Invocation};
-use self::nodes::{Nodes, put_parameter};
-use self::options::CommonOptions;
 use self::pages::Pages;
 use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::version::Version;
+use crate::remote::client::{Client, Kind, Options, key_target};
 use crate::rt::tree;
 
 const DONE: u8 = 0;
@@ -164,12 +161,13 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
 }
 
 /// Performs the action and returns the exit code.
-fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
+fn perform(action: Action, options: Options) -> Result<u8, StartError> {
     let quiet = options.quiet;
+    let connect = || Client::from_settings(options.clone());
     match action {
-        Action::Get { key, version, after } => return get(&mut Nodes::new(options)?, &key, version, after),
+        Action::Get { key, version, after } => return get(&mut connect()?, &key, version, after),
         Action::Put { key, value, write_options, version } => {
-            let mut nodes = Nodes::new(options)?;
+            let mut nodes = connect()?;
             let read = || read_standard_input("value", VALUE_BYTES_MAX, quiet);
             let value = value.map_or_else(read, Ok)?;
             let response = nodes.put(&key, value, write_options)?;
@@ -177,31 +175,31 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
                 print(version_line(response.version).as_bytes())?;
             }
         }
-        Action::Delete(keys, write_options) => delete::keys(&mut Nodes::new(options)?, &keys, write_options)?,
+        Action::Delete(keys, write_options) => delete::keys(&mut connect()?, &keys, write_options)?,
         Action::DeletePrefix(prefix, mode) => delete::prefix(options, prefix, mode)?,
-        Action::Du(du) => du::du(&mut Nodes::new(options)?, &du)?,
-        Action::History { key, entries_max } => history::history(&mut Nodes::new(options)?, &key, entries_max)?,
+        Action::Du(du) => du::du(&mut connect()?, &du)?,
+        Action::History { key, entries_max } => history::history(&mut connect()?, &key, entries_max)?,
         Action::Revert(revert) => revert::revert(&revert, &options)?,
         Action::Scan { range, rows_max, keys } => {
-            print_pages(&mut Nodes::new(options)?, Pages::new(&range, rows_max, keys), keys)?
+            print_pages(&mut connect()?, Pages::new(&range, rows_max, keys), keys)?
         }
         Action::List { range, delimiter, entries_max } => {
             let pages = Pages::new(&range, entries_max, true).with_delimiter(&delimiter);
-            print_pages(&mut Nodes::new(options)?, pages, true)?
+            print_pages(&mut connect()?, pages, true)?
         }
-        Action::Increment(increment) => update::increment(&mut Nodes::new(options)?, &increment)?,
+        Action::Increment(increment) => update::increment(&mut connect()?, &increment)?,
         Action::Expire { key, write_options, version } => {
-            update::expire(&mut Nodes::new(options)?, &key, write_options, version)?
+            update::expire(&mut connect()?, &key, write_options, version)?
         }
-        Action::Txn => txn::txn(&mut Nodes::new(options)?, quiet)?,
+        Action::Txn => txn::txn(&mut connect()?, quiet)?,
         Action::Lock(lock) => return lock::lock(&lock, options),
-        Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
+        Action::Watch(watch) => watch::watch(watch, &mut connect()?, quiet)?,
         Action::Export(export) => export::export(export, options)?,
         Action::Import(import) => import::import(&import, &options)?,
         Action::Members(action) => members::members(action, options)?,
         Action::Compact => compact::compact(options)?,
         Action::Repair => repair::repair(options)?,
-        Action::Top(top) => top::top(&mut Nodes::new(options)?, top)?,
+        Action::Top(top) => top::top(&mut connect()?, top)?,
         Action::Backup(backup) => backup::backup(&backup, options)?,
     }
     Ok(DONE)
@@ -224,18 +222,13 @@ fn print(bytes: &[u8]) -> Result<bool, StartError> {
 }
 
 /// Prints the value or version of a key, and returns the exit code. With `-version`, a missing key prints `absent`.
-fn get(nodes: &mut Nodes, key: &[u8], version: bool, after: Option<Version>) -> Result<u8, StartError> {
+fn get(nodes: &mut Client, key: &[u8], version: bool, after: Option<Version>) -> Result<u8, StartError> {
     let after = after.map(|after| after.to_string());
-    let mut target = "/get".to_owned();
-    put_parameter(&mut target, "key", key);
-    let response = match nodes.read(target, after.as_deref()) {
-        Err(failure) if failure.exit == NOT_FOUND && version => {
-            return print(b"absent\n").map(|_| NOT_FOUND);
-        }
-        Err(failure) if failure.exit == NOT_FOUND => {
+    let response = match nodes.read(key_target("/get", key), after.as_deref()) {
+        Err(error) if error.kind == Kind::NotFound && version => return print(b"absent\n").map(|_| NOT_FOUND),
+        Err(error) if error.kind == Kind::NotFound => {
             let state = if nodes.options().as_of.is_some() { "had no value at that time" } else { "has no value" };
-            let error = format!("{:?} {state}", String::from_utf8_lossy(key));
-            return Err(StartError { error, ..failure });
+            return Err(StartError { error: format!("{:?} {state}", String::from_utf8_lossy(key)), ..error.into() });
         }
         response => response?,
     };
@@ -281,7 +274,7 @@ fn confirm(question: &str) -> bool {
 }
 
 /// Prints the rows of a scan or, if `keys` is true, only its keys and common prefixes.
-fn print_pages(nodes: &mut Nodes, mut pages: Pages, keys: bool) -> Result<(), StartError> {
+fn print_pages(nodes: &mut Client, mut pages: Pages, keys: bool) -> Result<(), StartError> {
     while let Some(page) = pages.next(nodes)? {
         let text =
             if keys { page.keys()?.into_iter().map(|key| key + "\n").collect() } else { page.without_versions()? };

@@ -35,8 +35,8 @@ pub(super) struct Row {
     /// `None` if the key is to be deleted.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: Expiry,
-    /// True if the row was written with a `version`, as in an export.
-    pub(super) has_version: bool,
+    /// The field `version`, which the rows of a node have.
+    pub(super) version: Option<Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(super) struct RowFields {
     pub(super) ttl: Option<Value>,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub(super) ends: Option<u64>,
-    pub(super) version: Option<IgnoredAny>,
+    pub(super) version: Option<Value>,
     /// True in the end marker, whose `rows` is the row count.
     pub(super) end: Option<bool>,
     pub(super) rows: Option<u64>,
@@ -159,9 +159,9 @@ impl RowFields {
             _ => return Err("expected a key, and one of value and base64".into()),
         };
         let expiry = Expiry::of(self.ttl.as_ref(), self.ends)?;
-        let has_version = self.version.is_some();
+        let version = self.version;
         match (key.len(), value.as_ref().map_or(0, Vec::len)) {
-            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry, has_version })),
+            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry, version })),
             (1..=KEY_BYTES_MAX, bytes) => Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into()),
             (bytes, _) => Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}").into()),
         }

@@ -1,16 +1,25 @@
 //! Runs a scan as a series of requests, one for each page.
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use super::nodes::{Nodes, put_parameter};
-use super::options::Range;
-use super::{ndjson, not_done};
+use super::ndjson;
 use crate::base::version::Version;
-use crate::cli::StartError;
 use crate::http::client::put_query_value;
+use crate::remote::client::{Client, Error, put_parameter};
 
 /// The maximum number of rows in one request. The node ends a page earlier if the page grows large.
 const PAGE_ROWS_MAX: u64 = 10_000;
+
+/// The keys that a scan reads. An empty field sets no bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Range {
+    pub(super) prefix: Vec<u8>,
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    /// Scan in descending order.
+    pub(super) reverse: bool,
+}
 
 /// The position of a paginated scan.
 pub(super) struct Pages {
@@ -62,7 +71,7 @@ impl Pages {
         self
     }
 
-    /// Asks for the lengths of the values, which [`Page::sizes`] returns.
+    /// Asks for the lengths of the values, so that each row is a [`KeySize`].
     pub(super) fn with_sizes(mut self) -> Pages {
         self.target = self.target.replacen('?', "?sizes=true&", 1);
         self
@@ -77,7 +86,7 @@ impl Pages {
     }
 
     /// Returns the next page, or `None` at the end of the scan.
-    pub(super) fn next(&mut self, nodes: &mut Nodes) -> Result<Option<Page>, StartError> {
+    pub(super) fn next(&mut self, nodes: &mut Client) -> Result<Option<Page>, Error> {
         let Some(next) = self.next.take().filter(|_| self.rows_left > 0) else {
             return Ok(None);
         };
@@ -98,17 +107,16 @@ impl Pages {
 
 impl Page {
     /// Returns the keys, and among them the common prefixes of a scan with a delimiter.
-    pub(super) fn keys(&self) -> Result<Vec<String>, StartError> {
+    pub(super) fn keys(&self) -> Result<Vec<String>, Error> {
         let name = |line: &[u8]| ndjson::key(line).or_else(|| ndjson::prefix(line));
         self.text.lines().map(|line| name(line.as_bytes()).ok_or_else(malformed_page)).collect()
     }
 
-    pub(super) fn sizes(&self) -> Result<Vec<KeySize>, StartError> {
-        let parse = |line| serde_json::from_str(line).map_err(|_| malformed_page());
-        self.text.lines().map(parse).collect()
+    pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
+        self.text.lines().map(|line| serde_json::from_str(line).map_err(|_| malformed_page())).collect()
     }
 
-    pub(super) fn without_versions(&self) -> Result<String, StartError> {
+    pub(super) fn without_versions(&self) -> Result<String, Error> {
         let mut text = String::with_capacity(self.text.len());
         for line in self.text.lines() {
             text.extend([line.rsplit_once(",\"version\":").ok_or_else(malformed_page)?.0, "}\n"]);
@@ -118,14 +126,11 @@ impl Page {
 }
 
 /// Turns the time of a client that reads the past into an absolute one, by the clock of the nodes, and returns it.
-pub(super) fn fix_time(nodes: &mut Nodes, range: &Range) -> Result<Version, StartError> {
+pub(super) fn fix_time(nodes: &mut Client, range: &Range) -> Result<Version, Error> {
     Pages::new(range, Some(1), true).next(nodes)?;
     nodes.read_time()
 }
 
-pub(super) fn malformed_page() -> StartError {
-    not_done(StartError::new(
-        "the response to a scan is malformed",
-        "a proxy must pass on the body and X-Kv-Next as they are",
-    ))
+pub(super) fn malformed_page() -> Error {
+    Error::malformed("a scan")
 }

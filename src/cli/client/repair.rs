@@ -1,22 +1,21 @@
 //! `kvstore repair`: makes each named node compare all its rows with the other replicas, and send what they lack. The
 //! nodes take turns.
 
-use super::nodes::Nodes;
-use super::options::CommonOptions;
 use super::per_node::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, for_each_node, request_status};
 use super::progress::{Progress, megabytes};
 use crate::cli::StartError;
 use crate::http::request::Method;
 use crate::node::shared::repair_status::RepairStatus;
+use crate::remote::client::{Client, Options};
 
 const PATH: &str = "/repair";
 
-pub(super) fn repair(options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn repair(options: Options) -> Result<(), StartError> {
     for_each_node(options, |node| repair_node(node).map(|()| "compared with all other replicas".to_owned()))
 }
 
 /// Starts a full pass on one node and waits for it.
-fn repair_node(node: &mut Nodes) -> Result<(), StartError> {
+fn repair_node(node: &mut Client) -> Result<(), StartError> {
     let name = node.current().to_owned();
     let mut progress = Progress::start(node.options().quiet);
     let mut status: RepairStatus = request_status(node, Method::Post, PATH)?;

@@ -3,15 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use super::nodes::Nodes;
-use super::response::RequestKind;
-use super::{not_done, print};
+use super::print;
 use crate::base::quote::escape_invisible;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::request::Method;
 use crate::node::shared::top::{Accesses, Counted, Key, Top};
-use crate::remote::Request;
+use crate::remote::client::{Client, Error, RequestKind};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -27,7 +25,7 @@ pub(super) struct TopOptions {
 
 /// Prints the figures until the command is interrupted. Only a failure of the first request ends it, so that it keeps
 /// running while a node restarts.
-pub(super) fn top(nodes: &mut Nodes, options: TopOptions) -> Result<(), StartError> {
+pub(super) fn top(nodes: &mut Client, options: TopOptions) -> Result<(), StartError> {
     let (before, after) = if options.once || options.json {
         ("", "")
     } else if std::io::stdout().is_terminal() {
@@ -35,28 +33,21 @@ pub(super) fn top(nodes: &mut Nodes, options: TopOptions) -> Result<(), StartErr
     } else {
         ("", "\n")
     };
-    let mut text = fetch(nodes, options).map_err(not_done)?;
+    let mut text = fetch(nodes, options)?;
     while print(format!("{before}{text}{after}").as_bytes())? && !options.once {
         text = loop {
             nodes.sleep(REFRESH_INTERVAL);
             match fetch(nodes, options) {
                 Ok(text) => break text,
-                Err(failure) => super::warn(nodes.options().quiet, &failure.error),
+                Err(failure) => super::warn(nodes.options().quiet, &failure.message),
             }
         };
     }
     Ok(())
 }
 
-fn fetch(nodes: &mut Nodes, options: TopOptions) -> Result<String, StartError> {
-    let response = nodes.call(Request::new(Method::Get, "/top?cluster=true"), RequestKind::Read)?;
-    let mut top: Top = serde_json::from_slice(&response.body).map_err(|error| {
-        let node = nodes.current();
-        StartError::new(
-            format!("the response of {node} lists no keys and clients: {error}"),
-            "kvstore status shows its version",
-        )
-    })?;
+fn fetch(nodes: &mut Client, options: TopOptions) -> Result<String, Error> {
+    let mut top: Top = nodes.json(Method::Get, "/top?cluster=true", RequestKind::Read)?;
     top.keys.truncate(options.limit);
     top.groups.truncate(options.limit);
     top.clients.truncate(options.limit);

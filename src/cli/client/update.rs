@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::nodes::{Nodes, put_parameter};
-use super::options::{Ttl, WriteOptions};
-use super::{UNKNOWN, print, version_line};
+use super::failure::explain;
+use super::{print, version_line};
 use crate::cli::StartError;
 use crate::http::request::Method;
+use crate::remote::client::{Client, Ttl, WriteOptions, key_target, put_parameter};
 
 /// The arguments of `kvstore incr`.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,38 +22,28 @@ pub(super) struct Increment {
 
 /// Increments a key and prints the new value. Like any write without a version as its condition, the request is never
 /// sent again after an attempt that may have been applied.
-pub(super) fn increment(nodes: &mut Nodes, increment: &Increment) -> Result<(), StartError> {
-    let mut target = "/incr".to_owned();
-    put_parameter(&mut target, "key", &increment.key);
-    let by = Some(increment.by);
-    let min = increment.min;
-    let max = increment.max;
-    for (name, number) in [("by", by), ("min", min), ("max", max)] {
+pub(super) fn increment(nodes: &mut Client, increment: &Increment) -> Result<(), StartError> {
+    let mut target = key_target("/incr", &increment.key);
+    for (name, number) in [("by", Some(increment.by)), ("min", increment.min), ("max", increment.max)] {
         if let Some(number) = number {
             put_parameter(&mut target, name, number.to_string().as_bytes());
         }
     }
     let write_options = WriteOptions { ttl: increment.ttl.map(Ttl::After), ..WriteOptions::default() };
-    match nodes.write(Method::Post, target, None, write_options) {
-        Ok(response) => print(&[response.body.trim_ascii_end(), b"\n"].concat()).map(drop),
-        Err(failure) if failure.exit == UNKNOWN => Err(StartError {
-            hint: "it may have been counted or not; if you repeat it, it may count twice".to_owned(),
-            ..failure
-        }),
-        Err(failure) => Err(failure),
-    }
+    let if_unknown = "it may have been counted or not; if you repeat it, it may count twice";
+    let response =
+        nodes.write(Method::Post, target, None, write_options).map_err(|error| explain(error, if_unknown))?;
+    print(&[response.body.trim_ascii_end(), b"\n"].concat()).map(drop)
 }
 
 /// Sets or removes the expiry of a key. Prints the new version if `version` is true.
 pub(super) fn expire(
-    nodes: &mut Nodes,
+    nodes: &mut Client,
     key: &[u8],
     write_options: WriteOptions,
     version: bool,
 ) -> Result<(), StartError> {
-    let mut target = "/expire".to_owned();
-    put_parameter(&mut target, "key", key);
-    let response = nodes.write(Method::Post, target, None, write_options)?;
+    let response = nodes.write(Method::Post, key_target("/expire", key), None, write_options)?;
     if version {
         print(version_line(response.version).as_bytes())?;
     }

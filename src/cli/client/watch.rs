@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::ndjson::escape_separators;
-use super::nodes::{Nodes, put_parameter};
 use super::{print, warn};
 use crate::cli::StartError;
+use crate::remote::client::{Client, Error, put_parameter};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Watch {
@@ -19,7 +19,7 @@ pub(super) struct Watch {
 }
 
 /// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
-pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
+pub(super) fn watch(mut watch: Watch, nodes: &mut Client, quiet: bool) -> Result<(), StartError> {
     let mut received = Ok(nodes.open_stream(watch.target())?);
     loop {
         let why = loop {
@@ -34,8 +34,8 @@ pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<
             received = error.map_or_else(|| nodes.more_lines(), Err);
         };
         warn(quiet, &format!("the stream has ended: {why}; trying again"));
-        let report = |failure: &StartError| {
-            let StartError { error, hint, .. } = failure;
+        let report = |failure: Error| {
+            let StartError { error, hint, .. } = failure.into();
             warn(quiet, &format!("{error}; trying again ({hint})"));
         };
         received = Ok(nodes.reopen_stream(watch.target(), report)?);

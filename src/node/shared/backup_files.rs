@@ -329,11 +329,6 @@ impl std::fmt::Display for BackupName {
     }
 }
 
-impl BackupError {
-    /// The command recognises [`BackupError::Busy`] by this text, because lasting conflicts have the same code.
-    pub(crate) const BUSY_TEXT: &str = "a backup is being made or removed; try again after that";
-}
-
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> BackupError {
         match error.kind() {

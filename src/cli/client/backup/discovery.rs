@@ -8,12 +8,11 @@ use serde_json::Value;
 use crate::base::slices::Slice;
 use crate::cli::StartError;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::cli::client::nodes::Nodes;
 use crate::cli::client::not_done;
-use crate::cli::client::options::CommonOptions;
 use crate::cluster::majority;
 use crate::cluster::ring::{Ring, Topology, ring_name};
 use crate::node::shared::backup_files::Replication;
+use crate::remote::client::{Client, Options};
 use crate::remote::{HTTPS, split_scheme};
 
 /// How long `-allow-down` waits for a member that the cluster does not see either.
@@ -38,7 +37,7 @@ impl Membership {
 
 /// Returns the membership, and a description of each member's part of the backup named `backup`.
 pub(super) fn discover(
-    nodes: &mut Nodes,
+    nodes: &mut Client,
     backup: &str,
     allow_down: bool,
 ) -> Result<(Membership, BackupSet), StartError> {
@@ -136,7 +135,7 @@ fn leaves_majorities(status: &Value, missing: &[String]) -> bool {
 
 /// Sends `GET /cluster` to each URL at most once, so that one that hangs costs only one timeout.
 struct Probes {
-    options: CommonOptions,
+    options: Options,
     /// The URLs that get [`DOWN_MEMBER_TIMEOUT`].
     of_down_members: Vec<String>,
     answers: BTreeMap<String, Result<Value, StartError>>,
@@ -149,7 +148,7 @@ impl Probes {
             if self.of_down_members.iter().any(|down| down == url) {
                 options.timeout = options.timeout.min(DOWN_MEMBER_TIMEOUT);
             }
-            Nodes::for_node(&options, url)?.cluster_status()
+            Ok(Client::for_node(&options, url)?.cluster_status()?)
         })
     }
 }

@@ -23,14 +23,13 @@ use crate::cli::backups::rotation::{Rotation, dated_name};
 use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::staging::Staging;
 use crate::cli::backups::{first_damage, io_failure};
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::CommonOptions;
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
 use crate::cli::config::paths::check_output_path;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, print_to};
 use crate::node::shared::backup_files::{BackupInfo, DOWNLOAD_PREFIX, DownloadState, is_download};
+use crate::remote::client::{Client, Error, Options};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{threads, wall_ms};
@@ -54,7 +53,7 @@ pub(in crate::cli::client) enum Target {
 
 /// One backup of a cluster, from its creation on the nodes until its removal from them.
 struct BackupRun {
-    options: CommonOptions,
+    options: Options,
     /// The name of the backup on the nodes.
     name: String,
     set: BackupSet,
@@ -75,7 +74,7 @@ struct Comparison {
     differing: BTreeMap<String, Vec<String>>,
 }
 
-pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn download(target: &Target, allow_down: bool, options: Options) -> Result<(), StartError> {
     if let Target::New(named) | Target::Dated { parent: named, .. } = target {
         check_output_path(named)?;
     }
@@ -90,7 +89,7 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
             (rotation.path(), Some((rotation, *keep)))
         }
     };
-    let mut nodes = Nodes::new(options)?;
+    let mut nodes = Client::from_settings(options)?;
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(&dir))?;
     let staging = Staging::begin(&dir)?;
@@ -134,11 +133,11 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
     Ok(())
 }
 
-fn download_as_stream(dated: &str, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
+fn download_as_stream(dated: &str, allow_down: bool, options: Options) -> Result<(), StartError> {
     if std::io::stdout().is_terminal() {
         return Err(StartError::usage("a backup is not written to a terminal", "redirect it to a file or a program"));
     }
-    let mut nodes = Nodes::new(options)?;
+    let mut nodes = Client::from_settings(options)?;
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(Path::new("standard output")))?;
     let (run, bytes) = BackupRun::make(&mut nodes, dated, allow_down, &stop).map_err(not_done)?;
@@ -169,17 +168,14 @@ impl BackupRun {
     }
 
     /// Runs `work` for all members in parallel.
-    fn on_each<T: Send>(
-        &self,
-        work: impl Fn(&mut Nodes) -> Result<T, StartError> + Sync,
-    ) -> Vec<Result<T, StartError>> {
-        let nodes = self.set.members.iter().map(|member| Nodes::for_node(&self.options, &member.url));
-        threads::each(nodes, |node| work(&mut node?), || ())
+    fn on_each<T: Send>(&self, work: impl Fn(&mut Client) -> Result<T, Error> + Sync) -> Vec<Result<T, StartError>> {
+        let nodes = self.set.members.iter().map(|member| Client::for_node(&self.options, &member.url));
+        threads::each(nodes, |node| Ok(work(&mut node?)?), || ())
     }
 
     /// Makes every member create its backup, and returns the run with the total size. It starts again if transactions
     /// were not held throughout.
-    fn make(nodes: &mut Nodes, dated: &str, allow_down: bool, stop: &Stop) -> Result<(BackupRun, u64), StartError> {
+    fn make(nodes: &mut Client, dated: &str, allow_down: bool, stop: &Stop) -> Result<(BackupRun, u64), StartError> {
         let mut attempts_left = ATTEMPTS_MAX;
         loop {
             attempts_left -= 1;
@@ -220,7 +216,7 @@ impl BackupRun {
         }
         // A concurrent membership change may have moved rows from a member that was backed up later to one that was
         // backed up earlier.
-        for status in self.on_each(Nodes::cluster_status) {
+        for status in self.on_each(Client::cluster_status) {
             if Membership::of(&status?) != *membership {
                 return Err(not_done(StartError::new(
                     "the members changed during the backup",
@@ -276,7 +272,7 @@ impl BackupRun {
         let fetch_one = |at: usize, notify: &dyn Fn(Event)| {
             let member = &members[at];
             let dir = &root.join(&member.folder);
-            let node = Nodes::for_node(options, &member.url);
+            let node = Client::for_node(options, &member.url);
             let fetched = node.and_then(|node| Fetch { node, member, dir, stop, notify }.run(earlier));
             if let Err(failure) = fetched {
                 notify(Event::Failed(failure));

@@ -9,8 +9,8 @@ use crate::cli::backups::io_failure;
 use crate::cli::backups::reuse::{DataFile, Reuse};
 use crate::cli::backups::set::MemberBackup;
 use crate::cli::backups::unpack::Unpacker;
-use crate::cli::client::nodes::Nodes;
 use crate::cli::client::not_done;
+use crate::remote::client::Client;
 use crate::rt::stop::Stop;
 use crate::rt::tree;
 
@@ -31,7 +31,7 @@ pub(super) enum Event {
 
 /// The download of one member's backup into `dir`.
 pub(super) struct Fetch<'a> {
-    pub node: Nodes,
+    pub node: Client,
     pub member: &'a MemberBackup,
     pub dir: &'a Path,
     pub stop: &'a Stop,

@@ -8,19 +8,16 @@ use serde_json::Value;
 use crate::base::limits::BACKUP_HOLD_LEASE;
 use crate::cli::StartError;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::CommonOptions;
-use crate::cli::client::response::{RequestKind, check_response};
 use crate::http::request::Method;
 use crate::node::shared::backup_files::HoldStep;
-use crate::remote::Request;
+use crate::remote::client::{Client, Options, RequestKind};
 use crate::rt::threaded::threads;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The hold of the transactions of all members in `set`.
 pub(super) struct Hold<'a> {
-    pub options: &'a CommonOptions,
+    pub options: &'a Options,
     pub set: &'a BackupSet,
 }
 
@@ -50,13 +47,11 @@ impl Hold<'_> {
             options.timeout = options.timeout.min(BACKUP_HOLD_LEASE);
         }
         let target = format!("/backup/hold?name={}&step={}", member.backup, step.name());
-        let response = Nodes::for_node(&options, url)?.send_once(Request::new(Method::Post, target))?;
-        let answer: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        // A cluster runs no transactions while it has such an old member.
-        if answer["error"] == "no_such_endpoint" {
-            return Ok(());
-        }
-        check_response(response, RequestKind::Read, url)?;
+        let answer: Value = match Client::for_node(&options, url)?.json(Method::Post, &target, RequestKind::Read) {
+            // A cluster runs no transactions while it has such an old member.
+            Err(error) if error.code() == "no_such_endpoint" => return Ok(()),
+            answer => answer?,
+        };
         // A member that is left out holds nothing, so it could commit.
         let heard = answer["heard"].as_array().into_iter().flatten();
         match heard.filter_map(Value::as_str).find(|name| self.set.missing.iter().any(|missing| missing == name)) {

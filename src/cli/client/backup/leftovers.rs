@@ -9,12 +9,10 @@ use super::{list, remove, when_free};
 use crate::base::limits::BACKUP_DOWNLOAD_LEASE;
 use crate::cli::StartError;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::CommonOptions;
-use crate::cli::client::response::RequestKind;
 use crate::http::request::Method;
 use crate::node::shared::backup_files::DownloadState;
 use crate::remote::Request;
+use crate::remote::client::{Client, Options, RequestKind};
 use crate::rt::threaded::threads;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,7 +29,7 @@ pub(super) enum Leftovers {
 
 /// Reports the state of one run to all members in `set`.
 pub(super) struct Reporter<'a> {
-    pub options: &'a CommonOptions,
+    pub options: &'a Options,
     pub set: &'a BackupSet,
 }
 
@@ -65,9 +63,10 @@ impl Reporter<'_> {
 
     fn report(&self, member: &MemberBackup, state: DownloadState) -> Result<(), StartError> {
         let timeout = self.options.timeout.min(BACKUP_DOWNLOAD_LEASE);
-        let mut node = Nodes::for_node(&CommonOptions { timeout, ..self.options.clone() }, &member.url)?;
+        let mut node = Client::for_node(&Options { timeout, ..self.options.clone() }, &member.url)?;
         let target = format!("/backup/download?name={}&state={}", member.backup, state.name());
-        node.call(Request::new(Method::Post, target), RequestKind::Write).map(drop)
+        node.call(Request::new(Method::Post, target), RequestKind::Write)?;
+        Ok(())
     }
 
     fn remove_from_all(&self, members: &[&MemberBackup], leftovers: Leftovers) {
@@ -75,7 +74,7 @@ impl Reporter<'_> {
     }
 
     fn remove_from(&self, member: &MemberBackup, leftovers: Leftovers) -> Result<(), StartError> {
-        let mut node = Nodes::for_node(self.options, &member.url)?;
+        let mut node = Client::for_node(self.options, &member.url)?;
         let mut backups = list(&mut node)?;
         backups.retain(|backup| backup.leftover);
         backups.sort_by_key(|backup| backup.began_ms);

@@ -11,19 +11,16 @@ mod stream;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-
 pub(super) use self::download::Target;
-use super::nodes::Nodes;
-use super::options::CommonOptions;
+use super::failure::explain;
 use super::progress::megabytes;
-use super::response::RequestKind;
-use super::{UNKNOWN, not_done, print, warn};
+use super::{print, warn};
 use crate::cli::StartError;
 use crate::cli::server::log;
 use crate::http::request::Method;
-use crate::node::shared::backup_files::{BackupError, BackupInfo};
+use crate::node::shared::backup_files::BackupInfo;
 use crate::remote::Request;
+use crate::remote::client::{Client, Error, Options, RequestKind};
 use crate::rt::threaded::{Clock, threads};
 
 /// How long a node may be busy with another run's backup. Transactions may be held meanwhile.
@@ -39,7 +36,7 @@ pub(super) enum Backup {
     Download { target: Target, allow_down: bool },
 }
 
-pub(super) fn backup(backup: &Backup, options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn backup(backup: &Backup, options: Options) -> Result<(), StartError> {
     match backup {
         Backup::Download { target, allow_down } => download::download(target, *allow_down, options),
         Backup::Make(name) => on_named_nodes(options, |node| Ok(vec![make(node, name)?])),
@@ -50,12 +47,12 @@ pub(super) fn backup(backup: &Backup, options: CommonOptions) -> Result<(), Star
 
 /// Runs `work` on every node of the command line, and prints the backups that it returns.
 fn on_named_nodes(
-    options: CommonOptions,
-    work: impl Fn(&mut Nodes) -> Result<Vec<BackupInfo>, StartError> + Sync,
+    options: Options,
+    work: impl Fn(&mut Client) -> Result<Vec<BackupInfo>, Error> + Sync,
 ) -> Result<(), StartError> {
     let quiet = options.quiet;
-    let mut all = Nodes::per_node(options)?;
-    let lines = |node: &mut Nodes| -> Result<String, StartError> {
+    let mut all = Client::per_node(options)?;
+    let lines = |node: &mut Client| -> Result<String, Error> {
         Ok(work(node)?.iter().map(|backup| line(node.current(), backup)).collect())
     };
     let results = threads::each(&mut all, lines, || ());
@@ -66,22 +63,19 @@ fn on_named_nodes(
             Err(failure) => failures.push(failure),
         }
     }
-    if let Some(worst) = failures.iter().max_by_key(|failure| failure.exit) {
-        let errors: Vec<&str> = failures.iter().map(|failure| &*failure.error).collect();
-        let hint = match worst.exit {
-            UNKNOWN => "the node may still be working on the backup: kvstore backup -list shows what it has",
-            _ => &worst.hint,
-        };
-        return Err(StartError { exit: worst.exit, ..StartError::new(errors.join("; "), hint) });
+    let message = failures.iter().map(|error| &*error.message).collect::<Vec<_>>().join("; ");
+    if let Some(worst) = failures.into_iter().max_by_key(|error| error.kind) {
+        let if_unknown = "the node may still be working on the backup: kvstore backup -list shows what it has";
+        return Err(explain(Error { message, ..worst }, if_unknown));
     }
     warn_of_unnamed_members(&mut all, quiet);
     Ok(())
 }
 
-fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
+fn warn_of_unnamed_members(named: &mut [Client], quiet: bool) {
     let mut members = BTreeSet::new();
     let mut reached = BTreeSet::new();
-    for status in threads::each(named, Nodes::cluster_status, || ()).iter().flatten() {
+    for status in threads::each(named, Client::cluster_status, || ()).iter().flatten() {
         let listed = status["members"].as_array().into_iter().flatten();
         members.extend(listed.filter_map(|member| member["name"].as_str().map(str::to_owned)));
         reached.extend(status["me"].as_str().map(str::to_owned));
@@ -100,45 +94,29 @@ fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
     }
 }
 
-fn make(node: &mut Nodes, name: &str) -> Result<BackupInfo, StartError> {
-    let request = Request::new(Method::Post, format!("/backup?name={name}"));
-    request_json(node, request, RequestKind::Write)
+fn make(node: &mut Client, name: &str) -> Result<BackupInfo, Error> {
+    node.json(Method::Post, &format!("/backup?name={name}"), RequestKind::Write)
 }
 
-fn remove(node: &mut Nodes, name: &str) -> Result<(), StartError> {
+fn remove(node: &mut Client, name: &str) -> Result<(), Error> {
     let request = Request::new(Method::Delete, format!("/backup?name={name}"));
     node.call(request, RequestKind::Write).map(drop)
 }
 
-fn list(node: &mut Nodes) -> Result<Vec<BackupInfo>, StartError> {
-    request_json(node, Request::new(Method::Get, "/backup"), RequestKind::Read)
+fn list(node: &mut Client) -> Result<Vec<BackupInfo>, Error> {
+    node.json(Method::Get, "/backup", RequestKind::Read)
 }
 
 /// Makes or removes the backup `name`, and waits if the node is busy with another.
-fn when_free<T>(
-    node: &mut Nodes,
-    name: &str,
-    request: fn(&mut Nodes, &str) -> Result<T, StartError>,
-) -> Result<T, StartError> {
+fn when_free<T>(node: &mut Client, name: &str, request: fn(&mut Client, &str) -> Result<T, Error>) -> Result<T, Error> {
     let clock = Clock::start();
     let deadline = clock.now() + BUSY_WAIT_MAX;
     loop {
         match request(node, name) {
-            Err(failure) if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline => {
-                node.sleep(BUSY_RETRY_PAUSE)
-            }
+            Err(error) if error.is_busy_with_backup() && clock.now() < deadline => node.sleep(BUSY_RETRY_PAUSE),
             result => return result,
         }
     }
-}
-
-fn request_json<T: DeserializeOwned>(node: &mut Nodes, request: Request, kind: RequestKind) -> Result<T, StartError> {
-    serde_json::from_slice(&node.call(request, kind)?.body).map_err(|error| {
-        not_done(StartError::new(
-            format!("the response of {} does not describe a backup: {error}", node.current()),
-            "kvstore status shows its version",
-        ))
-    })
 }
 
 fn line(node: &str, backup: &BackupInfo) -> String {

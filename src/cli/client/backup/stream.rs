@@ -6,19 +6,13 @@ use super::fetch::check_not_stopped;
 use crate::cli::StartError;
 use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::stream::write::StreamWriter;
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::CommonOptions;
 use crate::cli::client::progress::Progress;
+use crate::remote::client::{Client, Options};
 use crate::rt::stop::Stop;
 use crate::rt::threaded::wall_ms;
 
 /// Writes the stream of `set`, which has about `bytes`.
-pub(super) fn write_stream(
-    options: &CommonOptions,
-    set: &BackupSet,
-    bytes: u64,
-    stop: &Stop,
-) -> Result<(), StartError> {
+pub(super) fn write_stream(options: &Options, set: &BackupSet, bytes: u64, stop: &Stop) -> Result<(), StartError> {
     let mut out = io::stdout().lock();
     let mut progress = Progress::start(options.quiet);
     let mut writer = StreamWriter::begin(&mut out, set, wall_ms() / 1000).map_err(output_failure)?;
@@ -27,7 +21,7 @@ pub(super) fn write_stream(
             ErrorKind::InvalidData => StartError::new(format!("{}: {error}", member.url), "run it again"),
             _ => output_failure(error),
         };
-        Nodes::for_node(options, &member.url)?.download(format!("/backup?name={}", member.backup), &mut |piece| {
+        Client::for_node(options, &member.url)?.download(format!("/backup?name={}", member.backup), &mut |piece| {
             check_not_stopped(stop)?;
             progress.transfer("downloaded", piece.len() as u64, bytes);
             writer.feed(member, piece).map_err(failure)

@@ -3,7 +3,7 @@
 use super::{Action, RawFlags};
 use crate::base::history::read_time::{READ_TIME_FORMS, ReadTime};
 use crate::cli::StartError;
-use crate::cli::client::options::Range;
+use crate::cli::client::pages::Range;
 use crate::cli::client::revert::Revert;
 use crate::cli::config::parse::integer;
 

@@ -18,7 +18,7 @@ use super::export::Export;
 use super::import::Import;
 use super::lock::Lock;
 use super::members::ClusterAction;
-use super::options::{CommonOptions, Range, Ttl, WriteOptions};
+use super::pages::Range;
 use super::revert::Revert;
 use super::syntax::syntax;
 use super::top::TopOptions;
@@ -32,13 +32,14 @@ use crate::cli::args::parser::CommandLine;
 use crate::cli::args::url::parse_node_list;
 use crate::cli::config::parse::{consistency, duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
+use crate::remote::client::{Options, Ttl, WriteOptions};
 
 /// A parsed command line: a request for help, or an action with its options.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub(super) enum Invocation {
     Help,
-    Run(Action, CommonOptions),
+    Run(Action, Options),
 }
 
 /// The operation that a client command performs, with its arguments.
@@ -355,7 +356,7 @@ fn parse_consistency(raw: &RawFlags) -> Result<Option<String>, StartError> {
     }
 }
 
-fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions, StartError> {
+fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<Options, StartError> {
     let replica_count = |text: &str| integer(text, 1..=255);
     let timeout = |text: &str| duration(text, 1, TIMEOUT_MS_MAX, "5s");
     // `first` is the index of the first positional argument that names a node.
@@ -377,13 +378,14 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         .chain(raw.bytes("url"))
         .chain(matches!(action, Action::Members(_)).then(|| raw.bytes("at")).flatten())
         .collect();
-    Ok(CommonOptions {
+    Ok(Options {
         nodes: if urls.is_empty() { Vec::new() } else { parse_node_list(&String::from_utf8_lossy(&urls.join(&b',')))? },
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
         consistency: parse_consistency(raw)?,
         as_of: history_args::as_of(action, raw)?,
         timeout: raw.value("timeout", timeout)?.expect("the flag has a default"),
+        is_admin: matches!(action, Action::Members(_) | Action::Compact | Action::Repair),
         quiet: raw.is_on("q")?,
     })
 }
@@ -441,13 +443,14 @@ mod tests {
         let Ok(Invocation::Run(_, options)) = parsed(line) else {
             panic!("{:?}", parsed(line));
         };
-        let want = CommonOptions {
+        let want = Options {
             nodes: vec!["a:1".to_owned(), "b:8081".to_owned()],
             w: Some(2),
             r: Some(3),
             consistency: None,
             as_of: None,
             timeout: Duration::from_millis(10),
+            is_admin: false,
             quiet: true,
         };
         assert_eq!(options, want);

@@ -7,9 +7,9 @@ use crate::base::limits::{LOCK_TTL_MIN, TTL_MAX};
 use crate::base::units::{parse_seconds, show_duration};
 use crate::cli::StartError;
 use crate::cli::client::lock::Lock;
-use crate::cli::client::options::{Ttl, WriteOptions};
 use crate::cli::client::update::Increment;
 use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
+use crate::remote::client::{Ttl, WriteOptions};
 
 pub(super) fn incr(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
     let [key] = words else {

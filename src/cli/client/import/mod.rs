@@ -24,21 +24,19 @@ use serde::Serialize;
 use self::batches::BatchGroup;
 pub(super) use self::format::{Format, InputOptions};
 pub(super) use self::records::RecordKey;
+use super::failure::prepend_hint;
 use super::ndjson::{Expiry, Row};
-use super::nodes::{Nodes, format_ttl};
-use super::options::{CommonOptions, Ttl, WriteOptions};
 use super::progress::Progress;
-use super::{NOT_FOUND, not_done, warn};
+use super::{not_done, warn};
 use crate::base::condition::Condition;
 use crate::base::limits::{IMPORT_BATCH_ROWS, IMPORT_BATCHES};
 use crate::cli::StartError;
+use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, format_ttl};
 use crate::rt::threaded::{threads, wall_ms};
 use crate::rt::tree;
 
 /// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
 const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
-/// A part of the message with which nodes up to 0.9.0 refuse `ttl=none`.
-const TTL_REFUSAL: &str = "ttl is ";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
@@ -86,7 +84,7 @@ fn open(import: &Import) -> Result<Box<dyn Read>, StartError> {
     }
 }
 
-pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), StartError> {
+pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
     let input = open(import)?;
     let senders = (0..IMPORT_BATCHES).map(|_| Sender::new(options));
     let mut senders = senders.collect::<Result<Vec<_>, _>>()?;
@@ -103,18 +101,13 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
             |(sender, rows)| sender.send(rows, import.if_absent),
             || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
         );
-        // An unknown outcome has a higher exit code than a refusal, and takes precedence.
-        if let Some(failure) = sent.iter().filter_map(|result| result.as_ref().err()).max_by_key(|failure| failure.exit)
-        {
-            let hint = format!(
-                "-skip {} resumes after the rows that are certainly stored; {}",
-                group.resume_skip, failure.hint
-            );
-            return Err(StartError { exit: failure.exit, ..StartError::new(&failure.error, hint) });
-        }
         for skipped in sent.iter().flatten() {
             expired += skipped.expired;
             present += skipped.present;
+        }
+        if let Some(worst) = sent.into_iter().filter_map(Result::err).max_by_key(|error| error.kind) {
+            let resume = format!("-skip {} resumes after the rows that are certainly stored", group.resume_skip);
+            return Err(prepend_hint(&resume, worst.into()));
         }
         let rows = group.batches.iter().map(|rows| rows.len() as u64).sum();
         progress.add(rows, group.bytes, &group.last_key);
@@ -131,30 +124,27 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
 
 /// Sends one batch at a time.
 struct Sender {
-    nodes: Nodes,
+    nodes: Client,
     /// The last node that has refused `ttl=none`. It runs 0.9.0 or older, so it has no prefix rules to override.
     old_node: Option<String>,
 }
 
 impl Sender {
-    fn new(options: &CommonOptions) -> Result<Sender, StartError> {
-        Ok(Sender { nodes: Nodes::new(options.clone())?.for_bulk(), old_node: None })
+    fn new(options: &Options) -> Result<Sender, StartError> {
+        Ok(Sender { nodes: Client::from_settings(options.clone())?.for_bulk(), old_node: None })
     }
 
-    fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, StartError> {
+    fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, Error> {
         let mut skipped = SkippedRows::default();
         // Each chunk is one request, so a refusal has stored nothing of it.
         for chunk in rows.chunks(if if_absent { 1 } else { IMPORT_BATCH_ROWS }) {
             let sends_none = self.old_node.as_deref() != Some(self.nodes.current())
                 && chunk.iter().any(|row| row.expiry == Expiry::Never);
             let more = match write_rows(&mut self.nodes, chunk, if_absent, sends_none) {
-                Err(failure) if sends_none && failure.error.contains(TTL_REFUSAL) => {
+                Err(failure) if sends_none && failure.is_ttl_refused() => {
                     self.old_node = Some(self.nodes.current().to_owned());
                     let again = write_rows(&mut self.nodes, chunk, if_absent, false);
-                    again.map_err(|retry_failure| StartError {
-                        exit: retry_failure.exit.max(failure.exit),
-                        ..retry_failure
-                    })?
+                    again.map_err(|error| Error { kind: error.kind.max(failure.kind), ..error })?
                 }
                 written => written?,
             };
@@ -166,7 +156,7 @@ impl Sender {
 }
 
 /// Writes rows. If `sends_none` is true, the permanent ones get `ttl=none`.
-fn write_rows(nodes: &mut Nodes, rows: &[Row], if_absent: bool, sends_none: bool) -> Result<SkippedRows, StartError> {
+fn write_rows(nodes: &mut Client, rows: &[Row], if_absent: bool, sends_none: bool) -> Result<SkippedRows, Error> {
     let mut items = Vec::new();
     let mut skipped = SkippedRows::default();
     for row in rows {
@@ -194,7 +184,7 @@ fn write_rows(nodes: &mut Nodes, rows: &[Row], if_absent: bool, sends_none: bool
                 ttl: ttl.map(Ttl::After).or(overrides_rule.then_some(Ttl::Remove)),
             };
             match nodes.put(row.key.as_bytes(), bytes.clone(), write_options) {
-                Err(failure) if failure.exit == NOT_FOUND => skipped.present += 1,
+                Err(failure) if failure.kind == Kind::ConditionFailed => skipped.present += 1,
                 put => drop(put?),
             }
         } else {

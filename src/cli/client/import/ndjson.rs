@@ -60,7 +60,7 @@ impl<R: BufRead> Rows for NdjsonRows<'_, R> {
                 Ok(ExportLine::Blank) => {}
                 Ok(ExportLine::Row(row)) => {
                     self.rows += 1;
-                    self.needs_end_marker |= row.has_version;
+                    self.needs_end_marker |= row.version.is_some();
                     self.is_empty = false;
                     if !is_skipped {
                         return Ok(Some((row, self.text.len())));

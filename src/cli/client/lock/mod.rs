@@ -19,12 +19,12 @@ use self::lease::Schedule;
 use self::request::{Attempt, Cause, Operation, POLL_WAIT, Reply, Requests};
 use self::watchdog::Watchdog;
 pub(in crate::cli) use self::watchdog::run_if_watchdog;
-use super::credentials::Credentials;
-use super::nodes::Nodes;
-use super::options::CommonOptions;
-use super::{UNKNOWN, not_done, warn};
+use super::connect::no_socket;
+use super::failure::explain;
+use super::{not_done, warn};
 use crate::cli::StartError;
 use crate::remote::Request;
+use crate::remote::client::{Client, Credentials, Kind, Options, RequestKind};
 use crate::rt::linux::{host, random_u64};
 use crate::rt::threaded::inbox::{Inbox, boot_time};
 use crate::rt::threaded::pool::Pool;
@@ -55,7 +55,7 @@ enum Input {
 }
 
 impl Lock {
-    fn requests(&self, options: &CommonOptions) -> Requests {
+    fn requests(&self, options: &Options) -> Requests {
         Requests {
             key: self.name.clone(),
             ttl: self.ttl,
@@ -66,7 +66,7 @@ impl Lock {
         }
     }
 
-    fn config(&self, options: &CommonOptions) -> Config {
+    fn config(&self, options: &Options) -> Config {
         Config {
             name: String::from_utf8_lossy(&self.name).into_owned(),
             nodes: options.nodes.clone(),
@@ -79,9 +79,10 @@ impl Lock {
 }
 
 /// Runs the command under the lock, and returns its exit code.
-pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError> {
-    let options = Nodes::new(options)?.options().clone();
-    let mut credentials = Credentials::read(&options.nodes)?;
+pub(super) fn lock(lock: &Lock, options: Options) -> Result<u8, StartError> {
+    let client = Client::from_settings(options)?;
+    let options = client.options().clone();
+    let mut credentials = client.into_credentials();
     let inbox = Inbox::new();
     let pool = prepare_process(&inbox, options.nodes.len())?;
     let requests = lock.requests(&options);
@@ -161,7 +162,7 @@ fn prepare_process(inbox: &Inbox<Input>, nodes: usize) -> Result<Pool<'_, Input>
 fn exchange(
     attempt: Attempt,
     request: Request,
-    mut options: CommonOptions,
+    mut options: Options,
     credentials: Credentials,
     send: &dyn Fn(Input),
 ) -> Reply {
@@ -170,17 +171,17 @@ fn exchange(
     }
     let node = &options.nodes[attempt.node].clone();
     options.nodes = vec![node.clone()];
-    let response = Nodes::with_credentials(options, credentials).and_then(|mut nodes| {
-        let response = nodes.send_once(request);
-        send(Input::Credentials(nodes.into_credentials()));
-        response
-    });
+    let mut client = match Client::new(options, credentials) {
+        Ok(client) => client,
+        Err(error) => return Reply::Failed(Cause::Unreachable, no_socket(error)),
+    };
+    let response = client.send_once(request, RequestKind::Write);
+    send(Input::Credentials(client.into_credentials()));
     match response {
-        Ok(response) => Reply::of(attempt.operation, response, node),
-        Err(failure) if failure.exit == UNKNOWN => {
-            let hint = "kvstore status shows the state of the nodes";
-            Reply::Failed(Cause::Unavailable, StartError::new(failure.error, hint))
+        Ok(response) => Reply::of(attempt.operation, &response, node),
+        Err(error) if error.kind == Kind::Unknown => {
+            Reply::Failed(Cause::Unavailable, explain(error, "kvstore status shows the state of the nodes"))
         }
-        Err(failure) => Reply::Failed(Cause::Unreachable, failure),
+        Err(error) => Reply::Failed(Cause::Unreachable, error.into()),
     }
 }

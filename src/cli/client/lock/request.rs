@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use crate::base::version::Version;
 use crate::cli::StartError;
-use crate::cli::client::nodes::{format_ttl, put_parameter};
-use crate::cli::client::response::{RequestKind, check_response};
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::Request;
+use crate::remote::client::{Error, RequestKind, format_ttl, put_parameter};
 use crate::remote::connection::Response;
 
 /// The `wait` of the long poll for the lock. Most proxies allow a request to be idle for this long.
@@ -109,7 +108,7 @@ impl Requests {
 
 impl Reply {
     /// Interprets the response of `node` to an attempt of `operation`.
-    pub(super) fn of(operation: Operation, response: Response, node: &str) -> Reply {
+    pub(super) fn of(operation: Operation, response: &Response, node: &str) -> Reply {
         let status = response.status;
         match (operation, status, response.version) {
             (Operation::Wait, 200 | 304 | 404, _) => return Reply::WaitOver,
@@ -122,10 +121,10 @@ impl Reply {
             _ => Cause::Refused,
         };
         let older = "locks need version 0.6.0 or later on all nodes: kvstore status shows their versions";
-        let failure = match check_response(response, RequestKind::Read, node) {
-            Ok(_) => StartError::new(format!("{node} answers without a version"), older),
-            Err(failure) if failure.error.contains("unknown parameter") => StartError::new(failure.error, older),
-            Err(failure) => failure,
+        let failure = match Error::of_response(response, RequestKind::Read, node) {
+            _ if status == 200 && response.ours => StartError::new(format!("{node} answers without a version"), older),
+            error if error.code() == "unknown_parameter" => StartError::new(error.message, older),
+            error => error.into(),
         };
         Reply::Failed(cause, failure)
     }

@@ -5,16 +5,15 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::base::units::show_duration;
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::{CommonOptions, Range};
-use crate::cli::client::pages::Pages;
+use crate::cli::client::pages::{Pages, Range};
+use crate::remote::client::{Client, Options};
 use crate::rt::threaded::wall_ms;
 
 /// A wait is explained once it has lasted this long.
 pub(super) const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// Reads the lock's key, and returns a sentence about its holder and its expiry.
-pub(super) fn explain(key: &[u8], options: CommonOptions) -> String {
+pub(super) fn explain(key: &[u8], options: Options) -> String {
     let waiting = format!("waiting for the lock {:?}", String::from_utf8_lossy(key));
     match read_row(key, options) {
         Some(row) => format!("{waiting}: {}", describe(&row, wall_ms())),
@@ -23,11 +22,11 @@ pub(super) fn explain(key: &[u8], options: CommonOptions) -> String {
 }
 
 /// Returns the key as a line of a scan, which has its expiry.
-fn read_row(key: &[u8], options: CommonOptions) -> Option<Value> {
+fn read_row(key: &[u8], options: Options) -> Option<Value> {
     let range = Range { prefix: key.to_vec(), start: key.to_vec(), end: key.to_vec(), reverse: false };
-    let options = CommonOptions { r: None, consistency: None, ..options };
+    let options = Options { r: None, consistency: None, ..options };
     let mut pages = Pages::new(&range, Some(1), false).with_majority();
-    let page = pages.next(&mut Nodes::new(options).ok()?).ok()??;
+    let page = pages.next(&mut Client::from_settings(options).ok()?).ok()??;
     serde_json::from_str(&page.text).ok()
 }
 

@@ -3,11 +3,7 @@
 use super::snapshot::{Row, Value};
 use crate::base::condition::Condition;
 use crate::base::version::Version;
-use crate::cli::StartError;
-use crate::cli::client::NOT_FOUND;
-use crate::cli::client::nodes::{Nodes, put_parameter};
-use crate::cli::client::options::{Ttl, WriteOptions};
-use crate::http::request::Method;
+use crate::remote::client::{Client, Error, Kind, Ttl, WriteOptions, key_target};
 
 /// A key that differs between the two snapshots.
 pub(super) struct Change {
@@ -37,18 +33,13 @@ impl Change {
     }
 
     /// The reads of `nodes` must show the snapshot of the present.
-    pub(super) fn apply(
-        &self,
-        nodes: &mut Nodes,
-        until: Option<Version>,
-        is_dry_run: bool,
-    ) -> Result<Outcome, StartError> {
+    pub(super) fn apply(&self, nodes: &mut Client, until: Option<Version>, is_dry_run: bool) -> Result<Outcome, Error> {
         let is_spared = |version: Option<Version>| until.is_some() && version > until;
         let done = if self.wanted.is_some() { Outcome::Restore } else { Outcome::Delete };
         let mut seen = self.version;
         if seen.is_none() {
             // A scan shows no deletions, but they are writes too.
-            if is_found(nodes.read(self.target("/get"), None))? {
+            if is_found(nodes.read(key_target("/get", self.key.as_bytes()), None))? {
                 return Ok(Outcome::Conflict);
             }
             seen = nodes.last_fields().version;
@@ -67,26 +58,20 @@ impl Change {
     }
 
     /// Returns false if the condition is false.
-    fn write(&self, nodes: &mut Nodes, condition: Condition) -> Result<bool, StartError> {
+    fn write(&self, nodes: &mut Client, condition: Condition) -> Result<bool, Error> {
         let ttl = self.wanted.as_ref().map(|value| value.ends_ms.map_or(Ttl::Remove, Ttl::EndsAt));
         let options = WriteOptions { condition: Some(condition), if_present: false, ttl };
         is_found(match &self.wanted {
             Some(value) => nodes.put(self.key.as_bytes(), value.bytes.clone(), options),
-            None => nodes.write(Method::Post, self.target("/delete"), None, options),
+            None => nodes.delete(self.key.as_bytes(), options),
         })
-    }
-
-    fn target(&self, path: &str) -> String {
-        let mut target = path.to_owned();
-        put_parameter(&mut target, "key", self.key.as_bytes());
-        target
     }
 }
 
 /// Returns false if a request has found no value, or not the state that its condition names.
-fn is_found<T>(result: Result<T, StartError>) -> Result<bool, StartError> {
+fn is_found<T>(result: Result<T, Error>) -> Result<bool, Error> {
     match result {
-        Err(failure) if failure.exit == NOT_FOUND => Ok(false),
+        Err(Error { kind: Kind::NotFound | Kind::ConditionFailed, .. }) => Ok(false),
         result => result.map(|_| true),
     }
 }

@@ -7,8 +7,8 @@ mod snapshot;
 
 use self::change::{Change, Outcome};
 use self::snapshot::{Snapshot, client_at};
-use super::nodes::Nodes;
-use super::options::{CommonOptions, Range};
+use super::failure::prepend_hint;
+use super::pages::Range;
 use super::progress::Progress;
 use super::{NOT_FOUND, print};
 use crate::base::history::read_time::{ReadTime, show_read_time};
@@ -16,6 +16,7 @@ use crate::base::limits::{REVERT_CONNECTIONS, REVERT_ROUND_BYTES, REVERT_ROUND_K
 use crate::base::quote::escape_invisible;
 use crate::base::version::Version;
 use crate::cli::StartError;
+use crate::remote::client::{Client, Options};
 use crate::rt::threaded::threads;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -27,12 +28,12 @@ pub(super) struct Revert {
 }
 
 struct Run<'a> {
-    options: &'a CommonOptions,
+    options: &'a Options,
     past: Snapshot,
     present: Snapshot,
     until: Option<Version>,
     is_dry_run: bool,
-    writers: Vec<Nodes>,
+    writers: Vec<Client>,
     counts: Counts,
     progress: Progress,
 }
@@ -46,7 +47,7 @@ struct Counts {
     conflicts: u64,
 }
 
-pub(super) fn revert(revert: &Revert, options: &CommonOptions) -> Result<(), StartError> {
+pub(super) fn revert(revert: &Revert, options: &Options) -> Result<(), StartError> {
     let open = |time| Snapshot::open(&revert.range, time, options);
     let past = open(revert.to)?;
     let until = revert.until.map(open).transpose()?.map(|snapshot| snapshot.at);
@@ -69,7 +70,7 @@ pub(super) fn revert(revert: &Revert, options: &CommonOptions) -> Result<(), Sta
     let mut run = Run { options, past, present, until, is_dry_run, writers: Vec::new(), counts, progress };
     let result = run.revert_all();
     run.progress.note(&run.counts.summary(is_dry_run));
-    result.map_err(|failure| StartError { hint: format!("repeat it with {times}; {}", failure.hint), ..failure })?;
+    result.map_err(|failure| prepend_hint(&format!("repeat it with {times}"), failure))?;
     if run.counts.conflicts > 0 {
         let error = "the keys in conflict were written meanwhile, and have not been reverted";
         let hint = format!("to revert them too, repeat it with {times}");
@@ -120,7 +121,7 @@ impl Run<'_> {
         while self.writers.len() < shares.len() {
             self.writers.push(client_at(ReadTime::Fixed(self.present.at), self.options)?);
         }
-        let apply_share = |(nodes, share): (&mut Nodes, &[Change])| {
+        let apply_share = |(nodes, share): (&mut Client, &[Change])| {
             let mut outcomes = Vec::new();
             for change in share {
                 match change.apply(nodes, self.until, self.is_dry_run) {
@@ -136,7 +137,7 @@ impl Run<'_> {
             share.iter().zip(outcomes).try_for_each(|(change, outcome)| self.report(&change.key, outcome))?;
             failures.extend(failure);
         }
-        failures.into_iter().max_by_key(|failure| failure.exit).map_or(Ok(()), Err)
+        failures.into_iter().max_by_key(|failure| failure.kind).map_or(Ok(()), |worst| Err(worst.into()))
     }
 
     /// Counts an outcome, and lists the key unless it has been written.

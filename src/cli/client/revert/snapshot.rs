@@ -6,9 +6,8 @@ use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{self, Expiry, ExportLine};
-use crate::cli::client::nodes::Nodes;
-use crate::cli::client::options::{CommonOptions, Range};
-use crate::cli::client::pages::{Pages, fix_time, malformed_page};
+use crate::cli::client::pages::{Pages, Range, fix_time, malformed_page};
+use crate::remote::client::{Client, Options};
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Value {
@@ -24,18 +23,18 @@ pub(super) struct Row {
 
 pub(super) struct Snapshot {
     pub at: Version,
-    nodes: Nodes,
+    nodes: Client,
     pages: Pages,
     rows: VecDeque<Row>,
 }
 
 /// Returns a client whose reads show this time.
-pub(super) fn client_at(time: ReadTime, options: &CommonOptions) -> Result<Nodes, StartError> {
-    Ok(Nodes::new(CommonOptions { as_of: Some(time), ..options.clone() })?.for_bulk())
+pub(super) fn client_at(time: ReadTime, options: &Options) -> Result<Client, StartError> {
+    Ok(Client::from_settings(Options { as_of: Some(time), ..options.clone() })?.for_bulk())
 }
 
 impl Snapshot {
-    pub(super) fn open(range: &Range, time: ReadTime, options: &CommonOptions) -> Result<Snapshot, StartError> {
+    pub(super) fn open(range: &Range, time: ReadTime, options: &Options) -> Result<Snapshot, StartError> {
         let mut nodes = client_at(time, options)?;
         let at = fix_time(&mut nodes, range)?;
         Ok(Snapshot { at, nodes, pages: Pages::new(range, None, false), rows: VecDeque::new() })
@@ -61,8 +60,7 @@ fn parse_row(line: &str) -> Option<Row> {
     let Ok(ExportLine::Row(row)) = ndjson::parse(line.as_bytes()) else {
         return None;
     };
-    let (_, version) = line.strip_suffix("\"}")?.rsplit_once("\"version\":\"")?;
     let ends_ms = if let Expiry::At(ends_ms) = row.expiry { Some(ends_ms) } else { None };
     let value = Value { bytes: row.value?, ends_ms };
-    Some(Row { key: row.key, value, version: Version::parse(version.as_bytes())? })
+    Some(Row { key: row.key, value, version: Version::parse(row.version?.as_str()?.as_bytes())? })
 }

@@ -7,9 +7,6 @@ use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::shared::backup_files::{BackupPart, BackupRequest, HoldStep, Holder};
 
-/// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
-pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
-
 /// The keys of an operation.
 #[derive(Clone, Copy)]
 pub(in crate::node::api) enum Subject<'o> {
@@ -167,7 +164,7 @@ pub(super) fn deletes_at(op: &Op<'_>, at: usize) -> bool {
 /// Returns the prefix that a batch claims to delete, if it indeed only deletes keys with that prefix.
 fn deleted_prefix<'i>(items: &'i [BatchItem<'_>], header_fields: &[u8]) -> Option<&'i [u8]> {
     let first = items.first().filter(|item| item.content == Content::Deleted)?;
-    let length = fields::values(header_fields, PREFIX_LENGTH_FIELD).next()?;
+    let length = fields::values(header_fields, fields::PREFIX_LENGTH_FIELD).next()?;
     let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
     let prefix = first.key.as_bytes().get(..length)?;
     let is_inside = |item: &BatchItem<'_>| item.content == Content::Deleted && item.key.as_bytes().starts_with(prefix);

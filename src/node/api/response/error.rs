@@ -11,6 +11,7 @@ use crate::base::quote::quoted;
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
+use crate::http::BACKUP_BUSY_TEXT;
 use crate::http::query::BadPercent;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::auth::scope::OutsideScope;
@@ -473,7 +474,7 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
         BackupError::NotHeld => "transactions were not held for this backup all the time".into(),
         BackupError::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
         BackupError::InUse => "a node has been started on this backup, so it is left alone".into(),
-        BackupError::Busy => BackupError::BUSY_TEXT.into(),
+        BackupError::Busy => BACKUP_BUSY_TEXT.into(),
         BackupError::Full(why) | BackupError::Failed(why) => why.into(),
     };
     match error {

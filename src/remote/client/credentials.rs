@@ -1,16 +1,16 @@
 //! The token that a command sends, and the certificate authorities that it trusts. Their files may be replaced while
 //! the command runs.
 
-use crate::cli::StartError;
-use crate::cli::config::{tls, tokens};
+use std::sync::Arc;
+
 use crate::remote::Request;
 
+/// Reads the files again. It returns `None` if they are unusable, and else the `Authorization` header, if any.
+type Reread = Arc<dyn Fn() -> Option<Option<String>> + Send + Sync>;
+
 #[derive(Clone)]
-pub(super) struct Credentials {
-    /// The URLs for which the certificate authorities are loaded.
-    urls: Vec<String>,
-    /// Whether `ADMIN_TOKEN` is preferred.
-    is_admin: bool,
+pub(crate) struct Credentials {
+    reread: Reread,
     /// The value of the `Authorization` header.
     authorization: Option<String>,
     /// The header value before the last token change. A node that has not yet reloaded its token file still expects it.
@@ -18,34 +18,15 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn read(urls: &[String]) -> Result<Credentials, StartError> {
-        tls::install_trust(urls)?;
-        Ok(Credentials {
-            urls: urls.to_vec(),
-            is_admin: false,
-            authorization: tokens::client_authorization()?,
-            previous: None,
-        })
-    }
-
-    /// Prefers the admin token, if one is configured.
-    pub(super) fn for_admin(mut self) -> Result<Credentials, StartError> {
-        self.is_admin = true;
-        self.authorization = self.read_token()?;
-        Ok(self)
-    }
-
-    fn read_token(&self) -> Result<Option<String>, StartError> {
-        let admin = if self.is_admin { tokens::admin_authorization()? } else { None };
-        Ok(admin.or(tokens::client_authorization()?))
+    pub(crate) fn new(authorization: Option<String>, reread: Reread) -> Credentials {
+        Credentials { reread, authorization, previous: None }
     }
 
     /// Reloads the files, and returns true if the token has changed. An unusable file may be in the middle of being
     /// replaced, so its previous content stays in use.
     pub(super) fn reload(&mut self) -> bool {
-        tls::install_trust(&self.urls).unwrap_or_default();
-        match self.read_token() {
-            Ok(token) if token != self.authorization => {
+        match (self.reread)() {
+            Some(token) if token != self.authorization => {
                 self.previous = std::mem::replace(&mut self.authorization, token);
                 true
             }

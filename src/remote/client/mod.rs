@@ -1,27 +1,28 @@
 //! Sends a command's requests to a list of nodes, with failover and retries. The first node that answers gets all
 //! further requests.
 
+mod credentials;
+mod error;
+mod options;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::credentials::Credentials;
-use super::options::{CommonOptions, Ttl, WriteOptions};
-use super::response::{
-    RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over, no_response_error,
-};
-use super::{NOT_FOUND, UNKNOWN, not_done};
+pub(crate) use self::credentials::Credentials;
+pub(crate) use self::error::{Cause, Error, Kind, RequestKind};
+use self::error::{is_declined, is_from_node, may_fail_over};
+pub(crate) use self::options::{Options, Ttl, WriteOptions};
 use crate::base::condition::Condition;
 use crate::base::history::read_time::ReadTime;
 use crate::base::limits::WATCH_HEARTBEAT;
 use crate::base::version::Version;
-use crate::cli::StartError;
-use crate::cli::config::local_node;
 use crate::http::client::put_query_value;
+use crate::http::fields::PREFIX_LENGTH_FIELD;
 use crate::http::request::Method;
-use crate::node::api::monitor::subject::PREFIX_LENGTH_FIELD;
 use crate::remote::connection::{ClientError, Connection, LastFields, Response};
 use crate::remote::{Request, Server, resolve};
 use crate::rt::linux::random_u64;
@@ -32,81 +33,51 @@ use crate::rt::tls::is_tls_failure;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-const LOCAL_QUORUM_HINT: &str = "this node's zone still serves -consistency local_quorum, at which the zones may \
-    miss each other's latest writes";
-
 /// An HTTP client with one connection, which fails over between the nodes of a list.
-pub(super) struct Nodes {
-    options: CommonOptions,
+pub(crate) struct Client {
+    options: Options,
     /// The index of the node that gets the next request.
     node_index: usize,
     /// The address at which the current node has answered.
     server: Option<Server>,
     connection: Connection,
-    /// See [`Nodes::for_bulk`].
+    /// See [`Client::for_bulk`].
     is_bulk: bool,
     /// True once any node has answered.
     has_reached_node: bool,
     credentials: Credentials,
 }
 
-impl Nodes {
-    pub(super) fn new(options: CommonOptions) -> Result<Nodes, StartError> {
-        let options = with_default_nodes(options)?;
-        let credentials = Credentials::read(&options.nodes)?;
-        Nodes::with_credentials(options, credentials)
-    }
-
-    /// Returns a client that continues with the credentials of an earlier one. `options` must name the nodes.
-    pub(super) fn with_credentials(options: CommonOptions, credentials: Credentials) -> Result<Nodes, StartError> {
-        let connection = Connection::new(Clock::start());
-        Ok(Nodes {
+impl Client {
+    pub(crate) fn new(options: Options, credentials: Credentials) -> io::Result<Client> {
+        debug_assert!(!options.nodes.is_empty(), "a client needs a node");
+        let connection = Connection::new(Clock::start())?;
+        Ok(Client {
             credentials,
             options,
             is_bulk: false,
             has_reached_node: false,
             node_index: 0,
             server: None,
-            connection: connection.map_err(|error| not_done(StartError::new(error.to_string(), "ulimit -n")))?,
+            connection,
         })
     }
 
-    pub(super) fn into_credentials(self) -> Credentials {
+    pub(crate) fn into_credentials(self) -> Credentials {
         self.credentials
     }
 
-    /// Returns a separate client for each node. These clients do not fail over.
-    pub(super) fn per_node(options: CommonOptions) -> Result<Vec<Nodes>, StartError> {
-        let options = with_default_nodes(options)?;
-        options.nodes.iter().map(|url| Nodes::for_node(&options, url)).collect()
-    }
-
-    /// Returns a client that contacts only `url`, which need not be one of the nodes in `options`.
-    pub(super) fn for_node(options: &CommonOptions, url: &str) -> Result<Nodes, StartError> {
-        let mut nodes = Nodes::new(CommonOptions { nodes: vec![url.to_owned()], ..options.clone() })?;
-        if options.nodes.iter().any(|named| named == url) {
-            nodes.credentials = Credentials::read(&options.nodes)?;
-        }
-        Ok(nodes)
-    }
-
-    /// Returns the common options. If the command line names no nodes, the nodes come from the settings.
-    pub(super) fn options(&self) -> &CommonOptions {
+    pub(crate) fn options(&self) -> &Options {
         &self.options
     }
 
-    /// True once any node has answered.
-    pub(super) fn has_reached_node(&self) -> bool {
-        self.has_reached_node
-    }
-
     /// Returns the node that answered last, which also gets the next request.
-    pub(super) fn current(&self) -> &str {
+    pub(crate) fn current(&self) -> &str {
         &self.options.nodes[self.node_index]
     }
 
     /// Returns the response to `GET /cluster`, preferring a node that is a member.
-    pub(super) fn cluster_status(&mut self) -> Result<Value, StartError> {
+    pub(crate) fn cluster_status(&mut self) -> Result<Value, Error> {
         let mut tries_left = self.options.nodes.len();
         loop {
             let response = self.call(Request::new(Method::Get, "/cluster"), RequestKind::Read)?;
@@ -120,20 +91,18 @@ impl Nodes {
     }
 
     /// Sends a GET and passes the response body, which may have any length, to `take` in chunks.
-    pub(super) fn download(
+    pub(crate) fn download<E: From<Error>>(
         &mut self,
         target: String,
-        take: &mut dyn FnMut(&[u8]) -> Result<(), StartError>,
-    ) -> Result<(), StartError> {
+        take: &mut dyn FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
         self.connection.close();
         self.connection.stream_download();
         take(&self.call(Request::new(Method::Get, target), RequestKind::Read)?.body)?;
         while self.connection.is_mid_response() {
             let piece = self.connection.more_lines(self.options.timeout).map_err(|error| {
-                not_done(StartError::new(
-                    format!("the download from {} broke off: {error}", self.current()),
-                    "kvstore status shows the state of the nodes",
-                ))
+                let message = format!("the download from {} broke off: {error}", self.current());
+                Error::new(Kind::NotDone, Cause::NoAnswer(error), message)
             })?;
             take(&piece)?;
         }
@@ -142,17 +111,12 @@ impl Nodes {
 
     /// Configures the client for an operation on all data. Requests use a majority of the replicas unless the command
     /// line says otherwise, and transient failures are retried until the timeout has passed.
-    pub(super) fn for_bulk(self) -> Nodes {
-        Nodes { is_bulk: true, ..self }
-    }
-
-    /// Makes the client send the admin token, if one is configured.
-    pub(super) fn for_admin(self) -> Result<Nodes, StartError> {
-        Ok(Nodes { credentials: self.credentials.for_admin()?, ..self })
+    pub(crate) fn for_bulk(self) -> Client {
+        Client { is_bulk: true, ..self }
     }
 
     /// Adds nodes to fail over to. If `should_switch` is true, also switches to the next node.
-    pub(super) fn add_nodes(&mut self, names: impl Iterator<Item = String>, should_switch: bool) {
+    pub(crate) fn add_nodes(&mut self, names: impl Iterator<Item = String>, should_switch: bool) {
         for name in names {
             if !self.options.nodes.contains(&name) {
                 self.options.nodes.push(name);
@@ -164,35 +128,29 @@ impl Nodes {
     }
 
     /// Sleeps for `pause`. An error only ends the sleep early.
-    pub(super) fn sleep(&mut self, pause: Duration) {
+    pub(crate) fn sleep(&mut self, pause: Duration) {
         self.connection.wait_idle(pause).unwrap_or_default();
     }
 
-    /// Sends a request without retries, and returns the node that answered and its response, whatever the status.
-    pub(super) fn request_once(&mut self, request: Request) -> Result<(&str, Response), StartError> {
-        let kind = if request.method == Method::Get { RequestKind::Read } else { RequestKind::Write };
-        let response =
-            self.send_with_failover(&mut accepting_json(request), kind, &mut false).map_err(|failure| match failure
-                .exit
-            {
-                UNKNOWN => StartError::new(
-                    failure.error,
-                    "the request may or may not have taken effect; kvstore cluster shows whether it has",
-                ),
-                _ => failure,
-            })?;
-        Ok((&self.options.nodes[self.node_index], response))
+    /// Sends a request without retries, and returns the response, whatever its status.
+    pub(crate) fn send_once(&mut self, request: Request, kind: RequestKind) -> Result<Response, Error> {
+        self.send_with_failover(&mut accepting_json(request), kind, &mut false)
     }
 
-    /// Sends a request without retries, and returns the response, whatever its status. The failure has the exit code
-    /// `UNKNOWN` if the request was sent.
-    pub(super) fn send_once(&mut self, request: Request) -> Result<Response, StartError> {
-        self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
+    /// Sends a request without a body, and decodes the response.
+    pub(crate) fn json<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        target: &str,
+        kind: RequestKind,
+    ) -> Result<T, Error> {
+        let response = self.call(Request::new(method, target), kind)?;
+        serde_json::from_slice(&response.body).map_err(|_| Error::malformed(&format!("{}{target}", self.current())))
     }
 
     /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version. With
     /// `-as-of`, the first read fixes the time of all later ones.
-    pub(super) fn read(&mut self, mut target: String, after: Option<&str>) -> Result<Response, StartError> {
+    pub(crate) fn read(&mut self, mut target: String, after: Option<&str>) -> Result<Response, Error> {
         if let Some(time) = self.options.as_of {
             put_parameter(&mut target, "at", time.to_string().as_bytes());
         }
@@ -206,33 +164,31 @@ impl Nodes {
     }
 
     /// Returns the time that the last read of the past has shown.
-    pub(super) fn read_time(&self) -> Result<Version, StartError> {
-        let missing = || not_done(StartError::new("the response names no time", "a proxy must pass on X-KV-At"));
-        self.last_fields().read_time.ok_or_else(missing)
+    pub(crate) fn read_time(&self) -> Result<Version, Error> {
+        self.last_fields().read_time.ok_or_else(|| Error::malformed("a read of the past"))
     }
 
-    pub(super) fn last_fields(&self) -> &LastFields {
+    pub(crate) fn last_fields(&self) -> &LastFields {
         &self.connection.last_fields
     }
 
-    pub(super) fn put(
-        &mut self,
-        key: &[u8],
-        value: Vec<u8>,
-        write_options: WriteOptions,
-    ) -> Result<Response, StartError> {
+    pub(crate) fn put(&mut self, key: &[u8], value: Vec<u8>, write_options: WriteOptions) -> Result<Response, Error> {
         let mut target = "/kv/".to_owned();
         put_query_value(&mut target, key);
         self.write(Method::Put, target, Some(value), write_options)
     }
 
-    pub(super) fn write(
+    pub(crate) fn delete(&mut self, key: &[u8], write_options: WriteOptions) -> Result<Response, Error> {
+        self.write(Method::Post, key_target("/delete", key), None, write_options)
+    }
+
+    pub(crate) fn write(
         &mut self,
         method: Method,
         mut target: String,
         body: Option<Vec<u8>>,
         write_options: WriteOptions,
-    ) -> Result<Response, StartError> {
+    ) -> Result<Response, Error> {
         if let Some(ttl) = write_options.ttl {
             let (name, value) = match ttl {
                 Ttl::After(ttl) => ("ttl", format_ttl(ttl)),
@@ -256,18 +212,12 @@ impl Nodes {
         self.call(request.with("Idempotency-Key", idempotency_key.as_deref()), kind)
     }
 
-    /// Sends a write without a body and without retries, and returns the response, whatever its status.
-    pub(super) fn post_unchecked(&mut self, target: String) -> Result<Response, StartError> {
-        let request = Request::new(Method::Post, self.with_consistency(target, "w", self.options.w));
-        self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
-    }
-
     /// Sends the items of a batch, if there are any. If they delete the keys of a prefix, the node logs that.
-    pub(super) fn batch(
+    pub(crate) fn batch(
         &mut self,
         items: &[impl serde::Serialize],
         deleted_prefix: Option<&[u8]>,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), Error> {
         if items.is_empty() {
             return Ok(());
         }
@@ -292,39 +242,37 @@ impl Nodes {
     }
 
     /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
-    pub(super) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, StartError> {
+    pub(crate) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, Error> {
         let mut request = accepting_json(request);
         let clock = Clock::start();
         let mut pause = BACKOFF_MIN;
         let mut deadline = None;
         let mut may_be_applied = false;
         loop {
-            let received = self.send_with_failover(&mut request, kind, &mut may_be_applied);
-            let is_transient = match &received {
-                Ok(response) => matches!(response.status, 502..=504),
-                // If no node has ever answered, the address is probably wrong, so the request is not retried.
-                Err(_) => self.has_reached_node || may_be_applied,
+            let mut error = match self.send_with_failover(&mut request, kind, &mut may_be_applied) {
+                Ok(response) if response.status == 200 && is_from_node(&response) => return Ok(response),
+                Ok(response) => Error::of_response(&response, kind, self.current()),
+                Err(error) => error,
             };
-            let is_refused = received.is_ok();
-            let failure = match received
-                .and_then(|response| check_response(response, kind, &self.options.nodes[self.node_index]))
-            {
-                Ok(response) => return Ok(response),
-                Err(failure) => failure,
-            };
+            let is_unavailable = matches!(error.status(), Some(502..=504));
+            // If no node has ever answered, the address is probably wrong, so the request is not retried.
+            let is_transient = is_unavailable || error.status().is_none() && (self.has_reached_node || may_be_applied);
+            // The time for retries begins at the first failure, which may itself have been a timeout.
             let deadline = *deadline.get_or_insert(clock.now() + self.options.timeout);
             if !self.is_bulk || !is_transient || clock.now() >= deadline {
-                // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
-                let is_conclusive = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
-                let mut failure =
-                    if may_be_applied && !is_conclusive { after_unknown_outcome(failure) } else { failure };
-                if self.is_bulk && is_refused && is_transient && self.would_local_quorum_serve(&request) {
-                    failure.hint = format!("{LOCAL_QUORUM_HINT}; {}", failure.hint);
+                // An earlier attempt may even be what made the condition false. A bulk import, however, only needs to
+                // know that the key exists, not whether its own attempt wrote it.
+                let is_conclusive = error.kind == Kind::Unknown || self.is_bulk && error.kind != Kind::NotDone;
+                if may_be_applied && !is_conclusive {
+                    error.kind = Kind::Unknown;
+                    error.message.insert_str(0, "an attempt has an unknown outcome, and then: ");
                 }
-                return Err(failure);
+                error.would_local_quorum_serve = self.is_bulk && is_unavailable && self.is_zone_enough(&request);
+                return Err(error);
             }
-            may_be_applied |= failure.exit == UNKNOWN;
-            if is_refused {
+            may_be_applied |= error.kind == Kind::Unknown;
+            // The failover has already left a silent node, but stays at one that has answered.
+            if is_unavailable {
                 self.switch_to_next();
             }
             self.sleep(pause);
@@ -333,7 +281,7 @@ impl Nodes {
     }
 
     /// True if members are down, and the node's zone could still serve `request` with `local_quorum`.
-    fn would_local_quorum_serve(&mut self, request: &Request) -> bool {
+    fn is_zone_enough(&mut self, request: &Request) -> bool {
         // A conditional write and a read of the past always need a majority of all replicas.
         let mut parameters = request.target.split(['?', '&']).skip(1);
         if self.options.as_of.is_some()
@@ -341,7 +289,7 @@ impl Nodes {
         {
             return false;
         }
-        let Ok((_, response)) = self.request_once(Request::new(Method::Get, "/cluster")) else {
+        let Ok(response) = self.send_once(Request::new(Method::Get, "/cluster"), RequestKind::Read) else {
             return false;
         };
         let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -350,18 +298,14 @@ impl Nodes {
     }
 
     /// Requests an endless response stream, and returns its first lines.
-    pub(super) fn open_stream(&mut self, target: String) -> Result<Vec<u8>, StartError> {
+    pub(crate) fn open_stream(&mut self, target: String) -> Result<Vec<u8>, Error> {
         self.connection.stream();
         Ok(self.call(Request::new(Method::Get, target), RequestKind::Read)?.body)
     }
 
-    /// Like [`Nodes::open_stream`], but retries until a node answers, however long that takes. `report` is called once
+    /// Like [`Client::open_stream`], but retries until a node answers, however long that takes. `report` is called once
     /// for each distinct failure.
-    pub(super) fn reopen_stream(
-        &mut self,
-        target: String,
-        report: impl Fn(&StartError),
-    ) -> Result<Vec<u8>, StartError> {
+    pub(crate) fn reopen_stream(&mut self, target: String, report: impl Fn(Error)) -> Result<Vec<u8>, Error> {
         let mut request = accepting_json(Request::new(Method::Get, target));
         let mut pause = BACKOFF_MIN;
         let mut reported = BTreeSet::new();
@@ -371,30 +315,28 @@ impl Nodes {
             pause = BACKOFF_MAX.min(pause * 2);
             // The nodes are tried one at a time, so that each node's failure is reported.
             let node = self.current().to_owned();
-            let failure = match self.send_authorized(&node, &mut request) {
-                Ok(response) => {
-                    let is_transient = matches!(response.status, 429 | 502..=504);
-                    match check_response(response, RequestKind::Read, &node) {
-                        Err(failure) if is_transient => failure,
-                        checked => return Ok(checked?.body),
-                    }
-                }
-                Err(client_error) => no_response_error(&client_error, RequestKind::Read, &node),
+            let error = match self.send_authorized(&node, &mut request) {
+                Ok(response) if response.status == 200 && is_from_node(&response) => return Ok(response.body),
+                Ok(response) => Error::of_response(&response, RequestKind::Read, &node),
+                Err(failure) => Error::no_answer(failure, RequestKind::Read, &node),
             };
-            if reported.insert(failure.error.clone()) {
-                report(&failure);
+            if !matches!(error.status(), None | Some(429 | 502..=504)) {
+                return Err(error);
+            }
+            if reported.insert(error.message.clone()) {
+                report(error);
             }
             self.switch_to_next();
         }
     }
 
     /// Returns the next lines of the open stream, or the reason why it has ended.
-    pub(super) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
+    pub(crate) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
         let lines = self.connection.more_lines(WATCH_HEARTBEAT + self.options.timeout);
         lines.map_err(|error| format!("{}: {error}", self.options.nodes[self.node_index]))
     }
 
-    pub(super) fn switch_to_next(&mut self) {
+    pub(crate) fn switch_to_next(&mut self) {
         self.server = None;
         self.node_index = (self.node_index + 1) % self.options.nodes.len();
     }
@@ -406,7 +348,7 @@ impl Nodes {
         request: &mut Request,
         kind: RequestKind,
         may_be_applied: &mut bool,
-    ) -> Result<Response, StartError> {
+    ) -> Result<Response, Error> {
         let mut tried = Vec::new();
         let mut declined = None;
         loop {
@@ -417,6 +359,7 @@ impl Nodes {
             let client_error = match outcome {
                 Ok(response) if is_last || !is_declined(&response, kind) => return Ok(response),
                 Ok(response) => {
+                    // The refusal is kept, in case all later nodes are silent.
                     declined = Some((self.node_index, response));
                     self.switch_to_next();
                     continue;
@@ -429,7 +372,7 @@ impl Nodes {
                 // One node's 503 is more informative than another's silence, unless the silent node may have applied
                 // the write.
                 let Some((node_index, response)) = declined.filter(|_| !*may_be_applied) else {
-                    return Err(no_response_error(&client_error, kind, &tried.join(", ")));
+                    return Err(Error::no_answer(client_error, kind, &tried.join(", ")));
                 };
                 self.node_index = node_index;
                 return Ok(response);
@@ -474,6 +417,7 @@ impl Nodes {
                     self.has_reached_node = true;
                     return Ok(response);
                 }
+                // Another address would repeat a request that was sent, or hide what is wrong with a certificate.
                 Err(client_error) if client_error.sent || is_tls_failure(&client_error.error) => {
                     return Err(client_error);
                 }
@@ -488,22 +432,21 @@ fn accepting_json(request: Request) -> Request {
     request.with("Accept", Some("application/json"))
 }
 
-pub(super) fn format_ttl(ttl: Duration) -> String {
+pub(crate) fn format_ttl(ttl: Duration) -> String {
     format!("{}ms", ttl.as_millis())
 }
 
 /// Appends a percent-encoded query parameter to a request target.
-pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
+pub(crate) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
     target.push(if target.contains('?') { '&' } else { '?' });
     target.push_str(name);
     target.push('=');
     put_query_value(target, value);
 }
 
-/// Fills in the nodes from the settings (`KVSTORE_URL`, or else the local node) if the command line names none.
-fn with_default_nodes(mut options: CommonOptions) -> Result<CommonOptions, StartError> {
-    if options.nodes.is_empty() {
-        options.nodes = local_node::default_nodes()?;
-    }
-    Ok(options)
+/// Returns the request target for one key at `path`.
+pub(crate) fn key_target(path: &str, key: &[u8]) -> String {
+    let mut target = path.to_owned();
+    put_parameter(&mut target, "key", key);
+    target
 }

@@ -1,4 +1,4 @@
-//! Pure. The options that several client commands share, as their command lines set them.
+//! Pure. The options of a client, and of one write.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use crate::base::history::read_time::ReadTime;
 
 /// The optional condition and TTL of a write to one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct WriteOptions {
-    pub(super) condition: Option<Condition>,
+pub(crate) struct WriteOptions {
+    pub(crate) condition: Option<Condition>,
     /// True for `present,VERSION`. `condition` then names the version.
-    pub(super) if_present: bool,
-    pub(super) ttl: Option<Ttl>,
+    pub(crate) if_present: bool,
+    pub(crate) ttl: Option<Ttl>,
 }
 
 /// What a write does with the key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ttl {
+pub(crate) enum Ttl {
     After(Duration),
     /// An absolute time, in milliseconds since 1970.
     EndsAt(u64),
@@ -24,29 +24,21 @@ pub(super) enum Ttl {
     Remove,
 }
 
-/// The keys that a scan reads. An empty field sets no bound.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Range {
-    pub(super) prefix: Vec<u8>,
-    pub(super) start: Vec<u8>,
-    pub(super) end: Vec<u8>,
-    /// Scan in descending order.
-    pub(super) reverse: bool,
-}
-
 /// The options that all client commands share.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CommonOptions {
+pub(crate) struct Options {
     /// The `host:port` of each node, or empty if the command line names none.
-    pub(super) nodes: Vec<String>,
+    pub(crate) nodes: Vec<String>,
     /// The number of replicas that must store a write. `None` selects the default.
-    pub(super) w: Option<u8>,
+    pub(crate) w: Option<u8>,
     /// The number of replicas that must answer a read. `None` selects the default.
-    pub(super) r: Option<u8>,
+    pub(crate) r: Option<u8>,
     /// The name of the consistency level, which is given instead of `w` and `r`.
-    pub(super) consistency: Option<String>,
+    pub(crate) consistency: Option<String>,
     /// The time of all reads, or `None` for the present.
-    pub(super) as_of: Option<ReadTime>,
-    pub(super) timeout: Duration,
-    pub(super) quiet: bool,
+    pub(crate) as_of: Option<ReadTime>,
+    pub(crate) timeout: Duration,
+    /// Send the admin token, if one is configured.
+    pub(crate) is_admin: bool,
+    pub(crate) quiet: bool,
 }

@@ -1,0 +1,214 @@
+//! Pure. Maps a response, or the lack of one, to an error, and decides whether another node may be tried.
+
+use std::io::{self, ErrorKind};
+
+use serde_json::Value;
+
+use crate::http::BACKUP_BUSY_TEXT;
+use crate::remote::connection::{ClientError, Response};
+
+/// Whether a request can change data, which determines whether it is safe to send it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Read,
+    Write,
+    /// A write whose condition names a version. It is applied at most once, however often it is sent.
+    IdempotentWrite,
+}
+
+/// The failure of a request.
+#[derive(Debug)]
+pub(crate) struct Error {
+    pub kind: Kind,
+    pub cause: Cause,
+    /// The text for people, which names the node.
+    pub message: String,
+    /// The JSON body of the response, or null.
+    pub body: Box<Value>,
+    /// True if members are down, and the node's zone could serve the request with `local_quorum`.
+    pub would_local_quorum_serve: bool,
+}
+
+/// What a failed request has done. Of several failures, the greatest is the one to report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    NotFound,
+    /// A condition or a bound is false.
+    ConditionFailed,
+    /// The request was refused, or it got no answer and cannot have changed anything.
+    NotDone,
+    /// The write may or may not have been applied.
+    Unknown,
+}
+
+#[derive(Debug)]
+pub(crate) enum Cause {
+    /// A node has answered with this status.
+    Refused(u16),
+    /// Another server, such as a proxy, has answered with this status.
+    NotANode(u16),
+    NoAnswer(io::Error),
+    /// A successful response lacks something that a node sends.
+    Malformed,
+}
+
+impl Error {
+    pub(crate) fn new(kind: Kind, cause: Cause, message: String) -> Error {
+        Error { kind, cause, message, body: Box::default(), would_local_quorum_serve: false }
+    }
+
+    /// Returns the error for a response of `node` that is no success.
+    pub(crate) fn of_response(response: &Response, request: RequestKind, node: &str) -> Error {
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let status = response.status;
+        if !body["error"].is_string() && !is_from_node(response) {
+            // A proxy may have forwarded the write and then lost the response.
+            let may_be_applied = request != RequestKind::Read && !(400..500).contains(&status);
+            let kind = if may_be_applied { Kind::Unknown } else { Kind::NotDone };
+            let message = format!("{node} answers {status}, not as a node of kvstore");
+            return Error::new(kind, Cause::NotANode(status), message);
+        }
+        let text = String::from_utf8_lossy(&response.body);
+        let message = body["message"].as_str().unwrap_or(text.trim());
+        let (kind, message) = match body["error"].as_str() {
+            Some("not_found" | "no_such_backup") => (Kind::NotFound, message),
+            Some("unmatched" | "out_of_bounds") => (Kind::ConditionFailed, message),
+            // The node's message lists all endpoints.
+            Some("no_such_endpoint") => (Kind::NotDone, "no such endpoint"),
+            _ if body["outcome"] == "unknown" => (Kind::Unknown, message),
+            _ => (Kind::NotDone, message),
+        };
+        let message = format!("{node}: {message}");
+        Error { body: Box::new(body), ..Error::new(kind, Cause::Refused(status), message) }
+    }
+
+    /// Returns the error for a request that no node has answered. `nodes` lists the nodes that were tried.
+    pub(super) fn no_answer(failure: ClientError, request: RequestKind, nodes: &str) -> Error {
+        let kind = if failure.sent && request != RequestKind::Read { Kind::Unknown } else { Kind::NotDone };
+        let message = format!("no answer from {nodes}: {}", failure.error);
+        Error::new(kind, Cause::NoAnswer(failure.error), message)
+    }
+
+    pub(crate) fn malformed(request: &str) -> Error {
+        Error::new(Kind::NotDone, Cause::Malformed, format!("the response to {request} is malformed"))
+    }
+
+    /// Returns the node's error code (docs/errors.md), or an empty text if there is none.
+    pub(crate) fn code(&self) -> &str {
+        self.body["error"].as_str().unwrap_or_default()
+    }
+
+    pub(crate) fn status(&self) -> Option<u16> {
+        match self.cause {
+            Cause::Refused(status) | Cause::NotANode(status) => Some(status),
+            Cause::NoAnswer(_) | Cause::Malformed => None,
+        }
+    }
+
+    /// True for the errors with which an older node refuses a new endpoint or parameter, `ttl=keep`, a `ttl` below a
+    /// second, or `if=present,VERSION`. Released nodes tell the last three from bad values only by their text.
+    pub(crate) fn is_from_older_node(&self) -> bool {
+        matches!(self.code(), "no_such_endpoint" | "unknown_parameter")
+            || self.message.contains(": ttl is from 1 second")
+            || self.message.contains(": if is absent, present, any, or a version as")
+    }
+
+    /// True if a `ttl` was refused, as `none` is by nodes up to 0.9.0. They have no code for that.
+    pub(crate) fn is_ttl_refused(&self) -> bool {
+        self.message.contains("ttl is ")
+    }
+
+    pub(crate) fn is_busy_with_backup(&self) -> bool {
+        self.body["message"] == BACKUP_BUSY_TEXT
+    }
+}
+
+/// A server that is not kvstore may answer 200 to any request, so a success must be known to come from a node.
+pub(super) fn is_from_node(response: &Response) -> bool {
+    response.ours || response.version.is_some()
+}
+
+/// True if the response is a `503` after which another node may be tried: the request is a read, or it was certainly
+/// not applied.
+pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
+    if response.status != 503 {
+        return false;
+    }
+    let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let is_from_node = response.ours || json["error"].is_string();
+    let is_partly_done = !json["failed_items"].is_null() || json["deleted"].as_u64() > Some(0);
+    kind == RequestKind::Read || is_from_node && json["outcome"] != "unknown" && !is_partly_done
+}
+
+/// True if the request may be sent to another node after this connection error.
+pub(super) fn may_fail_over(client_error: &ClientError, kind: RequestKind) -> bool {
+    // A node that ends resets the connections that it has not yet accepted, and closes those in a TLS handshake.
+    let is_gone = matches!(
+        client_error.error.kind(),
+        ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
+    );
+    kind != RequestKind::Write || !client_error.sent && is_gone
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(status: u16, ours: bool, body: &str, kind: RequestKind) -> Error {
+        Error::of_response(&Response { status, version: None, ours, next: None, body: body.into() }, kind, "a:1")
+    }
+
+    #[test]
+    fn a_write_is_reported_as_not_done_only_if_that_is_certain() {
+        let error_body =
+            |code: &str, outcome: &str| format!(r#"{{"error":"{code}","message":"m","outcome":"{outcome}"}}"#);
+        let read = RequestKind::Read;
+        let write = RequestKind::Write;
+        for (status, ours, body, kind, want) in [
+            (404, true, error_body("not_found", ""), read, Kind::NotFound),
+            (503, true, error_body("unavailable", "not_applied"), write, Kind::NotDone),
+            (503, true, error_body("uncertain", "unknown"), write, Kind::Unknown),
+            // A proxy has removed the `Server` header.
+            (503, false, error_body("uncertain", "unknown"), write, Kind::Unknown),
+            (503, true, "too many connections".to_owned(), write, Kind::NotDone),
+            (200, false, "<html>".to_owned(), write, Kind::Unknown),
+            (200, false, "<html>".to_owned(), read, Kind::NotDone),
+            (504, false, "<html>".to_owned(), write, Kind::Unknown),
+            (404, false, "<html>".to_owned(), write, Kind::NotDone),
+            (404, false, "<html>".to_owned(), read, Kind::NotDone),
+        ] {
+            assert_eq!(error(status, ours, &body, kind).kind, want, "{status} {body} {kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_that_an_older_node_does_not_know_is_recognised_and_gets_one_line() {
+        for (status, code, message) in [
+            (404, "no_such_endpoint", "no such endpoint; there are:\n  POST /put"),
+            (400, "bad_parameter", "ttl is from 1 second to 10 years"),
+        ] {
+            let body = serde_json::json!({"error": code, "message": message});
+            let error = error(status, true, &body.to_string(), RequestKind::Write);
+            assert_eq!(error.kind, Kind::NotDone);
+            assert!(error.is_from_older_node() && !error.message.contains('\n'), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn a_write_fails_over_only_if_the_node_was_gone_before_it_was_sent() {
+        for (sent, cause, fails_over, kind) in [
+            (false, ErrorKind::ConnectionRefused, true, Kind::NotDone),
+            (false, ErrorKind::TimedOut, false, Kind::NotDone),
+            (true, ErrorKind::ConnectionReset, false, Kind::Unknown),
+            (false, ErrorKind::ConnectionReset, true, Kind::NotDone),
+            (false, ErrorKind::BrokenPipe, true, Kind::NotDone),
+            (false, ErrorKind::UnexpectedEof, true, Kind::NotDone),
+        ] {
+            let failure = || ClientError { sent, error: cause.into() };
+            assert_eq!(may_fail_over(&failure(), RequestKind::Write), fails_over, "{cause:?}");
+            assert_eq!(Error::no_answer(failure(), RequestKind::Write, "a").kind, kind, "{cause:?}");
+            assert!(may_fail_over(&failure(), RequestKind::Read));
+            assert_eq!(Error::no_answer(failure(), RequestKind::Read, "a").kind, Kind::NotDone);
+        }
+    }
+}
