@@ -1,12 +1,14 @@
 //! The tests that start real processes. They mostly wait, so they are one program, in which they overlap.
 //!
-//! `process` starts, kills and stops nodes. `client` speaks just enough HTTP to check answers byte by byte, and shares
+//! `process` runs commands and nodes. `client` speaks just enough HTTP to check answers byte by byte, and shares
 //! no code with the server. Each node has a directory of its own below `target/tmp`, and a free port.
 
 #![expect(clippy::disallowed_methods, reason = "these tests use real processes, files and sockets")]
 
 #[path = "support/client.rs"]
 mod client;
+#[path = "support/nodes.rs"]
+mod nodes;
 #[path = "support/process.rs"]
 mod process;
 #[path = "support/seccomp.rs"]

@@ -5,23 +5,12 @@ mod member_down;
 mod restore;
 mod transactions;
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::process::{Node, command, scratch};
+use crate::process::{Node, Run, command, scratch};
 use crate::three_nodes::{ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until};
-
-/// Runs a command that must succeed, with the file `all` as its input if there is one.
-fn run(dir: &Path, line: &str) -> String {
-    let mut command = command(dir);
-    if let Ok(file) = File::open(dir.join("all")) {
-        command.stdin(file);
-    }
-    let output = command.args(line.split(' ')).output().expect("it starts");
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
-}
 
 /// Stops a node and replaces its data directory with a copy.
 fn replace_data_dir(cluster: &mut ThreeNodes, at: usize, copy: &Path) {
@@ -41,7 +30,7 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
             let count = || written.load(Ordering::SeqCst);
             wait_until("under load", || (count() > 50).then_some(()).ok_or_else(String::new));
             let before = count();
-            assert_eq!(run(dir, &format!("backup b {nodes}")).lines().count(), 3);
+            assert_eq!(command(dir).run(&format!("backup b {nodes}")).exits(0).out().lines().count(), 3);
             before
         });
         for n in (0..).take_while(|_| !backup.is_finished()) {
@@ -65,30 +54,30 @@ fn backups_restore_the_same_cluster_or_one_of_another_size() {
     let dir = scratch.path();
     let first = peer_list(&[cluster.port(0)]);
     let rows: String = (0..3000).map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n")).collect();
-    fs::write(dir.join("all"), &rows).expect("a scratch file");
-    run(dir, &format!("import -partial {first}"));
+    command(dir).input(&rows).run(&format!("import -partial {first}")).exits(0);
     let before = back_up(&cluster, dir);
-    let all = run(dir, "export -dir 0 -dir 1 -dir 2");
+    let all = command(dir).run("export -dir 0 -dir 1 -dir 2").exits(0).out();
     assert!((0..before).all(|n| all.contains(&format!("\"load{n}\""))));
-    run(dir, &format!("del -prefix k -url {first}"));
+    command(dir).run(&format!("del -prefix k -url {first}")).exits(0);
     (0..3).for_each(|at| replace_data_dir(&mut cluster, at, &dir.join(at.to_string())));
     (0..3).for_each(|at| cluster.start_node(at));
     cluster.wait_until_healthy();
-    assert!(run(dir, &format!("export {first}")) == all);
-    let want = run(dir, &format!("scan -r 2 -url {first}"));
+    assert!(command(dir).run(&format!("export {first}")).exits(0).out() == all);
+    let want = command(dir).run(&format!("scan -r 2 -url {first}")).exits(0).out();
     assert!(want.starts_with(&rows));
-    assert!(run(dir, &format!("scan -reverse -r 2 -url {first}")).lines().eq(want.lines().rev()));
+    assert!(
+        command(dir).run(&format!("scan -reverse -r 2 -url {first}")).exits(0).out().lines().eq(want.lines().rev())
+    );
     let several = get(cluster.node(1), "/mget?key=load0&key=none&key=load1&r=2").1;
     assert_eq!(several, "{\"load0\":\"v\",\"load1\":\"v\"}\n");
     drop(cluster);
-    fs::write(dir.join("all"), all).expect("a scratch file");
     for ports in [&ports::<1>()[..], &ports::<5>()] {
         let peers = peer_list(ports);
         let start = |port: &u16| start_member(dir, &port.to_string(), *port, &[], &["-cores", "1", "-peers", &peers]);
         let nodes: Vec<Node> = ports.iter().map(start).collect();
         nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
-        run(dir, &format!("import {peers}"));
-        assert!(run(dir, &format!("scan -r {} -url {peers}", ports.len().min(2))) == want);
+        command(dir).input(&all).run(&format!("import {peers}")).exits(0);
+        assert!(command(dir).run(&format!("scan -r {} -url {peers}", ports.len().min(2))).exits(0).out() == want);
     }
 }
 
@@ -100,10 +89,10 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
     let third = peer_list(&[cluster.port(2)]);
     back_up(&cluster, dir);
     put(cluster.node(0), "/put?w=3", "load0", "new");
-    run(dir, &format!("del -w 3 load1 -url {third}"));
-    run(dir, &format!("backup later {third}"));
+    command(dir).run(&format!("del -w 3 load1 -url {third}")).exits(0);
+    command(dir).run(&format!("backup later {third}")).exits(0);
     fs::rename(cluster.node(2).cwd.join("data/backups/later"), dir.join("later")).expect("it is there");
-    let merged = run(dir, "export -dir 0 -dir later -dir 1 -end load1");
+    let merged = command(dir).run("export -dir 0 -dir later -dir 1 -end load1").exits(0).out();
     assert!(merged.contains("\"new\"") && !merged.contains("load1"), "{merged}");
     replace_data_dir(&mut cluster, 2, &dir.join("2"));
     cluster.start_node(2);
@@ -130,5 +119,5 @@ fn paxos_promises_hide_no_row_from_an_offline_export() {
     let data = cluster.node(0).cwd.join("data");
     cluster.kill(0);
     fs::rename(data, scratch.path().join("data")).expect("one file system");
-    assert!(run(scratch.path(), "export -dir data").starts_with(r#"{"key":"k","value":"v","#));
+    assert!(command(scratch.path()).run("export -dir data").exits(0).out().starts_with(r#"{"key":"k","value":"v","#));
 }

@@ -6,24 +6,23 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::process::{Node, command, has_room_for_history, output, scratch};
+use crate::process::{Node, Run, command, has_room_for_history, output, scratch};
 use crate::test_ca::replace;
 use crate::three_nodes::{ThreeNodes, get, wait_until};
 
 const HISTORY: (&str, &str) = ("HISTORY", "1h");
 
 fn client(node: &Node, line: &str) -> Command {
-    let mut command = command(&node.cwd);
-    command.env("KVSTORE_URL", format!("localhost:{}", node.port)).args(line.split(' ')).args(["-timeout", "60s"]);
+    let mut command = node.command();
+    command.args(line.split(' ')).args(["-timeout", "60s"]);
     command
 }
 
 /// Asserts the exit code of a command, and returns its standard output and its standard error.
 #[track_caller]
 fn run(node: &Node, line: &str, exit: i32) -> [String; 2] {
-    let ended = client(node, line).output().expect("it starts");
-    assert_eq!(ended.status.code(), Some(exit), "{line}: {ended:?}");
-    [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    let ended = output(&mut client(node, line)).exits(exit);
+    [ended.out(), ended.err()]
 }
 
 #[track_caller]
@@ -91,7 +90,7 @@ fn commands_read_the_past() {
     assert_eq!(stdout(node, "history -limit 2 s/a").lines().count(), 2);
     run(node, "history s/never", 1);
     let status = output(command(&node.cwd).args(["status", &format!("localhost:{}", node.port)]));
-    assert!(String::from_utf8_lossy(&status.stdout).contains("and reaches back to 2"), "{status:?}");
+    assert!(status.out().contains("and reaches back to 2"), "{status:?}");
 }
 
 fn revert_a_mistake(node: &Node) {
@@ -165,7 +164,7 @@ fn a_revert_keeps_the_writes_that_it_has_not_seen() {
 /// Returns the names of the files below `dir` that contain the text, apart from write-ahead logs.
 fn files_with(dir: &Path, text: &str) -> String {
     let found = output(Command::new("grep").args(["-rl", "--exclude-dir=wal", text]).arg(dir));
-    String::from_utf8_lossy(&found.stdout).into_owned()
+    found.out()
 }
 
 #[test]
@@ -190,7 +189,7 @@ fn copies_have_no_history_and_a_rule_erases_it() {
     assert!(output(Command::new("cp").args(["-a", "data", "spare"]).current_dir(home)).status.success());
     for line in ["check data", "restore backup restored", "salvage data salvaged", "reshard -shards 3 spare resharded"]
     {
-        let ended = output(command(home).args(line.split(' ')));
+        let ended = command(home).run(line);
         assert!(ended.status.success(), "{line}: {ended:?}");
     }
     for name in ["data", "backup", "restored", "salvaged", "resharded"] {

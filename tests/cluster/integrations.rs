@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::conda;
-use crate::process::{command_of, output, scratch};
+use crate::process::{Run, command_of, output, scratch};
 use crate::three_nodes::{ThreeNodes, ports, wait_for_log, wait_until};
 
 const MANUAL: &str = include_str!("../../docs/integrations.md");
@@ -70,7 +70,7 @@ impl Fixture {
 
     fn curl(&self, at: usize, target: &str, flags: &str) -> String {
         let url = format!("http://127.0.0.1:{}{target}", self.nodes.port(at));
-        run(self.command("curl"), &format!("-sS -u anybody:{TOKEN} {url} {flags}"))
+        self.command("curl").run(&format!("-sS -u anybody:{TOKEN} {url} {flags}")).exits(0).out()
     }
 
     fn take_file(&self, name: &str) -> Vec<u8> {
@@ -88,13 +88,6 @@ impl Fixture {
     }
 }
 
-/// Runs a command that must succeed, and returns its output.
-fn run(mut command: Command, arguments: &str) -> String {
-    let output = output(command.args(arguments.split(' ')));
-    assert!(output.status.success(), "{command:?}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
 #[test]
 fn ccache_finds_on_one_node_what_it_stored_through_another() {
     let Some(fixture) = Fixture::start(&["ccache", "cc", "curl"]) else {
@@ -104,7 +97,7 @@ fn ccache_finds_on_one_node_what_it_stored_through_another() {
         let ccache = |arguments| {
             let mut command = fixture.after_block("CCACHE_REMOTE", at);
             command.arg("ccache").env("CCACHE_DIR", format!("cache{at}"));
-            run(command, arguments)
+            command.run(arguments).exits(0).out()
         };
         ccache(COMPILE);
         (fixture.take_file("answer.o"), ccache("--print-stats"))
@@ -132,7 +125,7 @@ fn sccache_finds_on_one_node_what_it_stored_through_another() {
             let mut command = fixture.after_block("SCCACHE_WEBDAV", at);
             command.arg(&program);
             command.env("SCCACHE_SERVER_PORT", port.to_string()).env("SCCACHE_IDLE_TIMEOUT", "60");
-            run(command, arguments)
+            command.run(arguments).exits(0).out()
         };
         sccache(COMPILE);
         wait_until(counter, || {
@@ -160,7 +153,7 @@ fn rclone_fetches_a_value_that_has_changed_but_kept_its_size() {
         fixture.curl(0, "/kv/files/report.csv?w=3", &format!("-f -d {value}"));
         let mut command = fixture.after_block("rclone copyto", 1);
         command.env("PATH", format!("{}:/usr/bin:/bin", program.parent().expect("a folder").display()));
-        assert_eq!(run(command, "cat report.csv"), value);
+        assert_eq!(command.run("cat report.csv").exits(0).out(), value);
     }
 }
 
@@ -203,7 +196,7 @@ fn rules_are_reloaded_unless_they_are_malformed() {
     assert_eq!([expires("ccache/a"), expires("files/a"), has_failed()], [true, false, true]);
     let mut other = crate::process::command(fixture.dir.path());
     let refused = output(other.env("PREFIX_RULES_FILE", "rules").args(["-port", &ports::<1>()[0].to_string()]));
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("rules:2 "), "{refused:?}");
+    assert!(!refused.status.success() && refused.err().contains("rules:2 "), "{refused:?}");
     reload("prefix=files/ ttl=1h\n", "prefix rules were read again");
     assert_eq!([expires("ccache/a"), expires("files/a"), has_failed()], [false, true, false]);
     let cluster: Value = serde_json::from_str(&fixture.curl(0, "/cluster", "-f")).expect("JSON");

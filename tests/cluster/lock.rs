@@ -70,8 +70,7 @@ impl Drop for Running {
 /// Sends a signal to a process, or to a process group if `target` is negative.
 fn kill(name: &str, target: &str) {
     let script = format!("kill -s {name} -- {target}");
-    let sent = output(Command::new("sh").args(["-c", &script]));
-    assert!(sent.status.success(), "{sent:?}");
+    output(Command::new("sh").args(["-c", &script])).exits(0);
 }
 
 /// Returns `kvstore lock FLAGS job --` in a process group of its own. In the group of the tests, the end of a command
@@ -203,21 +202,18 @@ fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
     let mut last_fence = Vec::new();
     for (ending, exit) in [("true", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
         let script = format!("echo $KVSTORE_FENCE; {ending}");
-        let run = output(&mut fixture.lock(LONG_LEASE, &script));
-        assert_eq!(run.status.code(), Some(exit), "{run:?}");
+        let run = output(&mut fixture.lock(LONG_LEASE, &script)).exits(exit);
         assert!(run.stdout.len() > 1 && run.stdout > last_fence, "{run:?}");
         assert!(run.stderr.is_empty() && fixture.is_free(), "{run:?}");
         last_fence = run.stdout;
     }
     for (program, exit) in [("./no-such-program", 127), ("./printed", 126)] {
-        let run = output(lock(fixture.dir.path(), &fixture.url(), LONG_LEASE).arg(program));
-        assert_eq!(run.status.code(), Some(exit), "{run:?}");
-        assert!(String::from_utf8_lossy(&run.stderr).contains(program) && fixture.is_free());
+        let run = output(lock(fixture.dir.path(), &fixture.url(), LONG_LEASE).arg(program)).exits(exit);
+        assert!(run.err().contains(program) && fixture.is_free());
     }
     let leaves_a_child = "exec 9>busy; flock 9; setsid sleep 120 & exit 5";
-    let run = output(&mut fixture.lock(LONG_LEASE, leaves_a_child));
-    assert_eq!(run.status.code(), Some(5));
-    assert!(String::from_utf8_lossy(&run.stderr).contains("(sleep)"), "{run:?}");
+    let run = output(&mut fixture.lock(LONG_LEASE, leaves_a_child)).exits(5);
+    assert!(run.err().contains("(sleep)"), "{run:?}");
     assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     let nowhere = format!("-url localhost:{}", free_port());
     assert_eq!(fixture.exit_code(&nowhere, "true"), Some(3));
@@ -459,11 +455,8 @@ fn a_holder_keeps_a_token_that_it_has_reloaded_while_it_waited() {
     let mut node = Node::start(dir, &[("CLIENT_TOKEN_FILE", "accepted")], &["-cores", "1"]);
     let port = node.port;
     let send = |line: &str| {
-        let fields = format!("Host: localhost\r\nAuthorization: Bearer {new}\r\nContent-Length: 0");
-        let request = format!("{line} HTTP/1.1\r\n{fields}\r\n\r\n");
         let mut client = Connection::open(port).expect("the node accepts");
-        client.send(request.as_bytes()).expect("it is open");
-        client.answer().expect("an answer")
+        client.request(line, &format!("Authorization: Bearer {new}"), "").expect("an answer")
     };
     assert_eq!(send("PUT /kv/job").status, 200);
     let mut command = lock(dir, &format!("localhost:{port}"), LONG_LEASE);
@@ -492,9 +485,8 @@ fn a_lock_is_taken_with_tls_and_a_token_past_a_node_that_is_down() {
     let urls = [free_port(), node.port].map(|port| format!("https://localhost:{port}"));
     let mut command = lock(dir, &urls.join(","), &format!("-wait 0 {LONG_LEASE}"));
     command.arg("true").env("TLS_CA_FILE", "ca.pem");
-    let refused = output(&mut command);
-    assert_eq!(refused.status.code(), Some(3), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("CLIENT_TOKEN"));
+    let refused = output(&mut command).exits(3);
+    assert!(refused.err().contains("CLIENT_TOKEN"));
     let run = output(command.envs([token]));
     assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
 }

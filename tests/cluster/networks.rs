@@ -9,16 +9,14 @@
 //! Nodes 1 to 3 are the initial members. The fixture needs root, `ip`, `nft` and `curl`; without them a test is skipped
 //! and prints why.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvstore::checker::live;
-use tempfile::TempDir;
 
-use crate::process::{Node, scratch};
+use crate::nodes::{Nodes, deref_to_nodes};
 use crate::three_nodes::{HEALTH_POLLS, wait_until};
 
 const PORT: u16 = 8081;
@@ -29,9 +27,11 @@ const TABLE: &str = "part";
 pub(crate) struct Networks {
     prefix: String,
     count: usize,
-    nodes: BTreeMap<usize, Node>,
-    dir: TempDir,
+    /// The node with index 0 is not used.
+    nodes: Nodes,
 }
+
+deref_to_nodes!(Networks);
 
 impl Networks {
     /// Creates `count` namespaces, or prints why the test is skipped.
@@ -50,10 +50,9 @@ impl Networks {
         let networks = Networks {
             prefix: format!("kvt-{}.{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed)),
             count,
-            nodes: BTreeMap::new(),
-            dir: scratch(),
+            nodes: Nodes::new(&vec![PORT; count + 1]),
         };
-        let switch = networks.name("sw");
+        let switch = networks.namespace("sw");
         // These may be forbidden: creating a namespace, a bridge, and rules for it.
         try_run("ip", &["netns", "add", &switch])?;
         try_run("ip", &["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
@@ -66,7 +65,7 @@ impl Networks {
     }
 
     fn join(&self, switch: &str, at: usize) {
-        let own = self.name(&at.to_string());
+        let own = self.namespace(&at.to_string());
         let port = format!("v{at}");
         let ip = |words: &str| run("ip", &words.split(' ').collect::<Vec<_>>());
         ip(&format!("netns add {own}"));
@@ -77,14 +76,14 @@ impl Networks {
         ip(&format!("-n {own} link set lo up"));
     }
 
-    fn name(&self, part: &str) -> String {
+    fn namespace(&self, part: &str) -> String {
         format!("{}-{part}", self.prefix)
     }
 
     /// Returns a command that will run in the namespace of a node.
     fn command_in(&self, at: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.name(&at.to_string()), program]);
+        command.args(["netns", "exec", &self.namespace(&at.to_string()), program]);
         command
     }
 
@@ -92,7 +91,7 @@ impl Networks {
     /// nodes with lower numbers.
     #[expect(unsafe_code, reason = "setns has no safe wrapper")]
     pub(crate) fn enter(&self, at: usize) -> Vec<live::Node> {
-        let space = File::open(format!("/run/netns/{}", self.name(&at.to_string())));
+        let space = File::open(format!("/run/netns/{}", self.namespace(&at.to_string())));
         let space = space.expect("it was made");
         // SAFETY: no pointers, and the descriptor is open.
         let code = unsafe { libc::setns(space.as_raw_fd(), libc::CLONE_NEWNET) };
@@ -108,11 +107,9 @@ impl Networks {
     }
 
     pub(crate) fn start_node(&mut self, at: usize, settings: &[(&str, &str)]) {
-        let cwd = self.dir.path().join(format!("node{at}"));
-        std::fs::create_dir_all(&cwd).expect("scratch is writable");
         let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
         program
-            .current_dir(&cwd)
+            .current_dir(self.cwd(at))
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("CLUSTER_WRITE_QUORUM", "2")
@@ -122,34 +119,20 @@ impl Networks {
         let advertise = name_of(at);
         let peers = [1, 2, 3].map(name_of).join(",");
         let flags = ["-listen", &own, "-insecure-no-auth", "-advertise", &advertise, "-peers", &peers];
-        match Node::try_run(program, &cwd, PORT, &flags) {
-            Ok(node) => self.nodes.insert(at, node),
-            Err(text) => panic!("node {at} does not start:\n{text}"),
-        };
-    }
-
-    /// Kills a node with SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize) {
-        self.nodes.remove(&at).expect("it runs").kill();
-    }
-
-    /// Kills a node and deletes its data.
-    pub(crate) fn kill_and_wipe(&mut self, at: usize) {
-        self.kill(at);
-        std::fs::remove_dir_all(self.dir.path().join(format!("node{at}"))).expect("it had data");
+        self.launch(at, program, &flags).expect("the node starts");
     }
 
     /// Starts a command of the program in a namespace. `@3` stands for the name of node 3.
     pub(crate) fn spawn(&self, at: usize, words: &str) -> Child {
         let words = (1..=self.count).fold(words.to_owned(), |words, at| words.replace(&format!("@{at}"), &name_of(at)));
         let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
-        program.args(words.split(' ')).current_dir(self.dir.path());
+        program.args(words.split(' ')).current_dir(self.cwd(at));
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         program.spawn().expect("ip runs")
     }
 
     fn try_nft(&self, rule: &str) -> Result<Output, String> {
-        let words = ["netns", "exec", &self.name("sw"), "nft"];
+        let words = ["netns", "exec", &self.namespace("sw"), "nft"];
         let words: Vec<&str> = words.into_iter().chain(rule.split(' ')).collect();
         try_run("ip", &words)
     }
@@ -231,22 +214,15 @@ impl Networks {
 
 impl Drop for Networks {
     fn drop(&mut self) {
-        self.nodes.clear();
         for part in (1..=self.count).map(|at| at.to_string()).chain(["sw".to_owned()]) {
             // This fails for those that were never created.
-            try_run("ip", &["netns", "del", &self.name(&part)]).ok();
+            try_run("ip", &["netns", "del", &self.namespace(&part)]).ok();
         }
     }
 }
 
 fn name_of(at: usize) -> String {
     format!("10.77.0.{at}:{PORT}")
-}
-
-/// Waits for a command to exit, and returns all its output.
-pub(crate) fn wait_for_output(running: Child) -> String {
-    let ended = running.wait_with_output().expect("it ends");
-    String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
 }
 
 fn try_run(program: &str, words: &[&str]) -> Result<Output, String> {

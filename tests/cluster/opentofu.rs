@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use crate::cluster::conda;
-use crate::process::{command_of, scratch};
+use crate::process::{self, command_of, scratch};
 use crate::three_nodes::{ThreeNodes, wait_for_log, wait_until};
 
 const TOKEN: &str = "a-token-for-opentofu";
@@ -92,8 +92,8 @@ impl User {
 /// Waits for a run, and returns all that it has printed.
 #[track_caller]
 fn finish(run: Child, succeeds: bool) -> String {
-    let output = run.wait_with_output().expect("it is our child");
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let output = process::finish(run);
+    let printed = output.text();
     assert_eq!(output.status.success(), succeeds, "{printed}");
     printed
 }

@@ -122,7 +122,7 @@ fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
     let warning = &json(node, "/health")["purge_warning"];
     assert_eq!(warning["members"][0], lost, "{warning}");
     let status = output(command(&node.cwd).args(["status", &six_members.name(0)]));
-    let text = String::from_utf8_lossy(&status.stdout);
+    let text = status.out();
     assert!(text.contains("held up since 20"), "{text}");
     assert!(text.contains(&format!("remove -lost {lost}\n")), "{text}");
     let series = format!("\nkvstore_purge_held_seconds{{member=\"{lost}\",");
@@ -167,8 +167,7 @@ fn salvage_keeps_the_record_of_received_tombstones() {
     let record = six_members.data(2).join("PURGE");
     wait_until("recorded", || record.exists().then_some(()).ok_or_else(String::new));
     six_members.kill(2);
-    let salvaged = output(command(&six_members.data(2).join("..")).args(["salvage", "data", "new"]));
-    assert_eq!(salvaged.status.code(), Some(0), "{salvaged:?}");
+    output(command(&six_members.data(2).join("..")).args(["salvage", "data", "new"])).exits(0);
     let copy = six_members.data(2).with_file_name("new").join("PURGE");
     assert_eq!(std::fs::read(copy).ok(), std::fs::read(record).ok());
 }

@@ -2,8 +2,9 @@
 //! clients of `kvstore verify` run all the time, in a namespace from which they reach every node.
 
 use crate::cluster::members::run_verified;
-use crate::cluster::networks::{Networks, wait_for_output};
+use crate::cluster::networks::Networks;
 use crate::cluster::six_nodes::{assert_preloaded_keys, preloaded_row};
+use crate::process::finish;
 use crate::three_nodes::wait_until;
 
 /// The namespace of the clients and the operator. Each namespace with a lower number has a node.
@@ -83,14 +84,13 @@ fn start_change_with_faults(networks: &mut Networks, step: &Step) {
     let Step { change, killed, cut, .. } = *step;
     // It waits for copies that are being filled, and for rows that are being removed.
     wait_until(change, || {
-        let text =
-            wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{killed} {change} -detach")));
+        let text = finish(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{killed} {change} -detach"))).text();
         text.contains(": moving").then_some(()).ok_or(text)
     });
     wait_for_status(networks, cut, "moving: ");
     let others = (1..CLIENT_NAMESPACE).filter(|at| *at != cut);
     networks.cut(&others.flat_map(|at| [(at, cut), (cut, at)]).collect::<Vec<_>>());
-    let text = wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{cut} cancel")));
+    let text = finish(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{cut} cancel"))).text();
     assert!(text.contains("nothing was changed: "), "{change}: {text}");
     wait_for_status(networks, killed, "moving: ");
     networks.kill(killed);
@@ -100,7 +100,7 @@ fn start_change_with_faults(networks: &mut Networks, step: &Step) {
 
 fn wait_for_status(networks: &Networks, at: usize, wanted: &str) {
     wait_until(wanted, || {
-        let text = wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{at}")));
+        let text = finish(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{at}"))).text();
         text.contains(wanted).then_some(()).ok_or(text)
     });
 }

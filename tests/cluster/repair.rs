@@ -19,7 +19,7 @@ fn repair_succeeds_only_with_all_replicas_and_status_says_when() {
     // A healthy node may not be ready yet, and `status` fails until it is.
     wait_until("ready after a repair", || {
         let ended = output(command(dir.path()).args(["status", &url]));
-        let is_shown = String::from_utf8_lossy(&ended.stdout).contains("last full repair ended 20");
+        let is_shown = ended.out().contains("last full repair ended 20");
         if ended.status.success() && is_shown { Ok(()) } else { Err(format!("{ended:?}")) }
     });
     nodes.kill(2);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::process::{Node, command, output};
+use crate::process::{Node, Run, command};
 use crate::three_nodes::{ThreeNodes, get, wait_for_log, wait_until};
 
 /// Anti-entropy is off, so only hints deliver the writes that a member has missed.
@@ -16,19 +16,12 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 const KEYS: usize = 30;
 
-fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
-    let ended = output(command(cwd).args(words.split(' ')));
-    let text = [ended.stdout, ended.stderr].concat();
-    (ended.status.code(), String::from_utf8_lossy(&text).into_owned())
-}
-
 /// Stops a member, and replaces its directory with a copy that has `shards` shards. The previous directory becomes
 /// `old`.
 fn reshard(cluster: &mut ThreeNodes, at: usize, shards: u16) -> String {
     let cwd = cluster.node(at).cwd.clone();
     cluster.stop(at);
-    let (code, text) = run(&cwd, &format!("reshard -shards {shards} data new"));
-    assert_eq!(code, Some(0), "{text}");
+    let text = command(&cwd).run(&format!("reshard -shards {shards} data new")).exits(0).text();
     fs::rename(cwd.join("data"), cwd.join("old")).expect("our folder");
     fs::rename(cwd.join("new"), cwd.join("data")).expect("our folder");
     text
@@ -42,9 +35,8 @@ fn write_round(cluster: &ThreeNodes, through: usize, round: usize, version: &str
     let node = cluster.node(through);
     let url = format!("http://127.0.0.1:{}", node.port);
     let words = format!("put -url {url} -version -if {version} counter {round}");
-    let (code, written) = run(&node.cwd, &words);
-    assert_eq!(code, Some(0), "{written}");
-    assert_eq!(run(&node.cwd, &words).0, Some(1), "the condition held twice");
+    let written = command(&node.cwd).run(&words).exits(0).text();
+    assert_eq!(command(&node.cwd).run(&words).status.code(), Some(1), "the condition held twice");
     written.trim().to_owned()
 }
 

@@ -4,10 +4,7 @@ use crate::client::Answer;
 use crate::three_nodes::ThreeNodes;
 
 fn put(cluster: &ThreeNodes, at: usize, target: &str, field: &str) -> Answer {
-    let mut client = cluster.connect(at);
-    let head = format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{field}\r\nContent-Length: 1");
-    let sent = client.send(format!("{head}\r\n\r\nv").as_bytes());
-    sent.and_then(|()| client.answer()).expect("an answer")
+    cluster.node(at).request(&format!("PUT /kv/{target}"), field, "v")
 }
 
 fn tag(answer: &Answer) -> String {

@@ -1,13 +1,8 @@
 //! A fixture of three initial members and three spare nodes on loopback. All have the same settings, like the pods of a
 //! StatefulSet.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-
-use kvstore::checker::live;
-use tempfile::TempDir;
-
-use crate::process::{Node, command, output, scratch};
+use crate::nodes::{Nodes, deref_to_nodes};
+use crate::process::{command, output};
 use crate::three_nodes::{get, peer_list, ports, wait_for_health, wait_until};
 
 const NODES: usize = 6;
@@ -15,17 +10,16 @@ const NODES: usize = 6;
 const PRELOADED_KEYS: usize = 500;
 
 pub(crate) struct SixNodes {
-    dir: TempDir,
-    ports: [u16; NODES],
-    nodes: [Option<Node>; NODES],
+    nodes: Nodes,
     settings: Vec<(&'static str, &'static str)>,
 }
+
+deref_to_nodes!(SixNodes);
 
 impl SixNodes {
     /// Starts the three initial members, and writes the preloaded keys.
     pub(crate) fn start(settings: &[(&'static str, &'static str)]) -> SixNodes {
-        let mut cluster =
-            SixNodes { dir: scratch(), ports: ports(), nodes: Default::default(), settings: settings.to_vec() };
+        let mut cluster = SixNodes { nodes: Nodes::new(&ports::<NODES>()), settings: settings.to_vec() };
         (0..3).for_each(|at| cluster.start_node(at));
         cluster.wait_until_healthy(&[0, 1, 2]);
         let item = |(key, value)| format!(r#"{{"key":"{key}","value":"{value}"}}"#);
@@ -48,16 +42,15 @@ impl SixNodes {
     }
 
     pub(crate) fn start_node_with(&mut self, at: usize, more: &[(&str, &str)]) {
-        let started = self.try_start_node(at, more);
-        self.nodes[at] = Some(started.unwrap_or_else(|text| panic!("node {at}: {text}")));
+        self.try_start_node(at, more).expect("the node starts");
     }
 
     /// Returns the error output of a node that refuses to start.
-    pub(crate) fn startup_error(&self, at: usize) -> String {
-        self.try_start_node(at, &[]).err().expect("it does not start")
+    pub(crate) fn startup_error(&mut self, at: usize) -> String {
+        self.try_start_node(at, &[]).expect_err("it does not start")
     }
 
-    fn try_start_node(&self, at: usize, more: &[(&str, &str)]) -> Result<Node, String> {
+    fn try_start_node(&mut self, at: usize, more: &[(&str, &str)]) -> Result<(), String> {
         let peers = peer_list(&self.ports[..3]);
         let shared = [
             ("KVSTORE_PEERS", peers.as_str()),
@@ -67,40 +60,9 @@ impl SixNodes {
         ];
         // Members may have different numbers of cores.
         let flags = ["-cores", if at == 1 { "2" } else { "1" }];
-        let settings = [&shared[..], &self.settings, more].concat();
-        let cwd = self.dir.path().join(at.to_string());
-        std::fs::create_dir_all(&cwd).expect("scratch is writable");
-        Node::try_start(&cwd, self.ports[at], &settings, &flags)
-    }
-
-    pub(crate) fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
-    }
-
-    pub(crate) fn name(&self, at: usize) -> String {
-        peer_list(&self.ports[at..=at])
-    }
-
-    pub(crate) fn data(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("{at}/data"))
-    }
-
-    /// Returns the client address of each node, whether it is running or not.
-    pub(crate) fn servers(&self) -> Vec<live::Node> {
-        let server =
-            |at| live::Node { host: self.name(at), address: SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports[at])) };
-        (0..NODES).map(server).collect()
-    }
-
-    /// Kills a node with SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize) {
-        self.nodes[at].take().expect("it runs").kill();
-    }
-
-    /// Kills a node and deletes its data.
-    pub(crate) fn kill_and_wipe(&mut self, at: usize) {
-        self.kill(at);
-        std::fs::remove_dir_all(self.data(at)).expect("it had data");
+        let mut program = command(&self.cwd(at));
+        program.envs([&shared[..], &self.settings, more].concat());
+        self.launch(at, program, &flags)
     }
 
     pub(crate) fn back_up(&self, at: usize) {
@@ -122,9 +84,9 @@ impl SixNodes {
     /// node 3.
     pub(crate) fn cluster_command(&self, at: usize, words: &str) -> (i32, String) {
         let words = (0..NODES).fold(words.to_owned(), |words, at| words.replace(&format!("@{at}"), &self.name(at)));
-        let mut run = command(self.dir.path());
+        let mut run = command(&self.cwd(at));
         let ended = output(run.arg("cluster").args(["-at", &self.name(at)]).args(words.split_whitespace()));
-        let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+        let text = ended.text();
         let text = (0..NODES).fold(text, |text, at| text.replace(&self.name(at), &format!("@{at}")));
         (ended.status.code().expect("an exit code"), text)
     }

@@ -88,9 +88,7 @@ fn a_misspelt_name_is_refused_or_reported() {
     let port = a.to_string();
     let mut started = command(dir.path());
     started.args(["-port", &port, "-peers", &peers, "-dir", "./data"]);
-    let output = output(&mut started);
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{told}");
+    let told = output(&mut started).exits(1).err();
     assert!(told.contains("lcalhost.invalid:8082 is on another machine") && told.contains("-advertise"), "{told}");
     assert!(!dir.path().join("data").exists(), "nothing was touched");
 

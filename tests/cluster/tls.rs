@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, Run, command, scratch};
 use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
 
@@ -23,7 +23,7 @@ fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str
 }
 
 fn run(node: &Node, line: &str) -> Result<(), String> {
-    let run = output(command(&node.cwd).env("TLS_CA_FILE", "ca.pem").args(line.split(' ')));
+    let run = command(&node.cwd).env("TLS_CA_FILE", "ca.pem").run(line);
     run.status.success().then_some(()).ok_or(format!("{run:?}"))
 }
 

@@ -3,17 +3,13 @@
 use std::io::Read;
 use std::net::TcpListener;
 
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::process::{Node, free_port, scratch};
 use crate::three_nodes::{get, wait_until};
 
 /// Runs a command on the node, asserts its exit code, and returns its standard output without the final line break.
 #[track_caller]
 fn run(node: &Node, line: &str, exit: i32) -> String {
-    let mut command = command(&node.cwd);
-    command.env("KVSTORE_URL", format!("localhost:{}", node.port));
-    let run = output(command.args(line.split(' ')));
-    assert_eq!(run.status.code(), Some(exit), "{line}: {run:?}");
-    String::from_utf8_lossy(&run.stdout).trim_end().to_owned()
+    node.run(line).exits(exit).out().trim_end().to_owned()
 }
 
 /// Returns the hours until a key expires, rounded up.

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, command, finish, output, scratch};
 use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
@@ -76,12 +76,10 @@ fn verify_bank_amid_kills(settings: &[(&str, &str)]) -> String {
         cluster.start_node(at);
         cluster.wait_until_healthy();
     }
-    let ended = child.wait_with_output().expect("it ends");
-    let text = String::from_utf8_lossy(&ended.stdout);
-    assert_eq!(ended.status.code(), Some(0), "{text}");
+    let text = finish(child).exits(0).out();
     assert!(text.contains(" snapshots of their accounts checked\n"));
     assert_eq!(get(cluster.node(2), "/scan?r=3"), (200, "{}\n".to_owned()));
-    text.into_owned()
+    text
 }
 
 #[test]
@@ -90,21 +88,15 @@ fn verify_needs_a_reachable_node_and_quorums_that_can_be_met() {
     let dir = scratch();
     let [nobody] = ports();
     let url = format!("localhost:{nobody}");
-    let found = output(command(dir.path()).args(["verify", &url]));
-    let text = String::from_utf8_lossy(&found.stderr).into_owned();
-    assert_eq!(found.status.code(), Some(3), "{text}");
+    let text = output(command(dir.path()).args(["verify", &url])).exits(3).err();
     assert!(text.contains("no answer from"), "{text}");
 
     let cluster = ThreeNodes::start(&[]);
     let url = format!("localhost:{}", cluster.port(0));
-    let found = output(command(dir.path()).args(["verify", "-w", "4", &url]));
-    let text = String::from_utf8_lossy(&found.stderr).into_owned();
-    assert_eq!(found.status.code(), Some(2), "{text}");
+    let text = output(command(dir.path()).args(["verify", "-w", "4", &url])).exits(2).err();
     assert!(text.contains("-w 4 is more than the 3 replicas there are of a key"), "{text}");
 
-    let found = output(command(dir.path()).args(["verify", "-duration", "1s", &url]));
-    let text = String::from_utf8_lossy(&found.stdout).into_owned();
-    assert_eq!(found.status.code(), Some(0), "{text}");
+    let text = output(command(dir.path()).args(["verify", "-duration", "1s", &url])).exits(0).out();
     assert!(text.contains("\nthe copies on 1 of 3 nodes were equal after "), "{text}");
 }
 
@@ -113,9 +105,7 @@ fn nodes_of_two_clusters_are_reported_at_once() {
     let (one, other) = (scratch(), scratch());
     let nodes = [&one, &other].map(|dir| Node::start(dir.path(), &[], &["-cores", "1"]));
     let urls = nodes.each_ref().map(|node| format!("localhost:{}", node.port));
-    let found = output(command(one.path()).arg("verify").args(&urls));
-    let text = String::from_utf8_lossy(&found.stderr).into_owned();
-    assert_eq!(found.status.code(), Some(3), "{text}");
+    let text = output(command(one.path()).arg("verify").args(&urls)).exits(3).err();
     let [one, other] = &urls;
     let wanted = format!("{other} does not find a key that {one} has just taken");
     assert!(text.contains(&wanted), "{text}");
@@ -150,11 +140,11 @@ fn verify_authenticates_with_the_token_of_a_cluster() {
         output(command.envs(settings.iter().copied()))
     };
     let found = verify(&settings);
-    let text = String::from_utf8_lossy(&found.stdout).into_owned();
+    let text = found.out();
     assert_eq!(found.status.code(), Some(0), "{text}");
     assert!(text.contains("2 nodes, N=2 W=2 R=2"), "{text}");
     let found = verify(&[]);
-    let text = String::from_utf8_lossy(&found.stderr).into_owned();
+    let text = found.err();
     assert_eq!(found.status.code(), Some(3), "{text}");
     assert!(text.contains("CLIENT_TOKEN"), "{text}");
 }

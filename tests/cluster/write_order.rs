@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::client::{Answer, Connection};
+use crate::client::{Answer, Connection, request};
 use crate::process::{Node, scratch};
 use crate::three_nodes::{self, ThreeNodes, get, peer_list, ports, start_member, wait_until};
 
@@ -12,13 +12,12 @@ fn rounds() -> usize {
     std::env::var("ROUNDS").map_or(200, |text| text.parse().expect("ROUNDS is a number"))
 }
 
-fn put(target: &str, fields: &str, value: usize) -> String {
-    let length = value.to_string().len();
-    format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{fields}Content-Length: {length}\r\n\r\n{value}")
+fn put(target: &str, fields: &str, value: usize) -> Vec<u8> {
+    request(&format!("PUT /kv/{target}"), fields, value.to_string())
 }
 
-fn send_request(client: &mut Connection, request: &str) -> std::io::Result<Answer> {
-    client.send(request.as_bytes())?;
+fn send_request(client: &mut Connection, request: &[u8]) -> std::io::Result<Answer> {
+    client.send(request)?;
     client.answer()
 }
 
@@ -46,8 +45,9 @@ fn writes_of_one_connection_keep_their_order() {
     let targets = ["k?w=2", "k?w=1", "k?if=any", "k?w=3"];
     for round in 0..64 {
         let burst = [round, round / 4, round / 16].into_iter().zip(1..);
-        let burst: String = burst.map(|(kind, value)| put(targets[kind % 4], "", value)).collect();
-        client.send(burst.as_bytes()).expect("a connection");
+        let burst: Vec<u8> = burst.flat_map(|(kind, value)| put(targets[kind % 4], "", value)).collect();
+        client.send(&burst).expect("a connection");
+        let burst = String::from_utf8_lossy(&burst);
         let answers = [(); 3].map(|()| client.answer().expect("an answer"));
         assert!(answers.iter().all(|answer| answer.status == 200), "{burst}");
         // What went to one replica is in order only with what this node has stamped.
@@ -140,7 +140,7 @@ fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
             starts.into_iter().map(|thread| thread.join().expect("it starts")).collect()
         })
     };
-    let served = |node: &Node, request: &str| {
+    let served = |node: &Node, request: &[u8]| {
         let mut text = String::new();
         wait_until("served", || {
             let answer = send_request(&mut node.connect(), request).expect("an answer");
@@ -160,7 +160,7 @@ fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
     served(&four[0], &put("other?ttl=1h&w=4", "", 0));
     four.into_iter().for_each(|node| assert!(node.stop().success()));
     let four = together(&[0, 1, 2, 3]);
-    let read = |key, r| served(&four[0], &format!("GET /kv/{key}?r={r} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    let read = |key, r| served(&four[0], &request(&format!("GET /kv/{key}?r={r}"), "", ""));
     assert!((0..20).all(|key| read(key, 3) == "1"));
     let _back = start(4);
     three_nodes::wait_for_health(&four[0], 200, "ok");

@@ -4,7 +4,6 @@
 //! Building the released program takes minutes. So these tests run where `tests/scripts/released.sh` has been run, or
 //! where `KVSTORE_RELEASED=1` asks them to run it.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,8 +12,8 @@ use kvstore::checker::live;
 use kvstore::checker::live::summary;
 use kvstore::rt::stop::Stop;
 use kvstore::rt::threaded::Clock;
-use tempfile::TempDir;
 
+use crate::nodes::{Nodes, deref_to_nodes};
 use crate::process::{Node, command, command_of, has_io_uring, scratch};
 use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until};
@@ -55,33 +54,31 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
 
 /// Three members, each of which may run a different binary.
 struct MixedCluster {
-    dir: TempDir,
-    ports: [u16; 3],
-    nodes: Vec<Node>,
+    nodes: Nodes,
     /// False if the cluster began with 0.1.0, which cannot open compressed tables.
     may_compress: bool,
 }
 
+deref_to_nodes!(MixedCluster);
+
 impl MixedCluster {
     fn start(program: &Path) -> MixedCluster {
         let may_compress = !program.iter().any(|folder| folder == RELEASED[0]);
-        let mut mixed = MixedCluster { dir: scratch(), ports: ports(), nodes: Vec::new(), may_compress };
+        let mut mixed = MixedCluster { nodes: Nodes::new(&ports::<3>()), may_compress };
         for at in 0..3 {
-            let node = mixed.member(at, Some(program));
-            mixed.nodes.push(node);
+            mixed.start_node(at, Some(program));
         }
         mixed.wait_until_healthy();
         mixed
     }
 
-    fn member(&self, at: usize, program: Option<&Path>) -> Node {
-        self.try_member(at, program).unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
+    fn start_node(&mut self, at: usize, program: Option<&Path>) {
+        self.try_start_node(at, program).expect("the node starts");
     }
 
     /// Starts one member, with the current binary unless another one is given.
-    fn try_member(&self, at: usize, program: Option<&Path>) -> Result<Node, String> {
-        let cwd = self.dir.path().join(at.to_string());
-        std::fs::create_dir_all(&cwd).expect("scratch is writable");
+    fn try_start_node(&mut self, at: usize, program: Option<&Path>) -> Result<(), String> {
+        let cwd = self.cwd(at);
         let mut run = match program {
             None => command(&cwd),
             Some(program) => command_of(program, &cwd),
@@ -97,27 +94,19 @@ impl MixedCluster {
         if !self.may_compress {
             run.env("COMPRESSION", "off");
         }
-        Node::try_run(run, &cwd, self.ports[at], &["-cores", "1"])
-    }
-
-    fn wait_until_healthy(&self) {
-        for node in &self.nodes {
-            wait_for_health(node, 200, "ok");
-        }
+        self.launch(at, run, &["-cores", "1"])
     }
 
     fn restart(&mut self, at: usize, program: Option<&Path>) {
-        let old = self.nodes.remove(at);
-        assert_eq!(old.stop().code(), Some(0));
-        let new = self.member(at, program);
-        self.nodes.insert(at, new);
+        self.stop(at);
+        self.start_node(at, program);
         self.wait_until_healthy();
     }
 
     /// Replaces the binary of one node as an operator does, and waits until no replica is missing any write.
     fn replace(&mut self, at: usize, program: Option<&Path>) {
         self.restart(at, program);
-        for node in &self.nodes {
+        for node in self.running() {
             let hint_bytes = || metric(node, &["hint_bytes"]);
             wait_until("without hints", || match hint_bytes() {
                 0 => Ok(()),
@@ -165,12 +154,9 @@ fn upgrade_and_downgrade(released: &Path) {
     let mut mixed = MixedCluster::start(released);
     for at in 0..PRELOADED_KEYS {
         let key = format!("lasting:{at}");
-        put(&mixed.nodes[at % 3], "/put?w=3", &key, &value(at));
+        put(mixed.node(at % 3), "/put?w=3", &key, &value(at));
     }
-    let servers = mixed.ports.map(|port| live::Node {
-        host: format!("localhost:{port}"),
-        address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-    });
+    let servers = mixed.servers();
     let plan = plan("watched:");
     let clock = Clock::start();
     let over = Stop::default();
@@ -232,14 +218,13 @@ fn scan_during_upgrade(program: &Path) {
     };
     let item = |key| serde_json::json!({"key": key, "value": "v"});
     let batch = serde_json::json!({"items": live.iter().map(item).collect::<Vec<_>>()});
-    post(&mixed.nodes[0], "/batch?w=3", &batch.to_string());
+    post(mixed.node(0), "/batch?w=3", &batch.to_string());
     for upgraded in 1..=2 {
-        assert_eq!(mixed.nodes.remove(upgraded - 1).stop().code(), Some(0));
+        mixed.stop(upgraded - 1);
         for key in live.drain(live.len() - 42..live.len() - 2) {
-            post(&mixed.nodes[0], &format!("/delete?key={key}"), "");
+            post(mixed.node(0), &format!("/delete?key={key}"), "");
         }
-        let node = mixed.member(upgraded - 1, None);
-        mixed.nodes.insert(upgraded - 1, node);
+        mixed.start_node(upgraded - 1, None);
         mixed.wait_until_healthy();
         let descending: Vec<String> = live.iter().rev().cloned().collect();
         let queries = [
@@ -250,10 +235,10 @@ fn scan_during_upgrade(program: &Path) {
         ];
         for reverse in [false, true] {
             let target = format!("/scan?r=3&sizes&format=ndjson&reverse={reverse}");
-            let (_, lines) = get(&mixed.nodes[0], &target);
+            let (_, lines) = get(mixed.node(0), &target);
             assert_eq!(lines.matches("\"bytes\":1,").count(), live.len());
         }
-        for (at, node) in mixed.nodes.iter().enumerate() {
+        for (at, node) in mixed.running().enumerate() {
             // Not every released coordinator scans in reverse.
             for (query, keys) in &queries[..if at < upgraded { 4 } else { 1 }] {
                 let rows: Vec<String> = keys.iter().map(|key| format!("{key:?}:\"v\"")).collect();
@@ -289,9 +274,9 @@ fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded
         };
         (0..2).for_each(|at| mixed.restart(at, None));
         let last = format!("[\"localhost:{}\"]", mixed.ports[2]);
-        until_warning(&mixed.nodes[0], &last);
+        until_warning(mixed.node(0), &last);
         mixed.restart(2, None);
-        until_warning(&mixed.nodes[0], "null");
+        until_warning(mixed.node(0), "null");
     }
 }
 
@@ -302,7 +287,7 @@ fn membership_changes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
         Err(why) => return println!("skipped: {why}"),
     };
     let mut mixed = MixedCluster::start(&program);
-    put(&mixed.nodes[0], "/put?w=3", "k", "v");
+    put(mixed.node(0), "/put?w=3", "k", "v");
     let order = |node: &Node| {
         let answer = node.connect().post("/cluster", br#"{"set":{"n":2}}"#);
         let answer = answer.expect("an answer");
@@ -310,18 +295,18 @@ fn membership_changes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     };
     for at in [2, 1] {
         mixed.restart(at, None);
-        let (status, text) = order(&mixed.nodes[2]);
+        let (status, text) = order(mixed.node(2));
         let old = format!("localhost:{} must run kvstore 0.7.0", mixed.ports[0]);
         assert!(status == 409 && (at == 2 || text.contains(&old)), "{text}");
     }
     mixed.restart(0, None);
-    assert_eq!(order(&mixed.nodes[2]).0, 202);
-    for node in &mixed.nodes {
+    assert_eq!(order(mixed.node(2)).0, 202);
+    for node in mixed.running() {
         wait_until("calm", || (metric(node, &["epoch"]) == 2).then_some(()).ok_or(get(node, "/cluster").1));
         assert_eq!(get(node, "/kv/k"), (200, "v".to_owned()));
     }
-    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
-    let refused = mixed.try_member(0, Some(&program)).err();
+    mixed.stop(0);
+    let refused = mixed.try_start_node(0, Some(&program)).err();
     let refused = refused.expect("it does not start");
     assert!(refused.contains("newer kvstore"), "{refused}");
 }
@@ -341,22 +326,23 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     for at in [2, 1] {
         mixed.restart(at, None);
         for target in targets {
-            let answer = ask(&mixed.nodes[2], target);
+            let answer = ask(mixed.node(2), target);
             let old = format!("localhost:{}", mixed.ports[0]);
             assert!(answer.status == 503 && answer.text().contains(&old), "{}", answer.text());
         }
     }
     mixed.restart(0, None);
-    for (node, target) in mixed.nodes.iter().zip(targets) {
+    for (node, target) in mixed.running().zip(targets) {
         wait_until("upgraded", || {
             let answer = ask(node, target);
             (answer.status == 200).then_some(()).ok_or(answer.text())
         });
     }
-    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
-    let refused = mixed.try_member(0, Some(&program)).err().expect("it does not start");
+    mixed.stop(0);
+    let refused = mixed.try_start_node(0, Some(&program)).expect_err("it does not start");
     assert!(refused.contains("format 3 is unknown"), "{refused}");
-    assert_eq!(get(&mixed.member(0, None), "/kv/k?r=1"), (200, "v".to_owned()));
+    mixed.start_node(0, None);
+    assert_eq!(get(mixed.node(0), "/kv/k?r=1"), (200, "v".to_owned()));
 }
 
 #[test]
@@ -380,7 +366,7 @@ fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
     mixed.restart(2, None);
     mixed.restart(1, None);
     for (target, body, _) in requests {
-        let answer = ask(&mixed.nodes[2], target, body);
+        let answer = ask(mixed.node(2), target, body);
         let old = format!(":{}", mixed.ports[0]);
         let text = answer.text();
         assert!(answer.status == 503 && text.contains(&old), "{text}");
@@ -388,7 +374,7 @@ fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
     mixed.restart(0, None);
     for (target, body, status) in requests {
         wait_until("upgraded", || {
-            let answer = ask(&mixed.nodes[2], target, body);
+            let answer = ask(mixed.node(2), target, body);
             (answer.status == status).then_some(()).ok_or(answer.text())
         });
     }
@@ -408,19 +394,19 @@ fn members_count_together_with_0_9_but_refunds_need_all_nodes_upgraded() {
     mixed.restart(2, None);
     // With this many keys, each version almost certainly forwards to the other.
     for key in 0..20 {
-        for (count, node) in (1..).zip(&mixed.nodes) {
+        for (count, node) in (1..).zip(mixed.running()) {
             let answer = increment(node, &format!("key={key}&ttl=1h"));
             assert_eq!((answer.status, answer.text()), (200, format!("{count}")));
         }
     }
     let refund = "key=0&by=-1&if=present";
-    let refused = increment(&mixed.nodes[2], refund);
+    let refused = increment(mixed.node(2), refund);
     let old = format!(":{}", mixed.ports[0]);
     assert!(refused.status == 503 && refused.text().contains(&old));
     mixed.restart(1, None);
     mixed.restart(0, None);
     wait_until("upgraded", || {
-        let answer = increment(&mixed.nodes[2], refund);
+        let answer = increment(mixed.node(2), refund);
         let is_done = answer.text() == "2" && answer.field("X-KV-TTL").is_some();
         is_done.then_some(()).ok_or(answer.text())
     });
@@ -468,7 +454,7 @@ fn replicas_per_zone_need_all_nodes_upgraded_and_prevent_a_downgrade() {
         Err(why) => return println!("skipped: {why}"),
     };
     let mut mixed = MixedCluster::start(&program);
-    let zones = mixed.ports.map(|port| format!(r#""zone:localhost:{port}":"east""#));
+    let zones: Vec<String> = mixed.ports.iter().map(|port| format!(r#""zone:localhost:{port}":"east""#)).collect();
     let set = |node: &Node, replicas: &str| {
         let body = format!(r#"{{"set":{{{},"replicas":"{replicas}"}}}}"#, zones.join(","));
         let answer = node.connect().post("/cluster", body.as_bytes());
@@ -477,24 +463,24 @@ fn replicas_per_zone_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     };
     let wait_for_epoch = |mixed: &MixedCluster, epoch| {
         wait_until("calm", || {
-            let epochs: Vec<u64> = mixed.nodes.iter().map(|node| metric(node, &["epoch"])).collect();
+            let epochs: Vec<u64> = mixed.running().map(|node| metric(node, &["epoch"])).collect();
             (epochs == [epoch; 3]).then_some(()).ok_or(format!("{epochs:?}"))
         });
     };
     (1..3).for_each(|at| mixed.restart(at, None));
-    let (status, text) = set(&mixed.nodes[2], "east:3");
+    let (status, text) = set(mixed.node(2), "east:3");
     let old = format!("localhost:{} cannot take part: its version is too old", mixed.ports[0]);
     assert!(status == 409 && text.contains(&old), "{text}");
     mixed.restart(0, None);
-    assert_eq!(set(&mixed.nodes[2], "east:3").0, 202);
+    assert_eq!(set(mixed.node(2), "east:3").0, 202);
     wait_for_epoch(&mixed, 2);
 
-    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
-    let refusal = mixed.try_member(0, Some(&program)).err();
+    mixed.stop(0);
+    let refusal = mixed.try_start_node(0, Some(&program)).err();
     assert!(refusal.as_ref().is_some_and(|text| text.contains("EPOCH") && text.contains("format 2")), "{refusal:?}");
-    mixed.nodes.insert(0, mixed.member(0, None));
+    mixed.start_node(0, None);
     mixed.wait_until_healthy();
-    assert_eq!(set(&mixed.nodes[2], "3").0, 202);
+    assert_eq!(set(mixed.node(2), "3").0, 202);
     wait_for_epoch(&mixed, 4);
     mixed.restart(0, Some(&program));
 }

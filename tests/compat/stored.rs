@@ -172,13 +172,7 @@ fn write_more(node: &Node, query: &str, rows: &mut Vec<Row>) {
 
 fn put(client: &mut Connection, query: &str, row: &mut Row) {
     let value = format!("written to {} by a later version", row.key);
-    let head = format!(
-        "PUT /kv/{}{query} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{value}",
-        row.key,
-        value.len()
-    );
-    client.send(head.as_bytes()).expect("a connection");
-    let answer = client.answer().expect("an answer");
+    let answer = client.request(&format!("PUT /kv/{}{query}", row.key), "", &value).expect("an answer");
     assert!(matches!(answer.status, 200..300), "{}", answer.text());
     let written = Value::new(value.as_bytes(), &answer);
     if let Some(before) = &row.value {
@@ -237,7 +231,7 @@ fn a_node_that_was_killed_in_the_middle_of_writes() {
 fn check_and_copy(cwd: &Path) {
     for words in [&["check", "data"][..], &["salvage", "data", "new/data"]] {
         let ended = output(command(cwd).args(words));
-        let text = String::from_utf8_lossy(&ended.stdout);
+        let text = ended.out();
         assert_eq!(ended.status.code(), Some(0), "{words:?}: {text}");
     }
 }

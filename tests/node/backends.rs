@@ -67,8 +67,7 @@ fn a_node_falls_back_to_epoll_under_a_seccomp_filter() {
             assert!(warning.contains(why), "{warning}");
             assert!(warning.contains("to allow io_uring: "), "{warning}");
             assert!(node.stop().success());
-            let check = output(command(dir.path()).args(["check", "data"]));
-            assert!(check.status.success(), "{check:?}");
+            output(command(dir.path()).args(["check", "data"])).exits(0);
         });
     }
 }

@@ -5,13 +5,13 @@ mod queue;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Ended, Node, command, output, scratch};
 
-fn bench(cwd: &std::path::Path, words: &[&str]) -> (Output, String) {
+fn bench(cwd: &std::path::Path, words: &[&str]) -> (Ended, String) {
     let ended = output(command(cwd).arg("bench").args(words));
-    let text = String::from_utf8_lossy(&ended.stdout).into_owned();
+    let text = ended.out();
     (ended, text)
 }
 
@@ -112,7 +112,7 @@ fn a_proxy_and_a_user_agent_are_given_as_to_hey() {
     }
     let (ended, _) = bench(dir.path(), &["-x", "u:hunter2@h:1", "http://shop.test/"]);
     assert_eq!(ended.status.code(), Some(2));
-    let messages = String::from_utf8_lossy(&ended.stderr);
+    let messages = ended.err();
     assert!(messages.contains("Proxy-Authorization") && !messages.contains("hunter2"), "{messages}");
 }
 
@@ -171,7 +171,7 @@ fn a_benchmark_on_a_store_in_use_leaves_only_what_was_there() {
     let run = |more: &[&str]| {
         let (ended, _) = bench(dir.path(), &[&words[..], more, &[&base]].concat());
         assert!(ended.status.success(), "{ended:?}");
-        String::from_utf8_lossy(&ended.stderr).into_owned()
+        ended.err()
     };
     let messages = run(&["-load", "-clean", "-cpus", "2"]);
     assert!(messages.contains("loaded 300 keys in ") && messages.contains("removed 3"), "{messages}");
@@ -265,7 +265,7 @@ fn a_body_file_in_a_windows_encoding_is_decoded() {
     }
     let ended = send(utf_16("\u{feff}a;{{seq}}\r\n"));
     assert_eq!(ended.status.code(), Some(1));
-    let messages = String::from_utf8_lossy(&ended.stderr);
+    let messages = ended.err();
     assert!(messages.contains("save the file as UTF-8"), "{messages}");
 }
 
@@ -296,8 +296,7 @@ fn servers_that_are_compared_do_not_share_a_log() {
     if std::process::Command::new("taskset").output().is_err() {
         return println!("skipped: taskset is not installed");
     }
-    let ended = output(&mut bash);
-    assert!(ended.status.success(), "{ended:?}");
+    output(&mut bash).exits(0);
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a log");
     assert_eq!((&*read("log.0.echo"), &*read("log.1.printf")), ("first\n", "second"));
 }
@@ -316,7 +315,7 @@ fn failures_are_counted_and_set_the_exit_code() {
 
     let (ended, _) = bench(dir.path(), &["-n", "10", &url]);
     assert_eq!(ended.status.code(), Some(1));
-    let messages = String::from_utf8_lossy(&ended.stderr);
+    let messages = ended.err();
     assert!(messages.contains("no answer from localhost:"), "{messages}");
 }
 
@@ -475,9 +474,9 @@ fn the_token_from_the_environment_is_sent_only_to_nodes() {
     let server = ClosingServer::start(|_| (302, ""));
     let ended = ask(&server.address.to_string());
     assert!(ended.status.success(), "{ended:?}");
-    let text = String::from_utf8_lossy(&ended.stdout);
+    let text = ended.out();
     assert!(text.contains("3 answers were redirects"), "{text}");
-    let messages = String::from_utf8_lossy(&ended.stderr);
+    let messages = ended.err();
     assert!(messages.contains("is not a kvstore node"), "{messages}");
     let requests = server.end();
     assert_eq!(requests.len(), 4, "/health, and what was wanted");

@@ -7,7 +7,6 @@ use std::time::UNIX_EPOCH;
 
 use crate::node::real_clients::{is_installed, runs};
 use crate::node::start::refused;
-use crate::node::tls::assert_exit_and_output;
 use crate::process::{Node, command, output, scratch};
 use crate::test_ca::{Authority, settings};
 
@@ -30,7 +29,7 @@ fn has_openssl() -> bool {
 fn shell(dir: &Path, script: &str) {
     let mut shell = Command::new("sh");
     shell.current_dir(dir);
-    assert_exit_and_output(shell.args(["-c", &format!("{FUNCTIONS}{script}")]), 0, "");
+    output(shell.args(["-c", &format!("{FUNCTIONS}{script}")])).exits(0).says("");
 }
 
 /// The error and the hint with which a member named `host` refuses to start on the files in `dir`.
@@ -84,7 +83,7 @@ fn commands_trust_ssl_cert_file_unless_tls_ca_file_is_set() {
     ] {
         let mut put = command(dir.path());
         put.env("SSL_CERT_FILE", ssl_cert_file).env("TLS_CA_FILE", tls_ca_file);
-        assert_exit_and_output(put.args(["put", "-url", &url, "a", "1"]), code, words);
+        output(put.args(["put", "-url", &url, "a", "1"])).exits(code).says(words);
     }
 }
 

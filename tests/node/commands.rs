@@ -10,36 +10,23 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use crate::node::start::refused;
-use crate::process::{Node, command, free_port, scratch};
+use crate::process::{Ended, Node, Run, command, finish, free_port, output, scratch};
 
 const TOKEN: &str = "a-token-of-all-clients";
 
-/// Runs a command on the node that KVSTORE_URL names, with `input` as its standard input.
-pub(crate) fn run_with(dir: &Path, urls: &str, words: &[&[u8]], input: &[u8]) -> Output {
-    let file = dir.join("input");
-    std::fs::write(&file, input).expect("a scratch file");
-    command(dir)
-        .env("KVSTORE_URL", urls)
-        .args(words.iter().map(|word| std::ffi::OsStr::from_bytes(word)))
-        .stdin(File::open(&file).expect("just written"))
-        .output()
-        .expect("the program starts")
-}
-
-pub(crate) fn run(dir: &Path, urls: &str, line: &str) -> Output {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    run_with(dir, urls, &words, b"")
+/// Runs a command whose arguments need not be text.
+fn run_with(node: &Node, words: &[&[u8]], input: &[u8]) -> Ended {
+    output(node.command().input(input).args(words.iter().map(|word| std::ffi::OsStr::from_bytes(word))))
 }
 
 /// Asserts the exit code and an empty stderr, and returns stdout.
-pub(crate) fn printed(run: &Output, exit: i32) -> String {
+pub(crate) fn printed(run: &Ended, exit: i32) -> String {
     assert_eq!(run.status.code(), Some(exit), "{run:?}");
     assert!(run.stderr.is_empty(), "{run:?}");
-    String::from_utf8_lossy(&run.stdout).into_owned()
+    run.out()
 }
 
 pub(crate) fn url(node: &Node) -> String {
@@ -55,54 +42,52 @@ fn values_come_back_byte_for_byte() {
     let keys = ["a b", "é\n", "../x?y=1&z#%41+", "-yes", "photos//1.jpg"];
     for key in keys.map(str::as_bytes) {
         for value in [&b""[..], b"text\n", &all_bytes, &longest] {
-            let put = run_with(dir.path(), &url(&node), &[b"put", b"--", key], value);
+            let put = run_with(&node, &[b"put", b"--", key], value);
             assert_eq!(printed(&put, 0), "");
-            let got = run_with(dir.path(), &url(&node), &[b"get", b"--", key], b"");
+            let got = run_with(&node, &[b"get", b"--", key], b"");
             assert!(got.status.success() && got.stdout == value, "{key:?}");
         }
     }
-    let put = run_with(dir.path(), &url(&node), &[b"put", b"k", b"\xff \x01"], b"not read");
+    let put = run_with(&node, &[b"put", b"k", b"\xff \x01"], b"not read");
     assert_eq!(printed(&put, 0), "");
-    assert_eq!(run(dir.path(), &url(&node), "get k").stdout, b"\xff \x01");
+    assert_eq!(node.run("get k").stdout, b"\xff \x01");
     let longer = [&longest[..], b"x"].concat();
-    let put = run_with(dir.path(), &url(&node), &[b"put", b"k"], &longer);
+    let put = run_with(&node, &[b"put", b"k"], &longer);
     assert!(refused(&put, 3).0.contains("longer than 8 MiB"));
-    assert_eq!(run(dir.path(), &url(&node), "get k").stdout, b"\xff \x01");
+    assert_eq!(node.run("get k").stdout, b"\xff \x01");
 }
 
 #[test]
 fn the_version_flag_reports_written_and_absent_keys() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
-    assert_eq!(printed(&run_cli("get -version n"), 1), "absent\n");
-    let (error, _) = refused(&run_cli("get n"), 1);
+    assert_eq!(printed(&node.run("get -version n"), 1), "absent\n");
+    let (error, _) = refused(&node.run("get n"), 1);
     assert_eq!(error, "\"n\" has no value");
-    assert_eq!(printed(&run_cli("get -q n"), 1), "");
-    let written = printed(&run_cli("put -version n 1"), 0);
-    assert_eq!(printed(&run_cli("get -version n"), 0), written);
+    assert_eq!(printed(&node.run("get -q n"), 1), "");
+    let written = printed(&node.run("put -version n 1"), 0);
+    assert_eq!(printed(&node.run("get -version n"), 0), written);
     let version = written.trim_end();
-    assert_eq!(printed(&run_cli(&format!("get -after {version} n")), 0), "1");
-    assert_eq!(printed(&run_cli("get -after absent n"), 0), "1");
+    assert_eq!(printed(&node.run(&format!("get -after {version} n")), 0), "1");
+    assert_eq!(printed(&node.run("get -after absent n"), 0), "1");
     let later = "7fffffffffff0000.00000001";
-    refused(&run_cli(&format!("get -after {later} n")), 3);
+    refused(&node.run(&format!("get -after {later} n")), 3);
 }
 
 #[test]
 fn keys_are_deleted_one_by_one_or_by_their_prefix() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
     for key in ["a", "b", "tmp:1", "tmp:2", "tmq"] {
-        printed(&run_cli(&format!("put {key} 1")), 0);
+        printed(&node.run(&format!("put {key} 1")), 0);
     }
-    assert_eq!(printed(&run_cli("del a b none"), 0), "");
-    assert_eq!(printed(&run_cli("scan -keys"), 0), "tmp:1\ntmp:2\ntmq\n");
-    let (error, _) = refused(&run_cli("del -yes -prefix="), 2);
+    assert_eq!(printed(&node.run("del a b none"), 0), "");
+    assert_eq!(printed(&node.run("scan -keys"), 0), "tmp:1\ntmp:2\ntmq\n");
+    let (error, _) = refused(&node.run("del -yes -prefix="), 2);
     assert!(error.contains("every key"), "{error}");
-    assert_eq!(printed(&run_cli("del -prefix tmp:"), 0), "2 keys deleted\n");
-    assert_eq!(printed(&run_cli("del -prefix tmp:"), 0), "0 keys deleted\n");
-    assert_eq!(printed(&run_cli("scan -keys"), 0), "tmq\n");
+    assert_eq!(printed(&node.run("del -prefix tmp:"), 0), "2 keys deleted\n");
+    assert_eq!(printed(&node.run("del -prefix tmp:"), 0), "0 keys deleted\n");
+    assert_eq!(printed(&node.run("scan -keys"), 0), "tmq\n");
 }
 
 /// The `script` utility gives the command a pseudo-terminal.
@@ -129,15 +114,15 @@ fn on_a_terminal_prefix_deletion_prompts_and_values_end_in_a_newline() {
         let screen = String::from_utf8_lossy(&run.stdout).replace('\r', "");
         (run.status.code(), screen)
     };
-    printed(&run(dir.path(), &url(&node), "put tmp:1 one"), 0);
+    printed(&node.run("put tmp:1 one"), 0);
     assert_eq!(on_terminal("get tmp:1", ""), (Some(0), "one\n".to_owned()));
     let (code, screen) = on_terminal("del -prefix tmp:", "n\n");
     assert!(screen.contains("delete 1 key? [y/N]"), "{screen}");
     assert_eq!(code, Some(3), "{screen}");
-    assert_eq!(printed(&run(dir.path(), &url(&node), "get tmp:1"), 0), "one");
+    assert_eq!(printed(&node.run("get tmp:1"), 0), "one");
     let (code, screen) = on_terminal("del -prefix tmp:", "y\n");
     assert_eq!(code, Some(0), "{screen}");
-    refused(&run(dir.path(), &url(&node), "get tmp:1"), 1);
+    refused(&node.run("get tmp:1"), 1);
 }
 
 #[test]
@@ -149,16 +134,16 @@ fn scan_prints_one_line_per_row_across_pages() {
     let body = format!("{{\"items\":[{}]}}", items.join(","));
     let stored = client.post("/batch", body.as_bytes()).expect("an answer");
     assert_eq!(stored.status, 200);
-    let run_cli = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
+    let run_cli = |line: &str| printed(&node.run(line), 0);
     let all: String = (0..2500).map(|i| format!("n:{i:04}\n")).collect();
     assert_eq!(run_cli("scan -keys n:"), all);
     assert_eq!(run_cli("scan -keys -limit 1001"), all[..1001 * 7]);
     assert_eq!(run_cli("scan -keys -start n:0007 -end n:0008"), "n:0007\nn:0008\n");
     assert_eq!(run_cli("scan -keys -start n:1 n:0"), "");
     assert_eq!(run_cli("scan -keys -reverse -limit 2 -end n:2000"), "n:2000\nn:1999\n");
-    let odd = run_with(dir.path(), &url(&node), &[b"put", b"x\"1", b"\xff\n"], b"");
+    let odd = run_with(&node, &[b"put", b"x\"1", b"\xff\n"], b"");
     printed(&odd, 0);
-    printed(&run(dir.path(), &url(&node), "put x2 \u{fffd}\""), 0);
+    printed(&node.run("put x2 \u{fffd}\""), 0);
     assert_eq!(
         run_cli("scan x"),
         "{\"key\":\"x\\\"1\",\"base64\":\"/wo=\"}\n{\"key\":\"x2\",\"value\":\"\u{fffd}\\\"\"}\n"
@@ -170,18 +155,18 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let long = vec![b'x'; 1 << 20];
-    printed(&run_with(dir.path(), &url(&node), &[b"put", b"k"], &long), 0);
+    printed(&run_with(&node, &[b"put", b"k"], &long), 0);
     for line in ["get k", "scan", "scan -keys", "export"] {
         let mut reading = command(dir.path());
         reading.env("KVSTORE_URL", url(&node)).args(line.split(' '));
         reading.stderr(Stdio::piped()).stdout(Stdio::piped());
         let mut child = reading.spawn().expect("the program starts");
         drop(child.stdout.take());
-        let run = child.wait_with_output().expect("it ends");
+        let run = finish(child);
         assert_eq!(printed(&run, 0), "", "{line}");
         let full = File::options().write(true).open("/dev/full");
-        let run = reading.stdout(full.expect("Linux has it")).output();
-        let (error, _) = refused(&run.expect("it starts"), 3);
+        let run = reading.stdout(full.expect("Linux has it")).stderr(Stdio::piped()).spawn();
+        let (error, _) = refused(&finish(run.expect("it starts")), 3);
         assert!(error.contains("No space left"), "{line}: {error}");
     }
 }
@@ -199,13 +184,13 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let down = format!("127.0.0.1:{}", free_port());
     let both = format!("{down},{}", url(&node));
-    assert_eq!(printed(&run(dir.path(), &both, "put k 1"), 0), "");
-    assert_eq!(printed(&run(dir.path(), &both, "get k"), 0), "1");
+    assert_eq!(printed(&command(dir.path()).env("KVSTORE_URL", &both).run("put k 1"), 0), "");
+    assert_eq!(printed(&command(dir.path()).env("KVSTORE_URL", &both).run("get k"), 0), "1");
     for line in ["get k", "put k 2", "del k", "scan", "del -prefix k", "export", "backup b"] {
-        let (error, hint) = refused(&run(dir.path(), &down, line), 3);
+        let (error, hint) = refused(&command(dir.path()).env("KVSTORE_URL", &down).run(line), 3);
         assert!(error.contains(&format!("no answer from {down}")), "{error}");
         assert!(hint.contains("KVSTORE_URL"), "{hint}");
-        assert_eq!(printed(&run(dir.path(), &down, &format!("{line} -q")), 3), "");
+        assert_eq!(printed(&command(dir.path()).env("KVSTORE_URL", &down).run(&format!("{line} -q")), 3), "");
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("it has one").port();
@@ -213,15 +198,15 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
     std::thread::scope(|scope| {
         for (line, exit) in [("get k", 0), ("put k 2", 4), ("del k", 4)] {
             let lost = scope.spawn(|| drop_one_request(&listener));
-            let run = run(dir.path(), &dying, line);
+            let run = command(dir.path()).env("KVSTORE_URL", &dying).run(line);
             lost.join().expect("a request came");
             assert_eq!(run.status.code(), Some(exit), "{line}: {run:?}");
         }
     });
-    assert_eq!(printed(&run(dir.path(), &both, "get k"), 0), "1");
+    assert_eq!(printed(&command(dir.path()).env("KVSTORE_URL", &both).run("get k"), 0), "1");
     // The listener never accepts this connection, so the request times out.
     let silent = format!("get -timeout 50ms -url 127.0.0.1:{port} k");
-    refused(&run(dir.path(), &both, &silent), 3);
+    refused(&command(dir.path()).env("KVSTORE_URL", &both).run(&silent), 3);
 }
 
 #[test]
@@ -232,7 +217,7 @@ fn node_address_and_token_come_from_the_local_settings() {
     let run_cli = |token: &str, line: &str| {
         let mut cli = command(dir.path());
         cli.env("CLIENT_TOKEN", token).args(line.split(' '));
-        cli.output().expect("the program starts")
+        output(&mut cli)
     };
     printed(&run_cli(TOKEN, "put k 1"), 0);
     assert_eq!(printed(&run_cli(TOKEN, "get k"), 0), "1");
@@ -255,19 +240,18 @@ fn node_address_and_token_come_from_the_local_settings() {
 fn the_r_and_w_flags_set_the_consistency_level() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
-    printed(&run_cli("put -w 1 k 1"), 0);
-    assert_eq!(printed(&run_cli("get -r 1 k"), 0), "1");
+    printed(&node.run("put -w 1 k 1"), 0);
+    assert_eq!(printed(&node.run("get -r 1 k"), 0), "1");
     for line in ["put -w 2 k 2", "del -w 2 k", "get -r 2 k", "scan -r 2"] {
-        refused(&run_cli(line), 3);
+        refused(&node.run(line), 3);
     }
-    assert_eq!(printed(&run_cli("get k"), 0), "1");
+    assert_eq!(printed(&node.run("get k"), 0), "1");
 }
 
 #[test]
 fn help_and_version_are_subcommands_and_typos_get_a_suggestion() {
     let dir = scratch();
-    let run_cli = |line: &str| run(dir.path(), "", line);
+    let run_cli = |line: &str| command(dir.path()).run(line);
     for (word, flag) in
         [("help", "-help"), ("version", "-version"), ("help put", "put -help"), ("help status", "status -help")]
     {
@@ -298,7 +282,7 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
     let url = format!("127.0.0.1:{}", node.port);
     node.signal("STOP");
     std::thread::scope(|scope| {
-        let put = scope.spawn(|| run(dir.path(), &url, "put -timeout 60s k 1"));
+        let put = scope.spawn(|| command(dir.path()).env("KVSTORE_URL", &url).run("put -timeout 60s k 1"));
         while !has_unread(node.port) && !put.is_finished() {
             std::thread::yield_now();
         }
@@ -326,7 +310,7 @@ fn the_documented_cas_counter_loses_no_increment() {
 fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let version = printed(&run(dir.path(), &url(&node), "put -version k 1"), 0);
+    let version = printed(&node.run("put -version k 1"), 0);
     let line = format!("put -if {} k ", version.trim_end());
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
@@ -341,10 +325,10 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     for (line, exit) in [(&*line, 0), (&line, 4), ("put -if present k ", 4)] {
         std::thread::scope(|scope| {
             scope.spawn(relay);
-            assert_eq!(run(dir.path(), &both, line).status.code(), Some(exit), "{line}");
+            assert_eq!(command(dir.path()).env("KVSTORE_URL", &both).run(line).status.code(), Some(exit), "{line}");
         });
     }
-    refused(&run(dir.path(), &url(&node), &line), 1);
+    refused(&node.run(&line), 1);
 }
 
 /// Answers the next request with this status and body, as a node would.
@@ -367,10 +351,10 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
         let body = format!(r#"{{"error":"e","message":"m","outcome":"{outcome}"}}"#);
         let put = std::thread::scope(|scope| {
             scope.spawn(|| answer_once(&listener, 503, "json", &body));
-            run(dir.path(), &both, &format!("put k {outcome}"))
+            command(dir.path()).env("KVSTORE_URL", &both).run(&format!("put k {outcome}"))
         });
         assert_eq!(put.status.code(), Some(exit), "{put:?}");
-        assert_eq!(printed(&run(dir.path(), &url(&node), "get k"), 0), "not_applied");
+        assert_eq!(printed(&node.run("get k"), 0), "not_applied");
     }
 }
 
@@ -388,9 +372,9 @@ fn line_separators_from_an_older_node_are_printed_as_escapes() {
                     answer_once(&listener, 400, "json", "{}");
                 }
             });
-            run(dir.path(), &old, line)
+            command(dir.path()).env("KVSTORE_URL", &old).run(line)
         });
-        let text = String::from_utf8_lossy(&run.stdout);
+        let text = run.out();
         assert!(text.starts_with(r#"{"key":"a\u2028","value":"\u0085é\u2029""#), "{line}: {text}");
     }
 }
@@ -399,8 +383,7 @@ fn line_separators_from_an_older_node_are_printed_as_escapes() {
 fn conflicting_key_selectors_are_rejected_and_other_flags_use_the_last_value() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
-    printed(&run_cli("put -w 9 -w 1 -timeout 1ms -timeout 60s a/1 v"), 0);
+    printed(&node.run("put -w 9 -w 1 -timeout 1ms -timeout 60s a/1 v"), 0);
     for line in [
         "del -prefix a/ -prefix b/",
         "del -if absent --if=present a/1",
@@ -411,8 +394,8 @@ fn conflicting_key_selectors_are_rejected_and_other_flags_use_the_last_value() {
         "watch -key a -key b",
         "backup -to a -to b",
     ] {
-        assert!(refused(&run_cli(line), 2).0.contains("is given twice"), "{line}");
+        assert!(refused(&node.run(line), 2).0.contains("is given twice"), "{line}");
     }
-    refused(&run_cli("restore -member a:1 -member b:1 x y"), 2);
-    assert_eq!(printed(&run_cli("del -prefix a/ -prefix a/"), 0), "1 key deleted\n");
+    refused(&node.run("restore -member a:1 -member b:1 x y"), 2);
+    assert_eq!(printed(&node.run("del -prefix a/ -prefix a/"), 0), "1 key deleted\n");
 }

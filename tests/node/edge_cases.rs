@@ -9,27 +9,11 @@ type Case = (&'static str, &'static str, &'static [u8], u16, &'static str);
 /// Checks all rows against one node, each on a connection of its own.
 fn check_cases(node: &Node, rows: &[Case]) {
     for &(method, target, body, status, text) in rows {
-        let answer = send_request(node, method, target, body, "");
+        let answer = node.request(&format!("{method} {target}"), "", body);
         let row = format!("{method} {target} {}", String::from_utf8_lossy(body));
         assert_eq!((answer.status, answer.text().as_str()), (status, text), "{row}");
         assert_eq!(answer.field("x-content-type-options"), Some("nosniff"), "{row}");
     }
-}
-
-/// Sends one request on a new connection. `extra`: whole header lines with their line ends.
-fn send_request(node: &Node, method: &str, target: &str, body: &[u8], extra: &str) -> Answer {
-    let mut client = node.connect();
-    let length = match method {
-        "GET" | "HEAD" => String::new(),
-        _ => format!("Content-Length: {}\r\n", body.len()),
-    };
-    let head = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\n{length}{extra}\r\n");
-    client.send(&[head.as_bytes(), body].concat()).expect("the node reads");
-    match method {
-        "HEAD" => client.answer_head(),
-        _ => client.answer(),
-    }
-    .expect("an answer")
 }
 
 const NO_KEY: &str = "missing query parameter: key\n";
@@ -78,12 +62,12 @@ fn keys_and_values() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     check_cases(&node, KEYS_AND_VALUES);
-    let surrogate = send_request(&node, "POST", "/put", br#"{"key":"a","value":"\ud800"}"#, "");
+    let surrogate = node.request("POST /put", "", br#"{"key":"a","value":"\ud800"}"#);
     assert_eq!(surrogate.status, 400);
-    let empty = send_request(&node, "GET", "/get?key=empty", b"", "");
+    let empty = node.request("GET /get?key=empty", "", "");
     assert_eq!(empty.field("content-length"), Some("0"));
     assert_eq!(empty.field("content-type"), Some("text/plain; charset=utf-8"));
-    let head = send_request(&node, "HEAD", "/get?key=a;b", b"", "");
+    let head = node.request("HEAD /get?key=a;b", "", "");
     assert_eq!((head.status, head.field("content-length")), (200, Some("9")));
     // A POST without any length has an empty body, as `curl -X POST` sends it.
     let mut client = node.connect();
@@ -143,10 +127,10 @@ fn scans() {
         ("GET", "/scan?start=c&end=d", b"", 200, "{}\n"),
         ("GET", "/scan?limit=x", b"", 400, "limit must be a whole number above 0\n"),
     ]);
-    let first = send_request(&node, "GET", "/scan?limit=1", b"", "");
+    let first = node.request("GET /scan?limit=1", "", "");
     assert_eq!(first.text(), "{\"a\":\"\\\"\\n\"}\n");
     let next = first.field("x-kv-next").expect("rows are left").to_string();
-    let rest = send_request(&node, "GET", &format!("/scan?start={next}"), b"", "");
+    let rest = node.request(&format!("GET /scan?start={next}"), "", "");
     assert_eq!(rest.text(), "{\"b\":\"<&>\",\"é\":\"ü\"}\n");
 }
 
@@ -189,23 +173,23 @@ fn methods_paths_and_forms_of_errors() {
         ("POST", "/metrics", "GET, HEAD, OPTIONS"),
         ("PATCH", "/batch", "POST, OPTIONS"),
     ] {
-        let answer = send_request(&node, method, target, b"", "");
+        let answer = node.request(&format!("{method} {target}"), "", "");
         assert_eq!((answer.status, answer.field("allow")), (405, Some(allow)), "{method} {target}");
     }
-    let unknown = send_request(&node, "GET", "/nothing", b"", "");
+    let unknown = node.request("GET /nothing", "", "");
     assert_eq!(unknown.status, 404);
     for endpoint in ["/put", "/get", "/batch", "/scan", "/delete", "/metrics", "/health"] {
         assert!(unknown.text().contains(endpoint), "{}", unknown.text());
     }
     let json = "Accept: application/json\r\n";
-    let absent = send_request(&node, "GET", "/get?key=absent", b"", json);
+    let absent = node.request("GET /get?key=absent", json, "");
     assert_eq!(absent.field("content-type"), Some("application/json"));
     assert_eq!(absent.text(), "{\"error\":\"not_found\",\"message\":\"key not found\"}\n");
-    let refused = send_request(&node, "GET", "/get", b"", json);
+    let refused = node.request("GET /get", json, "");
     assert_eq!(refused.text(), "{\"error\":\"missing_key\",\"message\":\"missing query parameter: key\"}\n");
-    let large = send_request(&node, "PUT", "/kv/a", &vec![0; (8 << 20) + 1], json);
+    let large = node.request("PUT /kv/a", json, vec![0; (8 << 20) + 1]);
     assert_eq!(large.text(), "{\"error\":\"bad_body\",\"message\":\"body too large\"}\n");
-    let any = send_request(&node, "GET", "/get?key=absent", b"", "Accept: */*\r\n");
+    let any = node.request("GET /get?key=absent", "Accept: */*\r\n", "");
     assert_eq!(any.text(), "Not Found\n");
 }
 
@@ -220,14 +204,10 @@ fn foreign_sites_and_names_are_refused() {
         ("Origin: http://localhost\r\n", 200),
         ("Sec-Fetch-Site: cross-site\r\n", 403),
     ] {
-        assert_eq!(send_request(&node, "POST", "/put", body, fields).status, status, "{fields}");
+        assert_eq!(node.request("POST /put", fields, body).status, status, "{fields}");
     }
     for (host, status) in [("evil.example", 421), ("kv.example", 404), ("127.0.0.1:1", 404), ("[::1]", 404)] {
-        let mut client = node.connect();
-        client
-            .send(format!("GET /get?key=absent HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
-            .expect("the node reads");
-        assert_eq!(client.answer().expect("an answer").status, status, "{host}");
+        assert_eq!(node.request("GET /get?key=absent", &format!("Host: {host}"), "").status, status, "{host}");
     }
 }
 
@@ -239,16 +219,16 @@ fn pages_of_listed_origins_may_send_and_read() {
     let body = br#"{"key":"a","value":"x"}"#;
     let listed = "Origin: https://app.example\r\nSec-Fetch-Site: cross-site\r\n";
     let preflight_header = "Access-Control-Request-Method: POST\r\n";
-    let preflight = send_request(&node, "OPTIONS", "/put", b"", &format!("{listed}{preflight_header}"));
+    let preflight = node.request("OPTIONS /put", &format!("{listed}{preflight_header}"), "");
     assert_eq!(preflight.status, 204);
     let field = |answer: &Answer, name: &str| answer.field(name).unwrap_or_default().to_owned();
     assert_eq!(field(&preflight, "access-control-allow-methods"), "POST, PUT, OPTIONS");
     assert!(field(&preflight, "access-control-allow-headers").contains("Content-Type"));
-    let put = send_request(&node, "POST", "/put", body, listed);
-    let got = send_request(&node, "GET", "/get?key=a", b"", listed);
-    let absent = send_request(&node, "GET", "/get?key=b", b"", listed);
-    let scan = send_request(&node, "GET", "/scan", b"", listed);
-    let bad = send_request(&node, "GET", "/get", b"", listed);
+    let put = node.request("POST /put", listed, body);
+    let got = node.request("GET /get?key=a", listed, "");
+    let absent = node.request("GET /get?key=b", listed, "");
+    let scan = node.request("GET /scan", listed, "");
+    let bad = node.request("GET /get", listed, "");
     let all = [(preflight, 204), (put, 200), (got, 200), (absent, 404), (scan, 200), (bad, 400)];
     for (answer, status) in all {
         assert_eq!(answer.status, status);
@@ -257,8 +237,8 @@ fn pages_of_listed_origins_may_send_and_read() {
     }
     // Other origins get none of these fields, and are refused as before.
     let foreign = "Origin: https://evil.example\r\n";
-    let refused = send_request(&node, "OPTIONS", "/put", b"", &format!("{foreign}{preflight_header}"));
-    let plain = send_request(&node, "OPTIONS", "/put", b"", "");
+    let refused = node.request("OPTIONS /put", &format!("{foreign}{preflight_header}"), "");
+    let plain = node.request("OPTIONS /put", "", "");
     for (answer, status) in [(refused, 403), (plain, 204)] {
         assert_eq!(answer.status, status);
         for name in ["access-control-allow-origin", "access-control-allow-methods"] {
@@ -276,15 +256,15 @@ fn limits_of_keys_and_values() {
     let key = "k".repeat(4096);
     let put = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}").into_bytes();
     let largest = "v".repeat(8 << 20);
-    assert_eq!(send_request(&node, "POST", "/put", &put(&key, &largest), "").text(), "OK");
-    assert!(send_request(&node, "GET", &format!("/get?key={key}"), b"", "").text() == largest);
+    assert_eq!(node.request("POST /put", "", put(&key, &largest)).text(), "OK");
+    assert!(node.request(&format!("GET /get?key={key}"), "", "").text() == largest);
     for (body, status) in [(put(&format!("{key}k"), "x"), 400), (put("a", &format!("{largest}v")), 413)] {
-        assert_eq!(send_request(&node, "POST", "/put", &body, "").status, status);
+        assert_eq!(node.request("POST /put", "", body).status, status);
     }
-    assert_eq!(send_request(&node, "GET", &format!("/get?key={key}k"), b"", "").status, 400);
-    assert_eq!(send_request(&node, "GET", &format!("/get?key={}", "k".repeat(20_000)), b"", "").status, 414);
+    assert_eq!(node.request(&format!("GET /get?key={key}k"), "", "").status, 400);
+    assert_eq!(node.request(&format!("GET /get?key={}", "k".repeat(20_000)), "", "").status, 414);
     let fields = format!("X-Long: {}\r\n", "x".repeat(33_000));
-    assert_eq!(send_request(&node, "GET", "/health", b"", &fields).status, 431);
+    assert_eq!(node.request("GET /health", &fields, "").status, 431);
     // A body announced as too large is refused before it is sent.
     let mut client: Connection = node.connect();
     client

@@ -8,13 +8,13 @@ mod rotation;
 mod system_calls;
 
 use std::net::TcpListener;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::node::commands::{drop_one_request, printed, run, run_with, url};
+use crate::node::commands::{drop_one_request, printed, url};
 use crate::node::start::refused;
-use crate::process::{Node, scratch};
+use crate::process::{Ended, Node, Run, command, output, scratch};
 use crate::three_nodes::ports;
 
 /// A node in a directory of its own.
@@ -32,13 +32,12 @@ impl TestNode {
         test_node
     }
 
-    fn run_with_input(&self, line: &str, input: &str) -> Output {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let run = run_with(self.1.path(), &url(&self.0), &words, input.as_bytes());
+    fn run_with_input(&self, line: &str, input: &str) -> Ended {
+        let run = self.0.command().input(input).run(line);
         // Progress lines are removed, because whether they appear depends on the speed of the host.
-        let reported = String::from_utf8_lossy(&run.stderr);
+        let reported = run.err();
         let rest: String = reported.split_inclusive('\n').filter(|line| !line.contains("rows/s, at ")).collect();
-        Output { stderr: rest.into_bytes(), ..run }
+        Ended { stderr: rest.into_bytes(), ..run }
     }
 
     fn run_ok(&self, line: &str) -> String {
@@ -62,16 +61,13 @@ fn export_and_import_preserve_every_byte() {
     let (one, other) = (TestNode::with(&all), TestNode::new());
     let export = one.run_ok("export -q");
     let reported = other.run_with_input("import", &export);
-    assert!(
-        reported.status.success() && String::from_utf8_lossy(&reported.stderr).contains("imported 12003 rows"),
-        "{reported:?}"
-    );
+    assert!(reported.status.success() && reported.err().contains("imported 12003 rows"), "{reported:?}");
     assert!(other.run_ok("scan") == all);
     assert!(other.run_ok("scan -reverse n").lines().eq(rows(12_000).lines().rev()));
     assert_eq!(other.run_ok("del -prefix n"), "12000 keys deleted\n");
     assert!(refused(&one.run_with_input("export -dir data", ""), 3).1.contains("stop the node"));
     one.0.kill();
-    assert!(printed(&run(one.1.path(), "", "export -q -dir data"), 0) == export);
+    assert!(printed(&command(one.1.path()).run("export -q -dir data"), 0) == export);
 }
 
 #[test]
@@ -144,10 +140,10 @@ fn a_backup_brings_back_a_key_and_starts_as_a_node() {
     test_node.run_ok("backup -rm b");
     assert!(!keeps_space());
     refused(&test_node.run_with_input("backup -rm b", ""), 1);
-    let tar = Command::new("sh").args(["-c", "mkdir data && tar -xf b.tar -C data"]).current_dir(dir.path()).output();
-    printed(&tar.expect("there is a shell"), 0);
+    let tar = output(Command::new("sh").args(["-c", "mkdir data && tar -xf b.tar -C data"]).current_dir(dir.path()));
+    printed(&tar, 0);
     let origin = "began as the backup b of a single node";
-    assert!(printed(&run(dir.path(), "", "check data"), 0).contains(origin));
+    assert!(printed(&command(dir.path()).run("check data"), 0).contains(origin));
     let restored = TestNode(Node::start(dir.path(), &[], &[]), dir);
     assert!(restored.run_ok("scan") == rows(20_000) && restored.0.printed().contains(origin));
 }
@@ -192,7 +188,7 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
         test_node.run_ok("del a");
         test_node.run_ok("put b mine");
         let reported = test_node.run_with_input(&format!("import {flags}"), &input);
-        assert!(String::from_utf8_lossy(&reported.stderr).contains(counts), "{reported:?}");
+        assert!(reported.err().contains(counts), "{reported:?}");
         assert_eq!([test_node.run_ok("scan -keys"), test_node.run_ok("get b")], ["a\nb\n", b]);
         assert!(expiry_of(&test_node.run_ok("scan")).abs_diff(expiry_of(&export)) < 600_000);
     }

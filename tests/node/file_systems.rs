@@ -63,8 +63,7 @@ fn without_direct_io_a_node_warns_once_and_keeps_its_data() {
     let node = Node::start(dir.path(), &[("KVSTORE_DIR", &data)], &["-cores", "1"]);
     assert_has_all_keys(&node);
     assert!(node.stop().success());
-    let check = output(command(dir.path()).args(["check", &data]));
-    assert!(check.status.success(), "{check:?}");
+    output(command(dir.path()).args(["check", &data])).exits(0);
 }
 
 /// A partition of a loop device has the major number 259, as NVMe disks do, but device 259:0 is then no whole disk.
@@ -92,8 +91,7 @@ fn without_hard_links_a_backup_copies() {
         let node = Node::start(dir.path(), &[("MEMTABLE_SIZE", "64KB")], &["-cores", "1"]);
         fill(&node);
         let url = format!("localhost:{}", node.port);
-        let backup = output(command(dir.path()).args(["backup", "-url", &url, "b"]));
-        assert!(backup.status.success(), "{backup:?}");
+        output(command(dir.path()).args(["backup", "-url", &url, "b"])).exits(0);
         assert!(node.stop().success());
     });
     let tables = std::fs::read_dir(dir.path().join("data/backups/b/shards/0000/sst"));

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::node::real_clients::{assert_success, is_installed, runs};
-use crate::process::{Node, scratch};
+use crate::node::real_clients::{is_installed, runs};
+use crate::process::{Node, output, scratch};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -20,9 +20,7 @@ fn a_generated_python_client_puts_gets_pages_and_decodes_errors() {
         let mut command = Command::new(program);
         command.args(arguments).current_dir(dir.path()).env_clear();
         command.envs([("PATH", &*format!("{programs}:/usr/bin:/bin")), ("PYTHONPATH", ".")]);
-        let output = command.output().expect("the program exists");
-        assert_success(&output, program);
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        output(&mut command).exits(0).out()
     };
     let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));
     let (_, section) = manual.split_once("## Generated clients").expect("the section");

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::node::real_clients::{assert_success, is_installed, runs};
-use crate::process::scratch;
+use crate::node::real_clients::{is_installed, runs};
+use crate::process::{output, scratch};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 
@@ -14,9 +14,7 @@ fn shell(name: &str, script: &str, dir: &Path) -> String {
     let path = format!("{folder}:{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new(name);
     command.args(["-c", script]).current_dir(dir).env("PATH", path).env("HOME", dir);
-    let output = command.output().expect("it was found before");
-    assert_success(&output, script);
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    output(&mut command).exits(0).out()
 }
 
 #[test]
@@ -85,11 +83,10 @@ fn a_static_program_looks_up_names_without_loading_nss_modules() {
         concat!(env!("CARGO_MANIFEST_DIR"), "/src/rt/lookup.rs")
     );
     std::fs::write(dir.path().join("names.rs"), source).expect("a scratch directory");
-    let built = Command::new("rustc")
-        .args(["--edition=2024", "-Ctarget-feature=+crt-static", "names.rs"])
-        .current_dir(&dir)
-        .output();
-    assert_success(&built.expect("rustc is installed"), "rustc");
+    output(
+        Command::new("rustc").args(["--edition=2024", "-Ctarget-feature=+crt-static", "names.rs"]).current_dir(&dir),
+    )
+    .exits(0);
     let script = "set -e
         echo 'void abort(void); __attribute__((constructor)) void load(void) { abort(); }' >module.c
         cc -shared -fPIC -o libnss_aborts.so.2 module.c

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use crate::client::{Answer, Connection};
+use crate::client::{Answer, Connection, request};
 use crate::process::{Node, free_port, scratch};
 
 /// The memory limit of the nodes. `PEAK_BYTES_MAX` is higher, because the program and the kernel need memory too.
@@ -52,11 +52,8 @@ fn run_clients(
 }
 
 fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
-    let length = value.len();
-    let head = format!("PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
-    connection.send(head.as_bytes()).expect("it takes a head");
     // The node may close the connection of a rejected request. The response gives the reason.
-    connection.send(value).unwrap_or_default();
+    connection.send(&request(&format!("PUT /kv/k{key}"), "", value)).unwrap_or_default();
     connection.answer().expect("an answer")
 }
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::client::Answer;
-use crate::node::real_clients::{assert_success, is_installed, runs};
-use crate::process::{Node, scratch};
+use crate::node::real_clients::{is_installed, runs};
+use crate::process::{Node, output, scratch};
 
 /// The header fields of HTTP itself and those of every response, which the description leaves out.
 const COMMON_FIELDS: &str =
@@ -116,10 +116,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
 
 fn send_request(node: &Node, request: &str, body: &str) -> Answer {
     let (request, field) = request.split_once('|').unwrap_or((request, "User-Agent: test"));
-    let fields = format!("Host: localhost\r\nAccept: application/json\r\n{field}\r\nContent-Length: {}", body.len());
-    let mut client = node.connect();
-    let sent = client.send(format!("{request} HTTP/1.1\r\n{fields}\r\n\r\n{body}").as_bytes());
-    sent.and_then(|()| client.answer()).expect("an answer")
+    node.request(request, &format!("Accept: application/json\n{field}"), body)
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -269,8 +266,7 @@ fn the_documented_example_programs_run() {
             let mut command = Command::new(program);
             command.args(arguments).current_dir(dir.path()).env("no_proxy", "localhost");
             command.env("GOCACHE", concat!(env!("CARGO_TARGET_TMPDIR"), "/go"));
-            let output = command.output().expect("it was found before");
-            assert_success(&output, language);
+            let output = output(&mut command).exits(0);
             assert!(output.stdout.starts_with(b"Alice\n"), "{output:?}");
         }
     }

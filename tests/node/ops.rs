@@ -1,7 +1,7 @@
 //! What operators and their tools use: metrics for Prometheus, readiness, `kvstore status`, messages to systemd.
 
 use std::os::unix::net::UnixDatagram;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::client::{Answer, Connection};
@@ -10,10 +10,7 @@ use crate::process::{Node, command, free_port, output, scratch};
 const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
 
 fn metrics(node: &Node, target: &str, accept: &str) -> Answer {
-    let mut client = node.connect();
-    let head = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n\r\n");
-    client.send(head.as_bytes()).expect("the node reads");
-    client.answer().expect("an answer")
+    node.request(&format!("GET {target}"), &format!("Accept: {accept}"), "")
 }
 
 /// Only clients that name its type get the page for Prometheus: the original's scripts and curl get JSON.
@@ -153,11 +150,7 @@ fn a_stopping_node_is_not_ready() {
 fn status(node: &str, flags: &[&str]) -> (Option<i32>, String) {
     let dir = scratch();
     let run = output(command(dir.path()).arg("status").args(flags).arg(node));
-    (run.status.code(), printed(&run))
-}
-
-fn printed(run: &Output) -> String {
-    String::from_utf8_lossy(&run.stdout).into_owned()
+    (run.status.code(), run.out())
 }
 
 #[test]
@@ -177,8 +170,7 @@ fn the_exit_code_of_status_reports_health() {
     assert_eq!(json["nodes"][0]["metrics"]["writes"], 0);
     // Without a URL it asks the node that has the same settings, as the health check of a container does.
     let port = node.port.to_string();
-    let run = output(command(dir.path()).env("NET_PORT", &port).args(["status", "-q"]));
-    assert_eq!(run.status.code(), Some(0), "{run:?}");
+    output(command(dir.path()).env("NET_PORT", &port).args(["status", "-q"])).exits(0);
 
     let nobody = format!("localhost:{}", free_port());
     let (code, screen) = status(&nobody, &[]);

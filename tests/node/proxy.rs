@@ -9,8 +9,6 @@ fn the_advertised_name_is_accepted_as_host() {
     let node = Node::start(dir.path(), &[], &["-advertise", "KV.example:8081"]);
     let mut client = node.connect();
     for (host, status) in [("kv.example", 200), ("other.example", 421)] {
-        let request = format!("PUT /kv/a HTTP/1.1\r\nHost: {host}\r\nContent-Length: 1\r\n\r\nx");
-        client.send(request.as_bytes()).expect("the node reads");
-        assert_eq!(client.answer().expect("an answer").status, status);
+        assert_eq!(client.request("PUT /kv/a", &format!("Host: {host}"), "x").expect("an answer").status, status);
     }
 }

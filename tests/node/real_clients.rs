@@ -2,10 +2,10 @@
 //! scripts are in `tests/node/clients`, written as a user would write them.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use crate::client::Connection;
-use crate::process::{Node, scratch};
+use crate::process::{Node, output, scratch};
 
 /// A key of every kind of character that a URL gives a meaning to, or cannot hold.
 const SPECIAL_KEY: &str = "a/b+c%ü";
@@ -33,12 +33,6 @@ pub(crate) fn is_installed(what: &str, runs: bool) -> bool {
     runs
 }
 
-pub(crate) fn assert_success(output: &Output, what: &str) {
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let out = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{what}: {errors}{out}");
-}
-
 /// Lets a client put, read and delete a text, a photo and an odd key, and looks at the node after every step.
 fn puts_reads_and_deletes(program: &str, script: &str) {
     let dir = scratch();
@@ -59,9 +53,7 @@ fn puts_reads_and_deletes(program: &str, script: &str) {
             let verb = format!("{verb}{endpoints}");
             let mut command = client(program, script);
             command.args([&base, &verb, key]).arg(&file);
-            let output = command.output().expect("it was found before");
-            assert_success(&output, &format!("{verb} {key}"));
-            output.stdout
+            output(&mut command).exits(0).stdout
         };
         let mut kept = || direct.get(&format!("/kv/{in_a_url}")).expect("an answer");
         assert_eq!(run("put"), b"OK", "{key}");
@@ -141,9 +133,7 @@ fn hey() {
     let run = |more: &[&str]| {
         let mut hey = Command::new("hey");
         hey.args(["-n", "400", "-c", "8"]).args(more);
-        let output = hey.arg(&loaded.url).output().expect("it was found before");
-        assert_success(&output, "hey");
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout = output(hey.arg(&loaded.url)).exits(0).out();
         assert!(stdout.contains("[200]\t400 responses"), "{stdout}");
     };
     run(&["-m", "PUT", "-D", file.to_str().expect("the path is UTF-8")]);
@@ -160,9 +150,7 @@ fn wrk() {
     let loaded = LoadTarget::start(dir.path());
     let run = |mut wrk: Command| {
         wrk.args(["-t1", "-c8", "-d1s", &loaded.url]);
-        let output = wrk.output().expect("it was found before");
-        assert_success(&output, "wrk");
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout = output(&mut wrk).exits(0).out();
         assert!(stdout.contains(" requests in "), "{stdout}");
         assert!(!stdout.contains("\n  0 requests in "), "{stdout}");
         for problem in ["Non-2xx", "Socket errors"] {

@@ -4,13 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::node::salvage::{files, run, start_filled_node, wrong_keys};
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::node::salvage::{files, start_filled_node, wrong_keys};
+use crate::process::{Node, Run, command, free_port, output, scratch};
 
 /// Runs a command, and expects this exit code and this text.
 pub(crate) fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {
-    let (ended, text) = run(cwd, words);
-    assert!(ended == Some(code) && text.contains(expected), "{words}: {ended:?}: {text}");
+    command(cwd).run(words).exits(code).says(expected);
 }
 
 fn refuses_to_start(cwd: &Path, dir: &str, expected: &str) {
@@ -29,21 +28,21 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     let url = format!("-url http://127.0.0.1:{}", node.port);
     expect(cwd, &format!("backup kept http://127.0.0.1:{}", node.port), 0, "kept");
     expect(cwd, &format!("put {url} -ttl 1h -if absent lease mine"), 0, "");
-    let exported = run(cwd, &format!("export -q {url} -prefix lease"));
-    assert!(exported.1.contains("mine"), "{exported:?}");
+    let exported = command(cwd).run(&format!("export -q {url} -prefix lease"));
+    assert!(exported.out().contains("mine"), "{exported:?}");
     expect(cwd, "reshard -shards 5 data five", 3, "stop the node first");
     assert!(!cwd.join("five").exists());
     node.kill();
 
     let before = files(&cwd.join("data"));
-    let (code, text) = run(cwd, "reshard -shards 5 data five");
+    let text = command(cwd).run("reshard -shards 5 data five").exits(0).text();
     for line in [
         "copied 801 rows",
         "five has 5 shards instead of 2, with 801 rows and 0 hints",
         "not copied, and still in data: backups, node.log",
         "data must not serve again once five has",
     ] {
-        assert!(code == Some(0) && text.contains(line), "{text}");
+        assert!(text.contains(line), "{text}");
     }
     let mut after = files(&cwd.join("data"));
     assert!(after.remove(&cwd.join("data/RESHARDED")).is_some() && after == before);
@@ -59,7 +58,7 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     let node = start(cwd, "one");
     assert_eq!(wrong_keys(&node), [""; 0]);
     let url = format!("-url http://127.0.0.1:{}", node.port);
-    assert_eq!(run(cwd, &format!("export -q {url} -prefix lease")), exported);
+    assert_eq!(command(cwd).run(&format!("export -q {url} -prefix lease")), exported);
     expect(cwd, &format!("put {url} -if absent lease yours"), 1, "");
     drop(node);
 

@@ -127,9 +127,9 @@ fn reaching_the_connection_limit_is_logged() {
 #[test]
 fn a_resource_limit_at_startup_is_not_reported_as_damage() {
     let dir = scratch();
-    let run = output(command_after_shell("ulimit -f 1000", dir.path()).args(["-cores", "1", "-dir", "./data"]));
-    let stderr = String::from_utf8_lossy(&run.stderr).into_owned();
-    assert_eq!(run.status.code(), Some(1), "{stderr}");
+    let stderr = output(command_after_shell("ulimit -f 1000", dir.path()).args(["-cores", "1", "-dir", "./data"]))
+        .exits(1)
+        .err();
     assert!(stderr.contains("error: shard 0 cannot be opened: "), "{stderr}");
     assert!(stderr.contains("ulimit -f") && !stderr.contains("backup"), "{stderr}");
     // Without the limit the same directory opens: nothing was wrong with it.
@@ -184,7 +184,7 @@ fn refuse_a_write(is_buffered: bool) {
     let mut taker = Command::new("bash");
     let taker = taker.current_dir(dir.path()).args(["-c", take_back]);
     let taken = output(taker.arg(node.pid().to_string()));
-    let stderr = String::from_utf8_lossy(&taken.stderr).into_owned();
+    let stderr = taken.err();
     assert!(stderr.contains("No space left on device"), "{stderr}");
     // Open files keep the file system alive after the node has ended.
     let logs = std::fs::read_dir(format!("/proc/{}/cwd/data/shards/0000/wal", node.pid()));

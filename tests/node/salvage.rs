@@ -4,19 +4,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::process::{Node, Run, command, free_port, scratch};
 
 /// The memtable is so small that most writes end up in tables.
 const SETTINGS: [(&str, &str); 1] = [("MEMTABLE_SIZE", "64KB")];
 const KEYS: usize = 800;
-
-pub(crate) fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
-    let Output { status, stdout, stderr } = output(command(cwd).args(words.split(' ')));
-    let text = [stdout, stderr].concat();
-    (status.code(), String::from_utf8(text).expect("text"))
-}
 
 /// Every file below a folder, with its bytes.
 pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -73,11 +66,10 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     let dir = scratch();
     let cwd = dir.path();
     let node = start_filled_node(cwd);
-    let (code, text) = run(cwd, "check data");
-    assert!(code == Some(3) && text.contains("stop the node first"), "{text}");
+    command(cwd).run("check data").exits(3).says("stop the node first");
     assert_eq!(node.stop().code(), Some(0));
-    let (code, text) = run(cwd, "check data");
-    assert!(code == Some(0) && text.starts_with("data is whole: 2 shards"), "{text}");
+    let text = command(cwd).run("check data").exits(0).text();
+    assert!(text.starts_with("data is whole: 2 shards"), "{text}");
 
     let tables = files(&cwd.join("data/shards")).into_iter();
     let mut tables = tables.filter(|(path, _)| path.extension().is_some_and(|extension| extension == "sst"));
@@ -86,11 +78,10 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     fs::write(&table, bytes).expect("our file");
     let name = table.strip_prefix(cwd.join("data")).expect("it is there");
     let before = files(&cwd.join("data"));
-    let (code, text) = run(cwd, "check data");
-    assert!(code == Some(1) && text.starts_with(&format!("{} at offset ", name.display())), "{text}");
+    let text = command(cwd).run("check data").exits(1).text();
+    assert!(text.starts_with(&format!("{} at offset ", name.display())), "{text}");
 
-    let (code, text) = run(cwd, "salvage data new/data");
-    assert!(code == Some(1) && text.contains("new/data/LOST.txt names one loss"), "{text}");
+    command(cwd).run("salvage data new/data").exits(1).says("new/data/LOST.txt names one loss");
     assert!(before == files(&cwd.join("data")), "the old files have changed");
     let lost = fs::read_to_string(cwd.join("new/data/LOST.txt")).expect("it was named");
     let keys: Vec<&str> = lost.split('"').skip(1).step_by(2).collect();
@@ -170,8 +161,7 @@ fn invalid_arguments_change_nothing() {
         ("salvage data .", 2, "in the other"),
         ("salvage full new", 3, "no data directory"),
     ] {
-        let (found, text) = run(cwd, words);
-        assert!(found == Some(code) && text.contains(why), "{words}: {found:?} {text}");
+        command(cwd).run(words).exits(code).says(why);
     }
     assert!(before == files(cwd), "something has changed");
 }

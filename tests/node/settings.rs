@@ -76,10 +76,7 @@ fn quoting_a_token() {
     let quoted = format!("\"{TOKEN}\"");
     let node = Node::start(dir.path(), &[("CLIENT_TOKEN", &quoted)], &["-cores", "1"]);
     for (token, status) in [(TOKEN, 404), (&*quoted, 404), ("0123456789abcdeX", 401)] {
-        let head = format!("GET /get?key=a HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
-        let mut client = node.connect();
-        client.send(head.as_bytes()).expect("it is open");
-        let answer = client.answer().expect("an answer");
+        let answer = node.request("GET /get?key=a", &format!("Authorization: Bearer {token}"), "");
         assert_eq!(answer.status, status, "{token}");
     }
     assert!(node.stop().success());

@@ -4,16 +4,16 @@ use std::ffi::OsStr;
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::node::held_calls::intercept;
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::process::{Ended, Node, Run, command, free_port, output, scratch};
 use crate::test_size::sized;
 use crate::three_nodes::ports;
 
 /// Returns error and hint of a refused start, which must print these two lines and nothing else (banner, panic text).
-pub(crate) fn refused(output: &Output, exit: i32) -> (String, String) {
+pub(crate) fn refused(output: &Ended, exit: i32) -> (String, String) {
     let stderr = String::from_utf8(output.stderr.clone()).expect("messages are UTF-8");
     assert_eq!(output.status.code(), Some(exit), "{stderr}");
     assert!(output.stdout.is_empty(), "{output:?}");
@@ -408,7 +408,7 @@ fn subcommands_print_their_usage() {
         ("bench compare -help", "Usage: kvstore bench compare "),
         ("bench -help", "kvstore bench: a load generator"),
     ] {
-        let reported = output(command(dir.path()).args(line.split(' ')));
+        let reported = command(dir.path()).run(line);
         let text = String::from_utf8(reported.stdout).expect("UTF-8");
         assert!(reported.status.success() && reported.stderr.is_empty(), "{line}");
         assert!(text.starts_with(usage), "{line}: {text}");

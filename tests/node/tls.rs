@@ -10,21 +10,13 @@ use std::time::Instant;
 
 use crate::node::real_clients::{is_installed, runs};
 use crate::node::start::refused;
-use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
+use crate::process::{Node, Run, WAIT_TIMEOUT, command, output, scratch};
 use crate::test_ca::{Authority, replace, settings};
 
 fn start(dir: &Path, mode: &str) -> (Authority, Node) {
     let authority = Authority::new();
     authority.issue(dir, "localhost", 4000);
     (authority, Node::start(dir, &settings(mode), &[]))
-}
-
-/// Runs a program, which must end with this code and print these words.
-#[track_caller]
-pub(crate) fn assert_exit_and_output(program: &mut Command, code: i32, words: &str) {
-    let run = output(program);
-    let text = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.code() == Some(code) && text.contains(words), "{program:?}: {}\n{text}", run.status);
 }
 
 /// Writes a key, and reads the answer, which must be `OK`.
@@ -64,7 +56,7 @@ fn commands_use_tls_and_explain_failures() {
         ("", format!("bench {url}"), 1, "not signed by"),
         ("none", format!("status {url}"), 2, "TLS_CA_FILE: none does not exist"),
     ] {
-        assert_exit_and_output(command(dir.path()).env("TLS_CA_FILE", ca).args(line.split(' ')), code, words);
+        command(dir.path()).env("TLS_CA_FILE", ca).run(&line).exits(code).says(words);
     }
 }
 
@@ -82,7 +74,7 @@ fn without_a_url_commands_know_their_own_node_by_its_certificate() {
     {
         let mut own = command(cwd);
         own.envs(settings("require")).envs([("NET_PORT", &*port), ("TLS_CA_FILE", ca)]);
-        assert_exit_and_output(own.args(["get", "a"]), code, words);
+        output(own.args(["get", "a"])).exits(code).says(words);
     }
     assert!(node.stop().success());
 }
@@ -95,7 +87,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
     let shell = |script: &str, code, words| {
         let mut shell = Command::new("sh");
         shell.current_dir(dir.path()).env("AT", format!("localhost:{}", node.port));
-        assert_exit_and_output(shell.args(["-c", script]), code, words);
+        output(shell.args(["-c", script])).exits(code).says(words);
     };
     if is_installed("curl", runs("curl", &["--version"])) {
         let curl = "curl -sS --noproxy '*' --cacert ca.pem";
@@ -136,7 +128,7 @@ fn chromium_reads_a_value() {
          --dump-dom https://localhost:{}/kv/a",
         node.port
     );
-    assert_exit_and_output(Command::new("sh").current_dir(dir.path()).args(["-c", &script]), 0, ">1</pre>");
+    output(Command::new("sh").current_dir(dir.path()).args(["-c", &script])).exits(0).says(">1</pre>");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::client::{Answer, Connection};
+use crate::client::{self, Answer, Connection};
 use crate::node::start::refused;
 use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
 use crate::test_ca::replace;
@@ -29,10 +29,7 @@ fn start_with_tokens(cwd: &Path, flags: &[&str]) -> Node {
 }
 
 pub(crate) fn request(line: &str, token: &str, body: &str) -> String {
-    let length = body.len();
-    format!(
-        "{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"
-    )
+    String::from_utf8(client::request(line, &format!("Authorization: Bearer {token}"), body)).expect("text")
 }
 
 fn next(connection: &mut Connection) -> Answer {
@@ -262,7 +259,7 @@ fn bench_sends_its_token_and_does_not_print_it() {
     ] {
         let run = output(command(dir.path()).env(variable, value).arg("bench").args(words));
         assert_eq!(run.status.code(), Some(code), "{variable}={value} {words:?}: {run:?}");
-        let messages = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
+        let messages = run.text();
         assert!(!messages.contains("-token-"), "{messages}");
     }
 }
@@ -275,8 +272,6 @@ fn verify_needs_a_token_to_write_with() {
     let mut verify = command(dir.path());
     verify.env("CLIENT_TOKEN", READER);
     let target = format!("localhost:{}", node.port);
-    let run = output(verify.args(["verify", "-duration", "1s", &target]));
-    let stdout = String::from_utf8_lossy(&run.stdout).into_owned();
-    assert_eq!(run.status.code(), Some(3), "{stdout}");
+    let stdout = output(verify.args(["verify", "-duration", "1s", &target])).exits(3).out();
     assert!(stdout.contains("CLIENT_TOKEN must be a token that may write"), "{stdout}");
 }

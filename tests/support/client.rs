@@ -35,6 +35,21 @@ impl Answer {
     }
 }
 
+/// Encodes a request. `line` is its method and target, and `headers` has one field per line. `Host` is `localhost`
+/// unless it is among them.
+pub(crate) fn request(line: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+    let body = body.as_ref();
+    let mut head = format!("{line} HTTP/1.1\r\n");
+    if !headers.lines().any(|field| field.starts_with("Host:")) {
+        head += "Host: localhost\r\n";
+    }
+    head.extend(headers.lines().flat_map(|field| [field, "\r\n"]));
+    if !body.is_empty() || !(line.starts_with("GET ") || line.starts_with("HEAD ")) {
+        head += &format!("Content-Length: {}\r\n", body.len());
+    }
+    [head.as_bytes(), b"\r\n", body].concat()
+}
+
 pub(crate) struct Connection {
     pub(crate) socket: TcpStream,
     session: Option<ClientConnection>,
@@ -78,15 +93,18 @@ impl Connection {
         self.send(b"")
     }
 
+    /// Sends a [`request`] and reads its answer.
+    pub(crate) fn request(&mut self, line: &str, headers: &str, body: impl AsRef<[u8]>) -> io::Result<Answer> {
+        self.send(&request(line, headers, body))?;
+        if line.starts_with("HEAD ") { self.answer_head() } else { self.answer() }
+    }
+
     pub(crate) fn get(&mut self, target: &str) -> io::Result<Answer> {
-        self.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes())?;
-        self.answer()
+        self.request(&format!("GET {target}"), "", "")
     }
 
     pub(crate) fn post(&mut self, target: &str, body: &[u8]) -> io::Result<Answer> {
-        let head = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
-        self.send(&[head.as_bytes(), body].concat())?;
-        self.answer()
+        self.request(&format!("POST {target}"), "", body)
     }
 
     /// Puts through the JSON endpoint; key and value must need no escapes.

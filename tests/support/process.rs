@@ -1,18 +1,22 @@
-//! Starts, signals and stops nodes as child processes.
+//! Runs commands, and starts, signals and stops nodes as child processes.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::io::{Read, Seek, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::client::Connection;
+use crate::client::{Answer, Connection};
 
 /// How long a test waits for a node to start, stop or print a text before it fails.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a command may run. Some move much data.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A directory for one test, below `target/tmp`, removed at its end.
 pub(crate) fn scratch() -> TempDir {
@@ -61,8 +65,8 @@ pub(crate) fn has_io_uring() -> bool {
 /// Whether enough of the disk is free that nodes keep history tables.
 #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 pub(crate) fn has_room_for_history() -> bool {
-    let printed = output(Command::new("stat").args(["-f", "-c", "%a %b %f", env!("CARGO_TARGET_TMPDIR")])).stdout;
-    let blocks: Vec<u64> = String::from_utf8_lossy(&printed).split_whitespace().flat_map(str::parse).collect();
+    let printed = output(Command::new("stat").args(["-f", "-c", "%a %b %f", env!("CARGO_TARGET_TMPDIR")])).out();
+    let blocks: Vec<u64> = printed.split_whitespace().flat_map(str::parse).collect();
     let (available, used) = (blocks[0], blocks[1] - blocks[2]);
     let has_room = available > (available + used) / 4;
     if !has_room {
@@ -71,11 +75,88 @@ pub(crate) fn has_room_for_history() -> bool {
     has_room
 }
 
-/// Runs the program to its end: for starts that fail and for `-help`.
-pub(crate) fn output(command: &mut Command) -> Output {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
-    wait(&mut child);
-    child.wait_with_output().expect("its output is readable")
+/// Runs a command to its end.
+pub(crate) fn output(command: &mut Command) -> Ended {
+    finish(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts"))
+}
+
+/// Waits for the end of a command, and collects what it prints to pipes.
+pub(crate) fn finish(mut child: Child) -> Ended {
+    let readers = [child.stdout.take().map(read_in_thread), child.stderr.take().map(read_in_thread)];
+    let status = wait(&mut child, COMMAND_TIMEOUT);
+    let [stdout, stderr] = readers.map(|reader| reader.map_or(Vec::new(), |reader| reader.join().expect("it reads")));
+    Ended { status, stdout, stderr }
+}
+
+fn read_in_thread(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
+    std::thread::spawn(move || {
+        let mut bytes = Vec::new();
+        pipe.read_to_end(&mut bytes).expect("a pipe is readable");
+        bytes
+    })
+}
+
+/// Completes a command and runs it, as in `node.command().input("1").run("put k").exits(0)`.
+pub(crate) trait Run {
+    /// Sets the standard input.
+    fn input(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self;
+    /// Adds the words of `line` as arguments, and runs the command to its end.
+    fn run(&mut self, line: &str) -> Ended;
+}
+
+impl Run for Command {
+    fn input(&mut self, bytes: impl AsRef<[u8]>) -> &mut Command {
+        let mut file = tempfile::tempfile_in(env!("CARGO_TARGET_TMPDIR")).expect("target/tmp is writable");
+        file.write_all(bytes.as_ref()).and_then(|()| file.rewind()).expect("target/tmp is writable");
+        self.stdin(file)
+    }
+
+    fn run(&mut self, line: &str) -> Ended {
+        output(self.args(line.split(' ')))
+    }
+}
+
+/// The result of a command.
+#[derive(PartialEq)]
+pub(crate) struct Ended {
+    pub(crate) status: ExitStatus,
+    pub(crate) stdout: Vec<u8>,
+    pub(crate) stderr: Vec<u8>,
+}
+
+impl Ended {
+    /// Asserts the exit code.
+    #[track_caller]
+    pub(crate) fn exits(self, code: i32) -> Ended {
+        assert_eq!(self.status.code(), Some(code), "{self:?}");
+        self
+    }
+
+    /// Asserts that one of the two outputs contains `part`.
+    #[track_caller]
+    pub(crate) fn says(self, part: &str) -> Ended {
+        assert!(self.text().contains(part), "{part:?} is not in {self:?}");
+        self
+    }
+
+    pub(crate) fn out(&self) -> String {
+        String::from_utf8_lossy(&self.stdout).into_owned()
+    }
+
+    pub(crate) fn err(&self) -> String {
+        String::from_utf8_lossy(&self.stderr).into_owned()
+    }
+
+    /// Returns standard output, followed by standard error.
+    pub(crate) fn text(&self) -> String {
+        self.out() + &self.err()
+    }
+}
+
+impl std::fmt::Debug for Ended {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}\nstdout: {:.10000}\nstderr: {}", self.status, self.out(), self.err())
+    }
 }
 
 /// A port that was free a moment ago, on both loopback addresses.
@@ -188,6 +269,22 @@ impl Node {
         Connection::open(self.port).expect("a running node accepts")
     }
 
+    /// Sends one request on a new connection. [`crate::client::request`] describes the arguments.
+    pub(crate) fn request(&self, line: &str, headers: &str, body: impl AsRef<[u8]>) -> Answer {
+        self.connect().request(line, headers, body).unwrap_or_else(|error| panic!("{line:.60}: {error}"))
+    }
+
+    /// Returns the program as a client of this node, in the node's working directory.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = command(&self.cwd);
+        command.env("KVSTORE_URL", format!("http://localhost:{}", self.port));
+        command
+    }
+
+    pub(crate) fn run(&self, line: &str) -> Ended {
+        self.command().run(line)
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -210,12 +307,12 @@ impl Node {
     /// Sends SIGTERM and returns the exit status.
     pub(crate) fn stop(mut self) -> ExitStatus {
         self.signal("TERM");
-        wait(&mut self.child)
+        wait(&mut self.child, WAIT_TIMEOUT)
     }
 
     /// Waits for a node that ends by itself, and returns its exit status.
     pub(crate) fn ended(mut self) -> ExitStatus {
-        wait(&mut self.child)
+        wait(&mut self.child, WAIT_TIMEOUT)
     }
 }
 
@@ -227,13 +324,13 @@ impl Drop for Node {
     }
 }
 
-fn wait(child: &mut Child) -> ExitStatus {
+fn wait(child: &mut Child, timeout: Duration) -> ExitStatus {
     let since = Instant::now();
     loop {
         if let Some(status) = child.try_wait().expect("it is our child") {
             return status;
         }
-        if since.elapsed() > WAIT_TIMEOUT {
+        if since.elapsed() > timeout {
             child.kill().expect("it is our child");
             panic!("the program does not end");
         }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use kvstore::checker::live::Plan;
-use tempfile::TempDir;
 
 use crate::client::Connection;
-use crate::process::{Node, scratch};
+use crate::nodes::{Nodes, deref_to_nodes};
+use crate::process::{Node, command};
 
 /// How long a test waits for an expected state before it fails.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,22 +120,17 @@ pub(crate) fn plan(prefix: &str) -> Plan {
 }
 
 pub(crate) struct ThreeNodes {
-    dir: TempDir,
-    ports: [u16; 3],
-    nodes: [Option<Node>; 3],
+    nodes: Nodes,
     settings: Vec<(String, String)>,
 }
+
+deref_to_nodes!(ThreeNodes);
 
 impl ThreeNodes {
     /// Starts three nodes and waits until they see each other.
     pub(crate) fn start(settings: &[(&str, &str)]) -> ThreeNodes {
         let own = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-        let mut cluster = ThreeNodes {
-            dir: scratch(),
-            ports: ports(),
-            nodes: [None, None, None],
-            settings: settings.iter().map(own).collect(),
-        };
+        let mut cluster = ThreeNodes { nodes: Nodes::new(&ports::<3>()), settings: settings.iter().map(own).collect() };
         for at in 0..3 {
             cluster.start_node(at);
         }
@@ -151,8 +146,6 @@ impl ThreeNodes {
     /// Starts a node that is not running, with additional flags.
     pub(crate) fn start_node_with(&mut self, at: usize, more: &[&str]) {
         let others: Vec<u16> = (0..3).filter(|other| *other != at).map(|other| self.ports[other]).collect();
-        let settings: Vec<(&str, &str)> =
-            self.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let peers = peer_list(&others);
         let mut flags = vec!["-peers", &peers];
         flags.extend(more);
@@ -160,39 +153,9 @@ impl ThreeNodes {
         if at == 2 {
             flags.extend(["-cores", "1"]);
         }
-        let name = format!("node{}", at + 1);
-        let port = self.ports[at];
-        self.nodes[at] = Some(start_member(self.dir.path(), &name, port, &settings, &flags));
-    }
-
-    pub(crate) fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
-    }
-
-    pub(crate) fn port(&self, at: usize) -> u16 {
-        self.ports[at]
-    }
-
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().flatten()
-    }
-
-    /// Kills a node with SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize) {
-        self.nodes[at].take().expect("it runs").kill();
-    }
-
-    /// Sends SIGTERM, and expects exit code 0.
-    pub(crate) fn stop(&mut self, at: usize) {
-        let ended = self.nodes[at].take().expect("it runs").stop();
-        assert_eq!(ended.code(), Some(0));
-    }
-
-    /// Waits until all three nodes see each other as up.
-    pub(crate) fn wait_until_healthy(&self) {
-        for at in 0..3 {
-            wait_for_health(self.node(at), 200, "ok");
-        }
+        let mut program = command(&self.cwd(at));
+        program.envs(self.settings.clone());
+        self.launch(at, program, &flags).expect("the node starts");
     }
 
     /// Waits until the running nodes know that another one is down.

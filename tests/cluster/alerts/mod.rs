@@ -30,9 +30,8 @@ fn scrape_when_ready(nodes: &[&Node]) -> Vec<String> {
 /// Sends a request such as `PUT /kv/a`, checks its status, and returns the version in the answer.
 fn expect_status(node: &Node, request: &str, headers: &str, status: u16) -> String {
     let mut client = node.connect();
-    let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 0\r\n\r\n");
-    let answer = client.send(head.as_bytes()).and_then(|()| client.answer_head());
-    let answer = answer.expect("an answer");
+    client.send(&crate::client::request(request, headers, "")).expect("the node reads");
+    let answer = client.answer_head().expect("an answer");
     assert_eq!(answer.status, status, "{request}");
     answer.field("x-kv-version").unwrap_or_default().to_owned()
 }

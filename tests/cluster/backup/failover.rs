@@ -1,8 +1,7 @@
 //! Client commands that reach a node that is not a member, or a member that has missed writes.
 
-use super::run;
 use crate::cluster::six_nodes::SixNodes;
-use crate::process::{command, output, scratch};
+use crate::process::{Run, command, output, scratch};
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]
@@ -23,11 +22,11 @@ fn commands_fail_over_when_the_first_node_is_not_a_member() {
         ("cluster", "3 members"),
         ("cluster -dry-run set virtual-nodes=16", "plan: "),
     ] {
-        assert!(run(dir, &format!("{line} -url {urls}")).contains(wanted), "{line}");
+        assert!(command(dir).run(&format!("{line} -url {urls}")).exits(0).out().contains(wanted), "{line}");
     }
     six_members.kill(0);
     let alone = output(command(dir).args(["get", "k", "-url", &urls]));
-    assert!(String::from_utf8_lossy(&alone.stderr).contains("waits to be taken in"), "{alone:?}");
+    assert!(alone.err().contains("waits to be taken in"), "{alone:?}");
 }
 
 #[test]
@@ -39,7 +38,7 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
     let ports = [0, 2].map(|at| cluster.port(at));
     cluster.kill(2);
     for key in ["u/1", "u/2"] {
-        run(dir, &format!("put -w 2 -url {} {key} v", ports[0]));
+        command(dir).run(&format!("put -w 2 -url {} {key} v", ports[0])).exits(0);
     }
     // The hints are on the coordinator.
     cluster.kill(0);

@@ -2,31 +2,23 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use kvstore::base::checksummed;
 use serde_json::{Value, json};
 
-use super::run;
 use crate::cluster::six_nodes::SixNodes;
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, Run, command, output, scratch};
 use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 const ONE_REPLICA: [(&str, &str); 1] = [("CLUSTER_REPLICATION_FACTOR", "1")];
 
-pub(super) fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
-    let Output { status, stdout, stderr } = command(dir).args(line.split(' ')).output().expect("it starts");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    (status.code().expect("an exit code"), text(stdout), text(stderr))
-}
-
 /// Stores 200 keys with this value on a majority of their replicas, and returns them as `scan` prints them.
 pub(super) fn fill(dir: &Path, port: u16, value: &str) -> String {
     let row = |n| format!("{{\"key\":\"k{n:03}\",\"value\":\"{value}\"}}\n");
     let rows: String = (0..200).map(row).collect();
-    fs::write(dir.join("all"), &rows).expect("a scratch file");
-    run(dir, &format!("import -partial {port}"));
+    command(dir).input(&rows).run(&format!("import -partial {port}")).exits(0);
     rows
 }
 
@@ -34,8 +26,7 @@ pub(super) fn fill(dir: &Path, port: u16, value: &str) -> String {
 pub(super) fn restore(dir: &Path, backup: &str, port: u16) -> String {
     let name = peer_list(&[port]);
     let data = format!("it's $(new) {port}");
-    let run = output(command(dir).args(["restore", backup, &data, "-member", &name]));
-    assert!(run.status.success(), "{run:?}");
+    let run = output(command(dir).args(["restore", backup, &data, "-member", &name])).exits(0);
     String::from_utf8(run.stdout).expect("text")
 }
 
@@ -62,7 +53,7 @@ pub(super) fn configuration(node: &Node) -> Value {
 pub(super) fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
     let cluster = ThreeNodes::start(&ONE_REPLICA);
     let first = peer_list(&[cluster.port(0)]);
-    run(dir, &format!("cluster -at {first} set n=3 virtual-nodes=16 zone:{first}=east"));
+    command(dir).run(&format!("cluster -at {first} set n=3 virtual-nodes=16 zone:{first}=east")).exits(0);
     let decided = configuration(cluster.node(0));
     assert!(decided.to_string().starts_with("[3,2,2,16,") && decided.to_string().contains("east"));
     (cluster, decided)
@@ -84,18 +75,18 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
     let mut rows = String::new();
     for night in ["first", "second", "third"] {
         rows = fill(dir, ports[0], night);
-        run(dir, &nightly);
+        command(dir).run(&nightly).exits(0);
     }
     assert_eq!(fs::read_dir(dir.join("nights")).expect("it is there").count(), 4);
-    assert_eq!(run(dir, &format!("backup -list {}", peer_list(&ports))), "");
-    assert!(run(dir, "check nights/latest").contains("nights/latest is whole"));
+    assert_eq!(command(dir).run(&format!("backup -list {}", peer_list(&ports))).exits(0).out(), "");
+    assert!(command(dir).run("check nights/latest").exits(0).out().contains("nights/latest is whole"));
     drop(cluster);
 
-    let (code, _, error) = run_with_status(dir, "restore nights/latest data");
-    assert!(code == 2 && error.contains(&peer_list(&ports[..1])), "{error}");
+    let error = command(dir).run("restore nights/latest data").exits(2).err();
+    assert!(error.contains(&peer_list(&ports[..1])), "{error}");
     let nodes = ports.map(|port| start_printed(dir, &restore(dir, "nights/latest", port), port));
     nodes.iter().for_each(|node| assert_eq!(configuration(node), decided));
-    assert_eq!(run(dir, &format!("scan -url {}", ports[2])), rows);
+    assert_eq!(command(dir).run(&format!("scan -url {}", ports[2])).exits(0).out(), rows);
 }
 
 #[test]
@@ -106,17 +97,17 @@ fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_li
     let dir = scratch.path();
     let ports = [0, 1, 2].map(|at| cluster.port(at));
     for day in ["monday", "tuesday", "wednesday"] {
-        run(dir, &format!("backup -to {day} {}", ports[0]));
+        command(dir).run(&format!("backup -to {day} {}", ports[0])).exits(0);
     }
     let restore = |cluster: &mut ThreeNodes, at: usize, day: &str| {
-        run(dir, &format!("restore {day} copy -member localhost:{}", ports[at]));
+        command(dir).run(&format!("restore {day} copy -member localhost:{}", ports[at])).exits(0);
         super::replace_data_dir(cluster, at, &dir.join("copy"));
     };
     let await_status = |line: &str, exit: i32, expected: &str| {
         for port in ports {
             wait_until(expected, || {
-                let (code, text, _) = run_with_status(dir, &format!("{line} {port}"));
-                (code == exit && text.contains(expected)).then_some(()).ok_or(text)
+                let ended = command(dir).run(&format!("{line} {port}"));
+                (ended.status.code() == Some(exit) && ended.out().contains(expected)).then_some(()).ok_or(ended.text())
             });
         }
     };
@@ -147,7 +138,7 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
     let rows = fill(dir, cluster.port(0), "v");
     let all = peer_list(&[0, 1, 2].map(|at| cluster.port(at)));
     for is_of_83fb99f in [true, false] {
-        run(dir, &format!("backup b {all}"));
+        command(dir).run(&format!("backup b {all}")).exits(0);
         for at in 0..3 {
             let copy = dir.join("copy");
             fs::rename(cluster.node(at).cwd.join("data/backups/b"), &copy).expect("it was made");
@@ -165,10 +156,10 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
     let cwd = cluster.node(0).cwd.clone();
     cluster.kill(0);
     fs::rename(cwd.join("data"), cwd.join("old")).expect("it is ours");
-    run(&cwd, "reshard -shards 1 old data");
+    command(&cwd).run("reshard -shards 1 old data").exits(0);
     cluster.start_node(0);
     assert_eq!(configuration(cluster.node(0)), decided);
-    assert_eq!(run(dir, &format!("scan -url {all}")), rows);
+    assert_eq!(command(dir).run(&format!("scan -url {all}")).exits(0).out(), rows);
 }
 
 #[test]
@@ -179,9 +170,9 @@ fn a_cluster_is_restored_at_other_addresses() {
     let dir = scratch.path();
     let old = [0, 1, 2].map(|at| cluster.port(at));
     let new = ports::<3>();
-    run(dir, &format!("cluster -at {0} set n=2 zone:localhost:{0}=east", old[0]));
+    command(dir).run(&format!("cluster -at {0} set n=2 zone:localhost:{0}=east", old[0])).exits(0);
     let rows = fill(dir, old[0], "v");
-    run(dir, &format!("backup -to b {}", old[0]));
+    command(dir).run(&format!("backup -to b {}", old[0])).exits(0);
     drop(cluster);
     let lines = old.map(|port| {
         let rename = |line: String, (old, new): (&u16, u16)| {
@@ -193,14 +184,14 @@ fn a_cluster_is_restored_at_other_addresses() {
     for flag in [" -reform", ""] {
         let start = |at: usize| start_printed(dir, &(lines[at].trim().to_owned() + flag), new[at]);
         let nodes = [0, 1, 2].map(start);
-        wait_until("moved", || match run_with_status(dir, &format!("status {} {} {}", new[0], new[1], new[2])) {
-            (0, ..) => Ok(()),
-            (_, text, _) => Err(text),
+        wait_until("moved", || {
+            let ended = command(dir).run(&format!("status {} {} {}", new[0], new[1], new[2]));
+            ended.status.success().then_some(()).ok_or(ended.out())
         });
         let found = configuration(&nodes[0]).to_string();
         assert!(found.starts_with("[2,2,2,") && found.contains("east"), "{found}");
         for port in new {
-            assert_eq!(run(dir, &format!("scan -r 1 -url {port}")), rows);
+            assert_eq!(command(dir).run(&format!("scan -r 1 -url {port}")).exits(0).out(), rows);
         }
         nodes.into_iter().for_each(|node| assert!(node.stop().success()));
     }
@@ -216,11 +207,13 @@ fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
     six_members.assert_command(0, "add @3", 0, "done after ");
     // The node that waits to be added is passed over.
     six_members.start_node(4);
-    run(dir, &format!("backup -to b {} {}", six_members.name(4), six_members.name(0)));
+    command(dir).run(&format!("backup -to b {} {}", six_members.name(4), six_members.name(0))).exits(0);
     six_members.kill(4);
     let restore = |six_members: &mut SixNodes, at| {
         six_members.kill_and_wipe(at);
-        run(dir, &format!("restore b {} -member {}", six_members.data(at).display(), six_members.name(at)));
+        command(dir)
+            .run(&format!("restore b {} -member {}", six_members.data(at).display(), six_members.name(at)))
+            .exits(0);
     };
     restore(&mut six_members, 3);
     six_members.start_node(3);
@@ -240,37 +233,39 @@ fn too_few_members_are_never_reported_as_the_whole_cluster() {
     let dir = scratch.path();
     let ports = [0, 1, 2].map(|at| cluster.port(at));
     fill(dir, ports[0], "v");
-    run(dir, &format!("backup -to b {}", ports[0]));
-    assert!(run(dir, "export -dir b").ends_with("{\"end\":true,\"rows\":200}\n"));
+    command(dir).run(&format!("backup -to b {}", ports[0])).exits(0);
+    assert!(command(dir).run("export -dir b").exits(0).out().ends_with("{\"end\":true,\"rows\":200}\n"));
 
     let thrice = format!("export -dir b/localhost_{0} -dir b/localhost_{0} -dir b/localhost_{0}", ports[0]);
-    let (code, rows, error) = run_with_status(dir, &thrice);
-    assert!(code == 3 && rows.is_empty() && error.contains("1 of 3 members"), "{error}");
-    let (code, rows, warning) = run_with_status(dir, &format!("{thrice} -partial"));
-    assert!(code == 0 && rows.contains("\"end\":true") && warning.contains("warning: this reads 1 of 3"));
+    let ended = command(dir).run(&thrice).exits(3);
+    let (rows, error) = (ended.out(), ended.err());
+    assert!(rows.is_empty() && error.contains("1 of 3 members"), "{error}");
+    let ended = command(dir).run(&format!("{thrice} -partial")).exits(0);
+    let (rows, warning) = (ended.out(), ended.err());
+    assert!(rows.contains("\"end\":true") && warning.contains("warning: this reads 1 of 3"));
     for is_held in [true, false] {
         let mut keys = (0..200).map(|n| format!("k{n:03}"));
         let key = keys.find(|key| rows.contains(key) == is_held).expect("there are both");
-        let code = run_with_status(dir, &format!("{thrice} -start {key} -end {key}")).0;
-        assert_eq!(code, if is_held { 0 } else { 3 }, "{key}");
+        command(dir).run(&format!("{thrice} -start {key} -end {key}")).exits(if is_held { 0 } else { 3 });
     }
     fs::remove_dir_all(dir.join(format!("b/localhost_{}", ports[1]))).expect("it is there");
-    assert_eq!([run_with_status(dir, "check b").0, run_with_status(dir, "export -dir b").0], [1, 3]);
+    command(dir).run("check b").exits(1);
+    command(dir).run("export -dir b").exits(3);
 
-    let (_, _, warning) = run_with_status(dir, &format!("backup -list {0} {0} 127.0.0.1:{0}", ports[0]));
+    let warning = command(dir).run(&format!("backup -list {0} {0} 127.0.0.1:{0}", ports[0])).err();
     assert!(warning.contains("this covers 1 of 3 members"), "{warning}");
     cluster.kill(2);
-    let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
-    assert!(code == 3 && error.contains(&peer_list(&ports[2..])), "{error}");
+    let error = command(dir).run(&format!("backup -to c {}", ports[0])).exits(3).err();
+    assert!(error.contains(&peer_list(&ports[2..])), "{error}");
     assert!(!dir.join("c").exists());
-    assert_eq!(run(dir, &format!("backup -list {}", peer_list(&ports[..2]))), "");
+    assert_eq!(command(dir).run(&format!("backup -list {}", peer_list(&ports[..2]))).exits(0).out(), "");
 
     let data = cluster.node(0).cwd.with_file_name("node3").join("data");
     fs::remove_dir_all(data).expect("it had data");
     cluster.start_node(2);
     wait_for_health(cluster.node(0), 503, "mismatch");
-    let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
-    assert!(code == 3 && error.contains("another data directory"), "{error}");
+    let error = command(dir).run(&format!("backup -to c {}", ports[0])).exits(3).err();
+    assert!(error.contains("another data directory"), "{error}");
 }
 
 #[test]
@@ -296,5 +291,5 @@ fn a_cluster_with_tls_and_tokens_is_backed_up() {
         let run = back_up(TOKEN);
         run.status.success().then_some(()).ok_or(format!("{run:?}"))
     });
-    assert_eq!(run(&nodes[0].cwd, "check b").matches("began as the backup").count(), 2);
+    assert_eq!(command(&nodes[0].cwd).run("check b").exits(0).out().matches("began as the backup").count(), 2);
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::restore::run_with_status;
-use super::{replace_data_dir, run};
-use crate::process::{Node, scratch};
+use super::replace_data_dir;
+use crate::process::{Ended, Node, Run, command, scratch};
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 const TELLERS: usize = 3;
@@ -78,7 +77,7 @@ fn balanced(rows: &[Value]) -> Vec<(String, String, i64)> {
 }
 
 fn exported(dir: &Path, backup: &str) -> Vec<(String, String, i64)> {
-    let text = run(dir, &format!("export -dir {backup}"));
+    let text = command(dir).run(&format!("export -dir {backup}")).exits(0).out();
     let rows: Vec<Value> = text.lines().map(|line| line.parse().expect("JSON")).collect();
     let accounts = balanced(&rows);
     assert_eq!(accounts.len() + 1, rows.len(), "records are hidden: {text}");
@@ -103,7 +102,7 @@ fn relayed(
     line: &str,
     port: u16,
     mut intercept: impl FnMut(&str) -> Option<(u16, String)> + Send,
-) -> (i32, String, String) {
+) -> Ended {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it has one");
     let relay = move || {
@@ -124,7 +123,7 @@ fn relayed(
     std::thread::scope(|scope| {
         scope.spawn(relay);
         // A single URL would be tried only after the member's own name.
-        let result = run_with_status(dir, &format!("{line} {address} {port}"));
+        let result = command(dir).run(&format!("{line} {address} {port}"));
         drop(TcpStream::connect(address));
         result
     })
@@ -132,7 +131,7 @@ fn relayed(
 
 fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
     for at in 0..3 {
-        run(dir, &format!("restore {backup} copy -member localhost:{}", cluster.port(at)));
+        command(dir).run(&format!("restore {backup} copy -member localhost:{}", cluster.port(at))).exits(0);
         replace_data_dir(cluster, at, &dir.join("copy"));
     }
     (0..3).for_each(|at| cluster.start_node(at));
@@ -147,14 +146,14 @@ fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
     let scratch = scratch();
     let dir = scratch.path();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 1, |_| {
-        let (code, _, error) = relayed(dir, "backup -to b", cluster.port(0), |request| {
+        let ended = relayed(dir, "backup -to b", cluster.port(0), |request| {
             // This member is slow, so that many transfers would fit between the backups.
             if request.starts_with("POST /backup?") {
                 std::thread::sleep(Duration::from_millis(700));
             }
             None
         });
-        assert_eq!(code, 0, "{error}");
+        ended.exits(0);
     });
     let accounts = exported(dir, "b");
     restore_all(&mut cluster, dir, "b");
@@ -170,7 +169,7 @@ fn a_bank_keeps_its_total_in_backups_without_a_member() {
     cluster.kill(2);
     cluster.wait_until_failure_detected();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 4, |_| {
-        run(dir, &format!("backup -allow-down -into all {}", cluster.port(0)));
+        command(dir).run(&format!("backup -allow-down -into all {}", cluster.port(0))).exits(0);
         exported(dir, "all/latest");
     });
     cluster.start_node(2);
@@ -186,7 +185,7 @@ fn a_single_node_keeps_the_total_in_its_own_backups() {
         assert_eq!(post(&node, &format!("/backup?name={round}"), "").0, 200);
     });
     let [.., last] = [0, 1, 2].map(|round| exported(old.path(), &format!("data/backups/{round}")));
-    run(old.path(), &format!("restore data/backups/2 {}/data", new.path().display()));
+    command(old.path()).run(&format!("restore data/backups/2 {}/data", new.path().display())).exits(0);
     assert_eq!(snapshot(&Node::start(new.path(), &[], &[])), last);
 }
 
@@ -197,21 +196,22 @@ fn a_backup_starts_again_after_a_broken_hold_and_needs_none_of_an_older_node() {
     let node = Node::start(scratch.path(), &[], &[]);
     for (breaks, exit) in [(3, 3), (2, 0)] {
         let mut left = 0..breaks;
-        let (code, _, error) = relayed(dir, "backup -to b", node.port, |request| {
+        let ended = relayed(dir, "backup -to b", node.port, |request| {
             if request.contains("step=end") && left.next().is_some() {
                 post(&node, request.split(' ').nth(1).expect("a target"), "");
             }
             None
         });
-        assert_eq!((code, error.matches("were not held").count()), (exit, breaks), "{error}");
+        let error = ended.exits(exit).err();
+        assert_eq!(error.matches("were not held").count(), breaks, "{error}");
         assert_eq!(dir.join("b").exists(), exit == 0);
-        assert_eq!(run(dir, &format!("backup -list {}", node.port)), "");
+        assert_eq!(command(dir).run(&format!("backup -list {}", node.port)).exits(0).out(), "");
     }
-    let (code, _, error) = relayed(dir, "backup -to c", node.port, |request| {
+    let ended = relayed(dir, "backup -to c", node.port, |request| {
         let unknown = (404, json!({"error": "no_such_endpoint"}).to_string());
         request.contains("/backup/hold").then_some(unknown)
     });
-    assert_eq!(code, 0, "{error}");
+    ended.exits(0);
 }
 
 #[test]
@@ -222,12 +222,12 @@ fn a_backup_waits_for_a_node_that_is_busy_with_another() {
     let message = "a backup is being made or removed; try again after that";
     let busy = json!({"error": "backup_conflict", "message": message});
     let mut refused = vec!["DELETE /backup?", "POST /backup?"];
-    let (code, _, error) = relayed(dir, "backup -to b", node.port, |request| {
+    let ended = relayed(dir, "backup -to b", node.port, |request| {
         refused.pop_if(|start| request.starts_with(*start))?;
         Some((409, busy.to_string()))
     });
-    assert!(code == 0 && refused.is_empty(), "{error}");
-    assert_eq!(run(dir, &format!("backup -list {}", node.port)), "");
+    assert!(ended.status.success() && refused.is_empty(), "{ended:?}");
+    assert_eq!(command(dir).run(&format!("backup -list {}", node.port)).exits(0).out(), "");
 }
 
 #[test]
@@ -239,13 +239,13 @@ fn a_member_that_returns_during_the_backup_is_included() {
     cluster.wait_until_failure_detected();
     let port = cluster.port(0);
     let mut is_down = true;
-    let (code, summary, warnings) = relayed(scratch.path(), "backup -allow-down -to b", port, |request| {
+    let ended = relayed(scratch.path(), "backup -allow-down -to b", port, |request| {
         if request.starts_with("POST /backup?") && std::mem::take(&mut is_down) {
             cluster.start_node(2);
             cluster.wait_until_healthy();
         }
         None
     });
-    assert!(code == 0 && warnings.contains("starts again"), "{warnings}");
+    let summary = ended.exits(0).says("starts again").out();
     assert!(summary.starts_with("b  3 members"), "{summary}");
 }

@@ -27,8 +27,7 @@ fn assert_unprivileged_run(setup: &str, script: &str, exit: i32) {
     // The program is passed as a descriptor, because the user may have no access to its directory.
     let inner = format!(r#"{setup} && exec {AS_NOBODY} /proc/self/fd/8 "$@" 8<"$0""#);
     let outer = format!(r#"chmod 755 . && exec {IN_NAMESPACE} sh -c '{inner}' "$@""#);
-    let run = output(&mut fixture.in_shell(&outer, &fixture.lock(LONG_LEASE, script)));
-    assert_eq!(run.status.code(), Some(exit), "{run:?}");
+    let run = output(&mut fixture.in_shell(&outer, &fixture.lock(LONG_LEASE, script))).exits(exit);
     assert!(run.stderr.is_empty() && fixture.is_free(), "{run:?}");
 }
 

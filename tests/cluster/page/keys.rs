@@ -22,11 +22,7 @@ struct User {
 
 impl User {
     fn post(&self, target: &str, body: &str) -> Answer {
-        let head = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}");
-        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let mut connection = self.node.connect();
-        connection.send(request.as_bytes()).expect("it is open");
-        let answer = connection.answer().expect("an answer");
+        let answer = self.node.request(&format!("POST {target}"), &format!("Authorization: Bearer {TOKEN}"), body);
         assert_eq!(answer.status, 200, "{}", answer.text());
         answer
     }

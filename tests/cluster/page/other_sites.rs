@@ -41,9 +41,8 @@ fn only_browsers_get_a_resource_policy_and_only_without_tokens() {
         let mut client = node.connect();
         // The first request of each kind is parsed in full, and a later one may match its template.
         for (agent, expected) in [("Mozilla/5.0", expected), ("curl/8", None)].repeat(2) {
-            let request = format!("GET /health HTTP/1.1\r\nHost: localhost\r\nUser-Agent: {agent}\r\n\r\n");
-            client.send(request.as_bytes()).unwrap();
-            assert_eq!(client.answer().unwrap().field("cross-origin-resource-policy"), expected, "{agent}");
+            let answer = client.request("GET /health", &format!("User-Agent: {agent}"), "").unwrap();
+            assert_eq!(answer.field("cross-origin-resource-policy"), expected, "{agent}");
         }
     }
 }

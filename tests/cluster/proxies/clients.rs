@@ -24,8 +24,7 @@ fn a_client_appears_with_its_own_address_whatever_it_claims() {
     for port in &ports {
         let mut curl = Command::new("curl");
         curl.args(["-fsS", "--noproxy", "*", "--interface", CLIENT, "-H", "X-Forwarded-For: 192.0.2.1", "-XPOST"]);
-        let result = output(curl.arg(format!("http://127.0.0.1:{port}/delete?prefix=a")));
-        assert!(result.status.success(), "{result:?}");
+        output(curl.arg(format!("http://127.0.0.1:{port}/delete?prefix=a"))).exits(0);
     }
     let top: Value = serde_json::from_slice(&node.connect().get("/top").unwrap().body).unwrap();
     assert_eq!(top["clients"], json!([{"client": CLIENT, "name": null, "reads": 0, "writes": ports.len()}]));

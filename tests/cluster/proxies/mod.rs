@@ -11,7 +11,7 @@ use std::io;
 
 use tempfile::TempDir;
 
-use crate::client::{Answer, Connection};
+use crate::client::{self, Answer, Connection};
 use crate::process::{Node, scratch};
 use crate::three_nodes::{ThreeNodes, get, wait_until};
 
@@ -51,10 +51,8 @@ fn wait_until_ready(node: &Node) {
 
 /// Sends a request on a new connection. Each of the `headers` ends with CRLF.
 fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> io::Result<Connection> {
-    let length = body.len();
-    let head = format!("{request} HTTP/1.1\r\nHost: {HOST}\r\n{headers}Content-Length: {length}\r\n\r\n");
     let mut connection = Connection::open(port)?;
-    connection.send(&[head.as_bytes(), body].concat())?;
+    connection.send(&client::request(request, &format!("Host: {HOST}\n{headers}"), body))?;
     Ok(connection)
 }
 

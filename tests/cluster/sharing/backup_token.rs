@@ -1,7 +1,7 @@
 //! Read tokens with the word `backup`.
 
 use super::*;
-use crate::process::scratch;
+use crate::process::{Run, scratch};
 
 const BACKUP: &str = "the-token-for-backups";
 const READER: &str = "the-token-that-reads";
@@ -16,7 +16,7 @@ fn a_backup_token_downloads_backups_and_changes_nothing_else() {
         assert_eq!(send(&node, line, "").status, 200);
     }
     for line in ["backup -to one", "backup -into many", "backup -into many"] {
-        run_ok(&node, BACKUP, line);
+        node.command().env("CLIENT_TOKEN", BACKUP).run(line).exits(0);
     }
     for (token, line, status) in [
         (BACKUP, "DELETE /kv/k?name=RUN", 403),

@@ -13,7 +13,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::client::{Answer, Connection};
-use crate::process::{Node, command};
+use crate::process::Node;
 
 /// A write token. Nodes without tokens ignore it.
 const WRITER: &str = "the-token-that-writes";
@@ -28,9 +28,8 @@ fn write_private(dir: &Path, name: &str, text: &str) -> String {
 }
 
 fn request(connection: &mut Connection, token: &str, line: &str, body: &str) -> Answer {
-    let fields = format!("Host: localhost\r\nAccept: application/json\r\nAuthorization: Bearer {token}");
-    let request = format!("{line} HTTP/1.1\r\n{fields}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    connection.send(request.as_bytes()).and_then(|()| connection.answer()).expect("an answer")
+    let headers = format!("Accept: application/json\nAuthorization: Bearer {token}");
+    connection.request(line, &headers, body).expect("an answer")
 }
 
 fn send(node: &Node, line: &str, body: &str) -> Answer {
@@ -45,13 +44,4 @@ fn json(answer: &Answer) -> Value {
 fn assert_not_applied(answer: &Answer, status: u16, code: &str) {
     let error = json(answer);
     assert!(answer.status == status && error["error"] == code && error["outcome"] == "not_applied", "{error}");
-}
-
-/// Runs a command that must succeed against a node, and returns its output.
-fn run_ok(node: &Node, token: &str, line: &str) -> Vec<u8> {
-    let mut command = command(&node.cwd);
-    command.env("CLIENT_TOKEN", token).env("KVSTORE_URL", format!("localhost:{}", node.port));
-    let output = command.args(line.split(' ')).output().expect("it starts");
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    output.stdout
 }

@@ -1,7 +1,7 @@
 //! Tokens with a rate. No assertion depends on the speed of the machine.
 
 use super::*;
-use crate::process::scratch;
+use crate::process::{Run, scratch};
 use crate::three_nodes::wait_for_log;
 
 const LIMITED: &str = "the-token-with-a-rate";
@@ -52,9 +52,9 @@ fn one_connection_gets_the_whole_burst_and_commands_wait() {
         assert_eq!(request(&mut connection, LIMITED, "GET /kv/k", "").status, 404);
     }
     assert_eq!(request(&mut connection, LIMITED, "POST /batch", &batch(2000)).status, 200);
-    assert_eq!(run_ok(&node, LIMITED, "incr counter"), b"1\n");
+    assert_eq!(node.command().env("CLIENT_TOKEN", LIMITED).run("incr counter").exits(0).stdout, b"1\n");
     let rows: String = (0..2500).map(|n| format!("{{\"key\":\"r{n}\",\"value\":\"\"}}\n")).collect();
     write_private(dir.path(), "rows.json", &rows);
-    run_ok(&node, LIMITED, "import rows.json");
-    assert!(run_ok(&node, LIMITED, "export -prefix r").ends_with(b"\"rows\":2500}\n"));
+    node.command().env("CLIENT_TOKEN", LIMITED).run("import rows.json").exits(0);
+    node.command().env("CLIENT_TOKEN", LIMITED).run("export -prefix r").exits(0).says("\"rows\":2500}\n");
 }

@@ -1,7 +1,7 @@
 //! `CLUSTER_SECRET_FILE`.
 
 use super::*;
-use crate::process::{output, scratch};
+use crate::process::{command, output, scratch};
 use crate::three_nodes::{log, peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
 
 const OLD: &str = "the old cluster secret";
@@ -24,7 +24,7 @@ fn a_file_works_beside_the_setting_and_a_malformed_one_changes_nothing() {
     for (setting, why) in [("", "secrets:2 is shorter"), (OLD, "are both set")] {
         let settings = [("CLUSTER_SECRET_FILE", &*file), ("CLUSTER_SECRET", setting)];
         let refused = output(command(dir).envs(settings).args(["-port", &unused.to_string()]));
-        let text = String::from_utf8_lossy(&refused.stderr);
+        let text = refused.err();
         assert!(!refused.status.success() && text.contains(why) && !text.contains("hush"), "{text}");
     }
 }

@@ -1,7 +1,7 @@
 //! Size limits of prefixes. The simulated tests check the times.
 
 use super::*;
-use crate::process::scratch;
+use crate::process::{Run, scratch};
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 /// Returns a connection on which an empty value for `a/probe` has got `status`.
@@ -53,8 +53,18 @@ fn a_full_prefix_refuses_every_write_of_a_value_and_nothing_else() {
         page.contains("\nkvstore_prefix_used_bytes{prefix=\"a/\"} 2048\n").then_some(()).ok_or(page)
     });
     assert_eq!(json(&send(&node, "GET /metrics", ""))["failures"], 0);
-    assert!(run_ok(&node, WRITER, "du a/").ends_with(b"USE%  PREFIX\n   2.0 KB      1.0 KB  200%  a/\n"));
-    assert_eq!(run_ok(&node, WRITER, "du -json a/x/"), b"{\"limit\":\"a/\",\"max_bytes\":1024,\"used_bytes\":2048}\n");
+    assert!(
+        node.command()
+            .env("CLIENT_TOKEN", WRITER)
+            .run("du a/")
+            .exits(0)
+            .stdout
+            .ends_with(b"USE%  PREFIX\n   2.0 KB      1.0 KB  200%  a/\n")
+    );
+    assert_eq!(
+        node.command().env("CLIENT_TOKEN", WRITER).run("du -json a/x/").exits(0).stdout,
+        b"{\"limit\":\"a/\",\"max_bytes\":1024,\"used_bytes\":2048}\n"
+    );
     assert_eq!(send(&node, "POST /delete?prefix=a/", "").status, 200);
     wait_for_status(&node, 200);
 }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::*;
 use crate::cluster::conda;
-use crate::process::{command_of, scratch};
+use crate::process::{command, command_of, output, scratch};
 use crate::three_nodes::{ThreeNodes, ports, wait_until};
 
 /// Returns a shell in `dir` whose `kvstore` uses the node on `port`. It also finds programs in `dir`.
@@ -21,10 +21,7 @@ fn shell(dir: &Path, port: u16) -> Command {
 /// Runs a script, checks its exit code, and returns all that it has printed.
 #[track_caller]
 fn expect(dir: &Path, port: u16, script: &str, code: i32) -> String {
-    let output = shell(dir, port).arg(script).output().expect("bash starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{script}\n{text}");
-    text
+    output(shell(dir, port).arg(script)).exits(code).text()
 }
 
 #[expect(clippy::print_stdout, reason = "a skipped test says why")]

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use self::link::Link;
 use crate::client::Connection;
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, Run, command, scratch};
 use crate::three_nodes::{get, peer_list, ports, put, start_member, wait_for_health, wait_until};
 
 /// The number of keys that both zones write.
@@ -150,9 +150,7 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
 /// Runs the program, and asserts its exit code and a part of its output.
 #[track_caller]
 fn expect(dir: &Path, settings: &[(&str, &str)], words: &str, code: i32, part: &str) {
-    let ended = output(command(dir).envs(settings.iter().copied()).args(words.split(' ')));
-    let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-    assert!(ended.status.code() == Some(code) && text.contains(part), "{words}: {:?} {text}", ended.status);
+    command(dir).envs(settings.iter().copied()).run(words).exits(code).says(part);
 }
 
 #[test]

@@ -10,8 +10,7 @@ use crate::three_nodes::{get, wait_until};
 
 /// Replaces `<cwd>/data` with a copy that has `shards` shards.
 pub(super) fn reshard(cwd: &Path, shards: &str) {
-    let ended = output(command(cwd).args(["reshard", "-shards", shards, "data", "new"]));
-    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    output(command(cwd).args(["reshard", "-shards", shards, "data", "new"])).exits(0);
     std::fs::remove_dir_all(cwd.join("data")).expect("our folder");
     std::fs::rename(cwd.join("new"), cwd.join("data")).expect("our folder");
 }
@@ -42,7 +41,7 @@ fn single_nodes_keep_their_rows_and_versions() {
 fn a_manifest_with_a_gap_is_refused() {
     for_each_format("one-damaged", |dir, _| {
         let ended = output(command(dir).args(["reshard", "-shards", "2", "1/data", "new"]));
-        let text = String::from_utf8_lossy(&ended.stderr);
+        let text = ended.err();
         assert!(ended.status.code() == Some(1) && text.contains("was lost"), "{text}");
     });
 }

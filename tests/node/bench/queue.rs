@@ -4,13 +4,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, Run, command, output, scratch};
 
 /// Runs the workload, and returns the number of its puts, scans and deletes.
 fn queue(dir: &Path, node: &Node, flags: &str) -> [u64; 3] {
     let line = format!("bench -workload queue -verify -o json {flags} localhost:{}", node.port);
-    let ended = output(command(dir).args(line.split(' ')));
-    assert!(ended.status.success(), "{ended:?}");
+    let ended = command(dir).run(&line).exits(0);
     let report: Value = serde_json::from_slice(&ended.stdout).expect("JSON");
     assert_eq!(report["run"]["workload"], "queue");
     let ops = report["ops"].as_array().expect("a list");
@@ -64,8 +63,8 @@ fn flags_that_would_break_the_queue_are_refused() {
         ("-keys 90000000", "jobs must sort by age"),
     ] {
         let line = format!("bench -workload queue {flags} localhost:1");
-        let ended = output(command(dir.path()).args(line.split(' ')));
-        let message = String::from_utf8_lossy(&ended.stderr);
+        let ended = command(dir.path()).run(&line);
+        let message = ended.err();
         assert!(message.contains(expected), "{flags}: {message}");
         assert_eq!(ended.status.code(), Some(2), "{flags}");
     }

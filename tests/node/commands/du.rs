@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{printed, run, url};
+use super::printed;
 use crate::node::start::refused;
 use crate::process::{Node, scratch};
 
@@ -41,7 +41,7 @@ fn du_prints_the_largest_prefixes_or_keys_first() {
     let dir = scratch();
     let node = node_with_keys(dir.path());
     for (line, want) in REPORTS {
-        let text = printed(&run(dir.path(), &url(&node), line), 0);
+        let text = printed(&node.run(line), 0);
         assert_eq!(text.lines().collect::<Vec<_>>(), *want, "{line}");
     }
 }
@@ -50,15 +50,14 @@ fn du_prints_the_largest_prefixes_or_keys_first() {
 fn a_dry_run_names_the_keys_and_deletes_none() {
     let dir = scratch();
     let node = node_with_keys(dir.path());
-    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
     for (flags, want) in [
         ("-prefix a/b", "a/b/1\na/b/2\n2 keys would be deleted\n"),
         ("-prefix b -yes -r 1", "b::c\n1 key would be deleted\n"),
         ("-prefix é -q", "é\\n\\u{2028}/x\n"),
         ("-prefix none", "0 keys would be deleted\n"),
     ] {
-        assert_eq!(printed(&run_cli(&format!("del -dry-run {flags}")), 0), want);
+        assert_eq!(printed(&node.run(&format!("del -dry-run {flags}")), 0), want);
     }
-    refused(&run_cli("del -dry-run a"), 2);
-    assert_eq!(printed(&run_cli("scan"), 0).lines().count(), 6);
+    refused(&node.run("del -dry-run a"), 2);
+    assert_eq!(printed(&node.run("scan"), 0).lines().count(), 6);
 }

@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use super::{printed, run, url};
+use super::{printed, url};
 use crate::node::start::refused;
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Ended, Node, Run, command, scratch};
 use crate::test_ca::replace;
 
 #[test]
@@ -16,7 +16,7 @@ fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     let items: Vec<_> = keys.map(|key| serde_json::json!({"key": key, "value": ""})).collect();
     let body = serde_json::json!({ "items": items }).to_string();
     assert_eq!(node.connect().post("/batch", body.as_bytes()).expect("an answer").status, 200);
-    let run_cli = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
+    let run_cli = |line: &str| printed(&node.run(line), 0);
     assert_eq!(run_cli("ls"), "a/\nb:1\n");
     assert_eq!(run_cli("ls -delimiter : b"), "b:\n");
     assert_eq!(run_cli("ls -reverse -limit 1 a/"), "a/é 10000/\n");
@@ -33,17 +33,17 @@ fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     assert_eq!((run_cli("ls"), batches()), (String::new(), 2.into()));
 }
 
-fn delete_with_responses(script: &[(&str, u16, &str)]) -> std::process::Output {
+fn delete_with_responses(script: &[(&str, u16, &str)]) -> Ended {
     run_with_responses("del -timeout 60s -prefix p/", script)
 }
 
 /// Runs a command against a server that expects these requests, and gives each its status and body.
-fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> std::process::Output {
+fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> Ended {
     let dir = scratch();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it has one").to_string();
     std::thread::scope(|scope| {
-        let command = scope.spawn(|| run(dir.path(), &address, line));
+        let command = scope.spawn(|| command(dir.path()).env("KVSTORE_URL", &address).run(line));
         for (beginning, status, body) in script {
             let (mut stream, _) = listener.accept().expect("the command connects");
             let mut request = [0; 4096];
@@ -113,7 +113,7 @@ fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
     let address = url(&node);
     let run_cli = |line: &str| {
         let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("KVSTORE_URL", &address)];
-        output(command(dir.path()).envs(settings).args(line.split(' ')))
+        command(dir.path()).envs(settings).run(line)
     };
     for line in ["put app1/k 1", "put shared/k 2", "du app1/", "export -q -prefix app1/", "del -yes -prefix shared/"] {
         printed(&run_cli(line), 0);

@@ -59,8 +59,7 @@ fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     let _node = Node::try_start(dir, port, &node_settings, &["-cores", "1"]).expect("it starts again");
     await_text(&printed, "TLS_CA_FILE");
     share_authority();
-    let put = output(command(dir).envs(client_files).args(["put", "-url", &url, "later", "1"]));
-    assert!(put.status.success(), "{put:?}");
+    output(command(dir).envs(client_files).args(["put", "-url", &url, "later", "1"])).exits(0);
     let all = await_text(&printed, r#"{"key":"later""#);
     assert_eq!(all.matches("refused").count(), 1, "{all}");
 }

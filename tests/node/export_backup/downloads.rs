@@ -9,13 +9,13 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, mpsc};
 
 use super::{TestNode, rows};
-use crate::node::commands::{printed, run};
+use crate::node::commands::printed;
 use crate::node::start::refused;
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::process::{Node, Run, command, free_port, output, scratch};
 
 /// Passes requests without a body on to a node while `client` runs with the relay's port. `alter` gets the complete
 /// answer to each download, and returns what the client is sent instead.
@@ -65,15 +65,11 @@ fn entries(dir: &Path) -> Vec<String> {
     names
 }
 
-pub(super) fn combined_output(run: &Output) -> String {
-    String::from_utf8_lossy(&[&run.stdout[..], &run.stderr].concat()).into_owned()
-}
-
 /// Expects a download that is altered in this way to fail, to store nothing, and to leave the backup on the node.
 fn fails_and_keeps_the_backup(test_node: &TestNode, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send) -> String {
-    let run = relayed(&test_node.0, alter, |port| test_node.run_with_input(&format!("backup -to out/b {port}"), ""));
-    let text = combined_output(&run);
-    assert_eq!(run.status.code(), Some(3), "{text}");
+    let text = relayed(&test_node.0, alter, |port| test_node.run_with_input(&format!("backup -to out/b {port}"), ""))
+        .exits(3)
+        .text();
     assert_eq!(entries(&test_node.1.path().join("out")), [""; 0], "{text}");
     let removal = text.split_once("kvstore backup -rm ").expect("the hint").1;
     test_node.run_ok(&format!("backup -rm {}", removal.split(' ').next().expect("a name")));
@@ -143,7 +139,7 @@ fn the_next_backup_clears_up_after_a_killed_one_but_not_after_a_running_one() {
         may_end.send(()).expect("the relay waits");
         assert_eq!(beside.len(), 2);
     });
-    let text = combined_output(&test_node.run_with_input("backup -to out/next", ""));
+    let text = test_node.run_with_input("backup -to out/next", "").text();
     let is_named_or_removed =
         text.contains("kvstore backup -rm download-") || test_node.run_ok("backup -list").is_empty();
     assert!(text.contains("downloaded ") && is_named_or_removed, "{text}");
@@ -203,7 +199,7 @@ fn a_single_node_is_restored_into_a_new_volume_and_resharded() {
     assert!(line.ends_with(&format!(" -port {} -dir {}\n", test_node.0.port, volume.display())), "{line}");
     let owner = |name: &str| fs::metadata(volume.join(name)).expect(name).uid();
     assert!(["NODE", "shards", "shards/0001/CURRENT"].map(owner) == [owner("."); 3]);
-    assert!(run(dir.path(), "", "reshard -shards 3 volume data").status.success());
+    assert!(command(dir.path()).run("reshard -shards 3 volume data").status.success());
     let restored = TestNode(Node::start(dir.path(), &[], &[]), dir);
     assert!(restored.run_ok("scan") == rows(500));
 }
@@ -226,8 +222,8 @@ fn a_resharded_backup_is_a_backup() {
 
     let TestNode(node, dir) = restored;
     node.kill();
-    printed(&run(dir.path(), "", "reshard -q -shards 1 data served"), 0);
-    let (_, hint) = refused(&run(dir.path(), "", "restore served new"), 2);
+    printed(&command(dir.path()).run("reshard -q -shards 1 data served"), 0);
+    let (_, hint) = refused(&command(dir.path()).run("restore served new"), 2);
     assert!(hint.contains("it is a data directory now"), "{hint}");
 }
 
@@ -256,7 +252,7 @@ fn a_damaged_backup_is_not_restored_and_an_interrupted_restore_does_not_start() 
     }
     fs::create_dir_all(path("half/shards/incomplete/restore")).expect("scratch is writable");
     let start = test_node.run_with_input(&format!("-port {} -dir half", free_port()), "");
-    assert!(combined_output(&start).contains("kvstore restore has not finished"), "{start:?}");
+    assert!(start.text().contains("kvstore restore has not finished"), "{start:?}");
     test_node.run_ok("restore -q b half");
     assert_eq!(test_node.run_ok("export -q -dir half"), test_node.run_ok("export -q"));
 

@@ -1,15 +1,15 @@
 //! Backups that fail: what they leave on the node, what the metrics say, and the errors for unusable paths.
 
-use std::process::{Child, Output};
+use std::process::Child;
 use std::sync::mpsc;
 
 use serde_json::Value;
 
-use super::downloads::{combined_output, relayed};
+use super::downloads::relayed;
 use super::{TestNode, rows};
 use crate::node::resource_limits::in_mount_namespace;
 use crate::node::start::refused;
-use crate::process::{Node, command, command_of, free_port, output, scratch};
+use crate::process::{Ended, Node, command, command_of, free_port, output, scratch};
 use crate::three_nodes::wait_until;
 
 /// A name that `kvstore backup -to` could have chosen.
@@ -34,14 +34,14 @@ fn counted(test_node: &TestNode) -> [bool; 2] {
 }
 
 /// Runs a backup that cannot write its files.
-fn fail(test_node: &TestNode) -> Output {
+fn fail(test_node: &TestNode) -> Ended {
     let dir = test_node.1.path();
     let script = format!("ulimit -f 0 && exec \"$0\" backup -into all {}", test_node.0.port);
     output(command_of("bash", dir).args(["-c", &script]).arg(command(dir).get_program()))
 }
 
 /// Runs a backup whose download has a flipped bit.
-fn fail_with_damage(test_node: &TestNode) -> Output {
+fn fail_with_damage(test_node: &TestNode) -> Ended {
     let damage = |mut all: Vec<u8>| {
         let at = all.windows(5).position(|window| window == b"n0000").expect("a key");
         all[at] ^= 1;
@@ -55,7 +55,7 @@ fn a_damaged_backup_does_not_replace_the_leftover_of_an_earlier_run() {
     let test_node = TestNode::with(&rows(3));
     fail(&test_node);
     let earlier = names(&test_node);
-    let text = combined_output(&fail_with_damage(&test_node));
+    let text = fail_with_damage(&test_node).text();
     assert!(text.contains("is damaged") && text.contains(&format!("kvstore backup -rm {}", earlier[0])), "{text}");
     assert_eq!(names(&test_node), earlier);
 }
@@ -69,7 +69,7 @@ fn a_damaged_backup_makes_the_node_find_the_damage() {
     let mut bytes = std::fs::read(&table).expect("it is readable");
     bytes[10] ^= 1;
     std::fs::write(table, bytes).expect("it is writable");
-    let text = combined_output(&test_node.run_with_input("backup -to b", ""));
+    let text = test_node.run_with_input("backup -to b", "").text();
     assert!(text.contains("is damaged"), "{text}");
     assert!(test_node.0.has_printed("checksum"), "{}", test_node.0.printed());
 }
@@ -93,7 +93,7 @@ fn failed_downloads_leave_only_the_newest_backup_and_a_successful_one_none() {
     let test_node = TestNode::with(&rows(3));
     test_node.run_ok("backup download-monday");
     for _ in 0..3 {
-        let text = combined_output(&fail(&test_node));
+        let text = fail(&test_node).text();
         let names = names(&test_node);
         assert!(names.len() == 2 && text.contains(&format!("kvstore backup -rm {}", names[0])), "{names:?}: {text}");
     }
@@ -182,7 +182,7 @@ fn the_status_of_a_full_disk_names_the_backups_on_it() {
     let mut client = test_node.0.connect();
     let refusal = (0..1000).find(|key| client.put(&key.to_string(), &value).expect("an answer").status == 507);
     assert!(refusal.is_some());
-    let text = combined_output(&test_node.run_with_input("status", ""));
+    let text = test_node.run_with_input("status", "").text();
     assert!(text.contains("the disk is") && text.contains(": monday ("), "{text}");
 }
 

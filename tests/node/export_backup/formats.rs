@@ -107,7 +107,7 @@ fn the_lines_above_the_header_of_a_csv_file_are_skipped_and_named() {
         ("sep=;\r\n\"Two\r\nlines\"\r\nBy;me\r\n\r\nValue;Key\r\n1;k", "lines 1 to 5 are above"),
     ] {
         let run = test_node.run_with_input("import", csv);
-        assert!(String::from_utf8_lossy(&run.stderr).contains(warning), "{run:?}");
+        assert!(run.err().contains(warning), "{run:?}");
         assert_eq!(imported(&test_node, "", csv), "{\"key\":\"k\",\"value\":\"1\"}\n");
     }
     let late = "a,1\n".repeat(10) + "key,value\nk,1\n";

@@ -75,9 +75,8 @@ fn a_second_backup_transfers_and_occupies_little_and_outlives_the_first() {
 
 /// Makes a backup, and returns the warnings.
 fn warnings_of_backup(test_node: &TestNode) -> String {
-    let run = test_node.run_with_input("backup -into all", "");
-    assert!(run.status.success(), "{run:?}");
-    let reported = String::from_utf8_lossy(&run.stderr);
+    let run = test_node.run_with_input("backup -into all", "").exits(0);
+    let reported = run.err();
     reported.split_inclusive('\n').filter(|line| line.starts_with("warning: ")).collect()
 }
 

@@ -8,10 +8,9 @@ use crate::process::scratch;
 
 /// Makes a backup with `-keep 1`, and returns the target of `latest` and the warnings.
 fn back_up(test_node: &TestNode, into: &Path) -> (PathBuf, String) {
-    let run = test_node.run_with_input(&format!("backup -into {} -keep 1", into.display()), "");
-    assert!(run.status.success(), "{run:?}");
+    let run = test_node.run_with_input(&format!("backup -into {} -keep 1", into.display()), "").exits(0);
     let latest = fs::read_link(into.join("latest")).expect("a link");
-    (into.join(latest), String::from_utf8_lossy(&run.stderr).into_owned())
+    (into.join(latest), run.err())
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Commands under `strace`, which records their system calls, makes one fail, or kills the command at one.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use super::{TestNode, rows};
 use crate::node::commands::url;
-use crate::process::{Node, command, free_port, output};
+use crate::process::{Ended, Node, Run, command, free_port};
 
 /// Returns a node with three rows and the backup `b`, unless `strace` cannot run.
 #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
@@ -21,12 +21,12 @@ fn backed_up_node() -> Option<TestNode> {
 }
 
 /// Runs a command with these options of `strace`, which writes the file `trace`.
-fn traced(test_node: &TestNode, options: &str, line: &str) -> Output {
+fn traced(test_node: &TestNode, options: &str, line: &str) -> Ended {
     let dir = test_node.1.path();
     let mut strace = Command::new("strace");
     strace.current_dir(dir).env("KVSTORE_URL", url(&test_node.0));
     strace.args(["-o", "trace"]).args(options.split(' '));
-    output(strace.arg(command(dir).get_program()).args(line.split(' ')))
+    strace.arg(command(dir).get_program()).run(line)
 }
 
 /// Returns false if the command has finished without a `count`th call that begins with `call`.
@@ -82,8 +82,7 @@ fn a_restore_that_was_killed_at_its_end_is_not_repeated_once_a_node_has_served()
     };
     assert!(is_killed_at(&test_node, "unlink", 1, "restore b new"));
     Node::start(test_node.1.path(), &[("KVSTORE_DIR", "new")], &[]).kill();
-    let again = test_node.run_with_input("restore b new", "");
-    assert_eq!(again.status.code(), Some(2), "{again:?}");
+    test_node.run_with_input("restore b new", "").exits(2);
 }
 
 #[test]
@@ -105,8 +104,7 @@ fn each_copy_is_synced_through_the_descriptor_that_wrote_it() {
         return;
     };
     for line in ["restore b new", "backup -to other"] {
-        let run = traced(&test_node, "-f -z -y -e trace=openat,fsync,close", line);
-        assert!(run.status.success(), "{run:?}");
+        traced(&test_node, "-f -z -y -e trace=openat,fsync,close", line).exits(0);
         let trace = fs::read_to_string(test_node.1.path().join("trace")).expect("it is written");
         let mut calls = trace.lines();
         let mut files = 0;
@@ -126,8 +124,7 @@ fn the_removal_of_the_markers_is_synced() {
         return;
     };
     for (at, line) in ["restore b", "reshard -shards 1 b/node", "salvage b/node"].iter().enumerate() {
-        let run = traced(&test_node, "-z -y -e trace=unlinkat,fsync", &format!("{line} new{at}"));
-        assert!(run.status.success(), "{run:?}");
+        traced(&test_node, "-z -y -e trace=unlinkat,fsync", &format!("{line} new{at}")).exits(0);
         let trace = fs::read_to_string(test_node.1.path().join("trace")).expect("it is written");
         let after = trace.rsplit_once("incomplete-").expect("a removal").1;
         assert!(after.contains(&format!("/new{at}>)")), "{line}: {trace}");
@@ -146,9 +143,8 @@ fn root_does_not_ignore_a_refused_change_of_owner() {
     if std::os::unix::fs::chown(&volume, Some(4242), None).is_err() {
         return println!("skipped: only root can change an owner");
     }
-    let run = traced(&test_node, refusal, "restore b volume");
-    assert_eq!(run.status.code(), Some(3), "{run:?}");
-    assert!(String::from_utf8_lossy(&run.stderr).contains("the owner 4242"));
+    let run = traced(&test_node, refusal, "restore b volume").exits(3);
+    assert!(run.err().contains("the owner 4242"));
 }
 
 #[test]
@@ -168,7 +164,7 @@ fn no_command_panics_for_lack_of_a_thread() {
     ] {
         let options = format!("-e inject=/^clone:error=EAGAIN:when={}+", granted + 1);
         let run = traced(&test_node, &options, line);
-        let text = String::from_utf8_lossy(&[run.stdout, run.stderr].concat()).into_owned();
+        let text = run.text();
         assert!(run.status.code() == Some(exit) && text.contains(expected), "{line}: {}: {text}", run.status);
     }
 }

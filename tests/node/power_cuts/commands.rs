@@ -10,8 +10,7 @@ use super::disk::{Disk, cut_power, restore_power, with_disks};
 use super::{Rows, on_both_backends, scan, value};
 use crate::node::held_calls::intercept;
 use crate::node::reshard::expect;
-use crate::node::salvage::run;
-use crate::process::Node;
+use crate::process::{Ended, Node, Run, command};
 use crate::three_nodes::{ports, put};
 
 /// Returns the number of syncs from one cut to the next. The first is random, so that repeated runs reach them all.
@@ -68,7 +67,7 @@ fn with_data(test: impl Fn(&[Disk], &Path) + Sync) {
 /// Repeats `command`, and cuts the power before ever later `fsync` calls on paths that contain `part`. The last cut
 /// follows the command's end. After each, `check` is told whether the command had finished.
 #[expect(clippy::print_stdout, reason = "a failed or skipped test says why")]
-fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> (Option<i32>, String) + Sync, check: impl Fn(bool)) {
+fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> Ended + Sync, check: impl Fn(bool)) {
     for cut_at in (fastrand::usize(1..=stride())..).step_by(stride()) {
         disks.iter().for_each(Disk::sync);
         let mut syncs = 0;
@@ -82,10 +81,10 @@ fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> (Option<i32>, 
                 }
             }
         });
-        let Some((code, text)) = ended else { return };
+        let Some(ended) = ended else { return };
         let has_finished = syncs < cut_at;
         if has_finished {
-            assert!(code == Some(0) && syncs > 0, "{syncs} syncs: {text}");
+            assert!(ended.status.success() && syncs > 0, "{syncs} syncs: {ended:?}");
             println!("cut after the end");
             cut_power(disks);
         }
@@ -97,10 +96,10 @@ fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> (Option<i32>, 
     }
 }
 
-fn back_up(cwd: &Path, target: &str) -> (Option<i32>, String) {
+fn back_up(cwd: &Path, target: &str) -> Ended {
     let node = start(cwd, "disk/data").expect("the node starts");
     assert!(scan(&node) == Ok(rows()), "the node has lost rows");
-    run(cwd, &format!("backup {target} localhost:{}", node.port))
+    command(cwd).run(&format!("backup {target} localhost:{}", node.port))
 }
 
 #[test]
@@ -146,7 +145,7 @@ fn a_restore_is_complete_or_can_be_repeated() {
             }
             remove(cwd, "other/new");
         };
-        cut_at_syncs(&disks[1..], "", || run(cwd, line), check);
+        cut_at_syncs(&disks[1..], "", || command(cwd).run(line), check);
     });
 }
 
@@ -163,7 +162,7 @@ fn a_reshard_loses_nothing_and_never_leaves_two_directories_that_serve() {
             }
             remove(cwd, "other/new");
         };
-        cut_at_syncs(disks, "", || run(cwd, "reshard -shards 2 disk/data other/new"), check);
+        cut_at_syncs(disks, "", || command(cwd).run("reshard -shards 2 disk/data other/new"), check);
         assert_eq!(serve(cwd, "disk/data"), Ok(()));
     });
 }

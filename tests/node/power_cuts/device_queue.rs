@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, cut_power, restore_power, with_disks};
 use super::on_both_backends;
-use crate::client::Connection;
+use crate::client::{Connection, request};
 use crate::process::{Node, command, output};
 use crate::three_nodes::wait_until;
 
@@ -43,9 +43,7 @@ fn start(disk: &Disk) -> Node {
 
 fn send(node: &Node, method: &str, key: &str, body: &str) -> Connection {
     let mut connection = node.connect();
-    let request =
-        format!("{method} /kv/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    connection.send(request.as_bytes()).expect("sent");
+    connection.send(&request(&format!("{method} /kv/{key}"), "", body)).expect("sent");
     connection
 }
 
@@ -61,8 +59,7 @@ fn read_from_stalled_disk(disk: &Disk, count: usize, len: usize) {
     for key in 0..count {
         assert_eq!(client.put(&key.to_string(), &value(key)).expect("an answer").status, 200);
     }
-    let compacted = output(command(disk.cwd()).args(["compact", &format!("localhost:{}", node.port)]));
-    assert!(compacted.status.success(), "{compacted:?}");
+    output(command(disk.cwd()).args(["compact", &format!("localhost:{}", node.port)])).exits(0);
     let in_memory = ["a", "b", "c", "d", "e", "f", "g", "h"];
     for key in in_memory {
         assert_eq!(client.put(key, key).expect("an answer").status, 200);
