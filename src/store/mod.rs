@@ -356,7 +356,7 @@ impl Store {
             })
             .await;
         // If this fails, the next start finds a shorter history.
-        self.save_history().await.ok();
+        self.history.save(self).await.ok();
         self.save_repair_state();
         self.repair_file.wait_until_idle().await;
         // The next start needs disk space, whatever other programs write until then.
@@ -378,6 +378,7 @@ impl State {
             return promises.record(row.key, row.entry.version);
         }
         promises.on_row_stored(row.key, row.entry.version);
+        debug_assert!(seq >= self.active.borrow().last_seq(), "WAL groups are applied in order");
         self.repair.on_row(row.entry.version, seq);
         let late = row.entry.version <= self.sealed_max;
         if self.windows.is_some() {
@@ -410,6 +411,10 @@ impl State {
             return;
         }
         let full = std::mem::replace(&mut self.active, Rc::new(RefCell::new(Memtable::default())));
+        debug_assert!(
+            self.frozen.back().is_none_or(|older| older.borrow().last_seq() < full.borrow().last_seq()),
+            "a WAL group is never split over two memtables"
+        );
         self.sealed_max = self.sealed_max.max(full.borrow().max_version());
         self.frozen.push_back(full);
     }

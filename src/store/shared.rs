@@ -162,7 +162,7 @@ impl Shared {
     /// Sets the windows of history for all shards. What they no longer cover is deleted.
     pub(crate) fn keep_history(&self, windows: Windows) {
         self.history_windows.replace(Some(Rc::new(windows)));
-        self.stores.borrow().iter().filter_map(Weak::upgrade).for_each(|store| store.apply_history_windows());
+        self.stores.borrow().iter().filter_map(Weak::upgrade).for_each(|store| store.history.apply_windows(&store));
     }
 
     pub(crate) fn history_windows(&self) -> Rc<Windows> {
@@ -296,7 +296,7 @@ impl Shared {
         store.wal.set_queue_bytes_max(queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));
         if self.history_windows.borrow().is_some() {
-            store.apply_history_windows();
+            store.history.apply_windows(store);
         }
         self.fit_table_memory();
         self.wake();

@@ -85,6 +85,7 @@ impl Store {
     /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
     /// A group of many rows is inserted in steps, between which the core serves requests.
     async fn apply_group(&self, group: &mut PendingGroup, seq: u64) {
+        debug_assert_eq!(self.applying.borrow().bytes_left, 0, "the previous group has been applied");
         self.applying.replace(ApplyingGroup {
             seq,
             bytes_left: group.body.len(),
@@ -93,6 +94,7 @@ impl Store {
         if !self.apply_step() {
             self.apply_rest_in_steps().await;
         }
+        debug_assert!(self.partial_record.get().is_none(), "a record is wholly visible before it is acknowledged");
         group.body = self.applying.take().body;
         let state = self.state.borrow();
         let memtable_is_full = state.active.borrow().bytes() >= self.options.memtable_bytes;
@@ -221,6 +223,7 @@ impl Store {
 
     /// Runs the commit loop of this shard until `close` is called or the WAL fails.
     pub(super) async fn run_commit_loop(self: Rc<Self>) {
+        debug_assert!(self.is_writable.get(), "the manifest and the WAL have been started");
         let apply = async |group: &mut PendingGroup, seq| self.apply_group(group, seq).await;
         let failed = |tickets: &[u64], error: &io::Error| {
             let why = match error.kind() {

@@ -139,7 +139,7 @@ pub(in crate::node) async fn open_shards(
                 if is_relisted && opened.max_version > Version::ZERO {
                     // Only current rows move to their new replicas after such a change.
                     store.history.restart(rt.wall_ms());
-                    store.save_history().await.ok();
+                    store.history.save(&store).await.ok();
                 }
                 started.tables += opened.tables;
                 started.wal_entries += opened.wal_entries;

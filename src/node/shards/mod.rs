@@ -463,7 +463,7 @@ impl Shards {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
             snapshot.add_shard(&store.stats(), store.blob_stats());
-            let history = store.history_stats(self.now_ms());
+            let history = store.history.stats(store, self.now_ms());
             snapshot.add(Metric::HistoryBytes, history.bytes);
             snapshot.raise(Metric::HistorySince, history.since_ms.div_ceil(1000));
             snapshot.raise(Metric::HistoryShortfall, history.shortfall_ms.div_ceil(1000));

@@ -32,6 +32,7 @@ impl LiveBlobs {
     /// Counts the references of a table that enters the tree. Its blob files must be open.
     pub(crate) fn add(&mut self, table: &Table) {
         for (file, bytes) in table.blob_files() {
+            debug_assert!(self.obsolete.iter().all(|old| old.id() != file.id()), "an obsolete file stays so");
             let unused = || (Rc::clone(file), FileUsage::unused(file.id(), file.bytes()));
             let (_, usage) = self.live.entry(file.id()).or_insert_with(unused);
             usage.live_bytes += bytes;
@@ -46,6 +47,7 @@ impl LiveBlobs {
             usage.live_bytes -= bytes;
             usage.table_bytes -= table.meta().bytes;
             if usage.table_bytes == 0 {
+                debug_assert_eq!(usage.live_bytes, 0, "only the tables of the tree keep a blob live");
                 self.live.remove(&file.id());
                 self.obsolete.push(Rc::clone(file));
             }

@@ -61,6 +61,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let added = table.meta().bytes + blob_files.sum::<u64>();
     store.manual_compaction.on_flushed(added);
     store.install_tables(&[], vec![(0, table)], |state| {
+        debug_assert!(Rc::ptr_eq(&state.frozen[count - 1], newest), "only one flush runs at a time");
         state.frozen.drain(..count);
     });
     if bytes >= store.shared.tunables.memtable_bytes_large {
@@ -71,6 +72,10 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     store.scheduler.flush_is_blocked.set(false);
     store.update_admission();
     store.counters.flushes.update(|count| count + 1);
+    debug_assert!(
+        store.state.borrow().frozen.iter().all(|memtable| memtable.borrow().last_seq() > flushed_seq),
+        "the WAL is released only up to the groups that are in tables"
+    );
     let released = store.wal.release(flushed_seq).await;
     released.map_err(JobError::Release)
 }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::history::NEVER;
 use crate::base::limits::{CLOCK_SKEW_MAX, TOMBSTONE_AGE_MIN};
-use crate::base::time::millis;
 use crate::base::version::Version;
 use crate::store::Store;
 
@@ -15,19 +13,10 @@ impl Store {
         let age = grace.max(self.shared.tombstone_age_min());
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
         if self.shared.clock_is_trusted() || grace.is_zero() {
-            self.version_at_age(age).min(replicated).min(self.purge_limit_of_history())
+            self.version_at_age(age).min(replicated).min(self.history.purge_limit(self.state.borrow().max_version()))
         } else {
             Version::ZERO
         }
-    }
-
-    /// A round that finds no row hides the seconds before its ballot from reads of the past. A tombstone within the
-    /// window must therefore have its minimum age at every later ballot, even if the clock is set back.
-    fn purge_limit_of_history(&self) -> Version {
-        let newest_ms = self.state.borrow().max_version().wall_ms();
-        let old_enough_ms = newest_ms.saturating_sub(millis(self.shared.tombstone_age_min()));
-        let since_ms = if self.history.is_active() { self.history.coverage().since.min() } else { NEVER };
-        Version::at_ms(old_enough_ms.max(since_ms))
     }
 
     /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.

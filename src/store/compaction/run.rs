@@ -116,16 +116,20 @@ impl<'a> Compactor<'a> {
         let mut archive = Archive::new(self.store);
         while let Some((key, stored)) = merge.head() {
             let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
+            // Installing the output so far frees the lower tables that the merge has passed.
             if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {
                 let tables = outputs.take().await?;
                 archive.finish().await.map_err(JobError::Disk)?;
                 self.replace_tables(&[], &lower.take_passed(key), tables).await?;
                 self.store.unlink_obsolete().await;
             }
+            // An expired value leaves a tombstone, because an older value may lie in another table or replica.
             let expired = stored.entry.tombstone_if_expired(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
             let purges = self.may_purge(key, &entry, purge_before)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
+            // The upper tables stay until the end, so a step would uncover their older rows. If space is low, the
+            // tombstone is kept instead.
             let needed = purges && merge.has_older_in(self.plan.upper.len());
             let newest = if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;

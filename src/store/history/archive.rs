@@ -52,26 +52,31 @@ impl<'a> Archive<'a> {
 
     /// Adds the rows of the merge's current key that the job drops.
     pub(in crate::store) async fn add_dropped(&mut self, merge: &Merge, newest: Newest<'_>) {
-        let history = &self.store.history;
         let (key, stored) = merge.head().expect("the merge is at a key");
+        // The merge yields the newest row first, which is the only one that may stay in the tree.
         let (successor, staying) = match newest {
             Newest::Kept => (Successor::of(stored.entry), 1),
             Newest::Replaced(successor) => (successor, 0),
             Newest::Purged(tombstone) => (Successor::of(tombstone), 0),
         };
-        let with_until = |(entry, blob)| Some((entry, blob, successor.until_ms(Row { key, entry })?));
-        let purged = if let Newest::Purged(tombstone) = newest { Some(tombstone) } else { None };
-        // Another replica may have missed the tombstone, and keep the older value up to a later write.
-        let purged =
-            purged.map(|row| (row, None, self.store.rt.wall_ms().max(row.begin().wall_ms()) + CLOCK_MARGIN_MS));
-        let since_ms = history.coverage().since.of_key(key);
-        let dropped = merge.entries().skip(staying).filter_map(with_until).chain(purged);
-        let dropped = dropped.filter(|(.., until_ms)| *until_ms >= since_ms);
+        let mut dropped = Vec::new();
+        for (entry, blob) in merge.entries().skip(staying) {
+            // A row whose successor begins no later was never the state of the key.
+            if let Some(until_ms) = successor.until_ms(Row { key, entry }) {
+                dropped.push((entry, blob, until_ms));
+            }
+        }
+        if let Newest::Purged(tombstone) = newest {
+            // Another replica may have missed the tombstone, and keep the older value up to a later write.
+            dropped.push((tombstone, None, self.store.rt.wall_ms().max(tombstone.begin().wall_ms()) + CLOCK_MARGIN_MS));
+        }
+        // The writer would skip the rows that have left their window, but only after their blobs had been read.
+        let since_ms = self.store.history.coverage().kept_since().of_key(key);
+        dropped.retain(|(.., until_ms)| *until_ms >= since_ms);
         let mut keeper = std::mem::take(&mut self.keeper);
-        let is_plain = |entry: &Entry<'_>, blob: &Option<Blob>| !entry.version.has_meta() && blob.is_none();
-        let mut dropped: Vec<_> = dropped.collect();
-        if has_subject(key) && dropped.iter().all(|(entry, blob, _)| is_plain(entry, blob)) {
-            // Rows without metadata begin at their versions, so none dominates another.
+        if has_subject(key) && dropped.iter().all(|(entry, blob, _)| !entry.version.has_meta() && blob.is_none()) {
+            // Rows without metadata begin at their versions, so none dominates another. Of two copies of a row,
+            // the one that is needed longer is kept.
             dropped.sort_unstable_by_key(|(entry, _, until_ms)| Reverse((entry.version, *until_ms)));
             dropped.dedup_by_key(|(entry, ..)| entry.version);
             for (entry, _, until_ms) in dropped {
@@ -83,6 +88,7 @@ impl<'a> Archive<'a> {
         self.keeper = keeper;
     }
 
+    /// Adds rows of any kind, by sorting them in a memtable that leaves out the dominated ones.
     async fn add_undominated(&mut self, keeper: &mut Keeper, key: &[u8], dropped: Vec<(Entry<'_>, Option<Blob>, u64)>) {
         let history = &self.store.history;
         let mut kept = Memtable::default();
@@ -93,7 +99,7 @@ impl<'a> Archive<'a> {
                     keeper.keep(&mut kept, &history.windows(), row, until_ms);
                 }
                 Err(error) => {
-                    self.store.warn_of_history(&format!("a part is lost: {error}"));
+                    history.warn(&format!("a part is lost: {error}"));
                     history.shorten(until_ms);
                 }
             }
@@ -132,7 +138,7 @@ impl<'a> Archive<'a> {
     async fn fail(&mut self, error: io::Error) {
         self.failure = Some(error);
         self.writer.discard();
-        self.store.unlink_history().await;
+        self.store.history.unlink_unused(self.store).await;
     }
 
     /// Ends the run, and begins another. The added rows may leave the tree only after this has succeeded. If the disk
@@ -152,7 +158,7 @@ impl<'a> Archive<'a> {
                 return Err(error);
             }
             Some(error) => {
-                self.store.warn_of_history(&format!("a part is lost, because it cannot be written: {error}"));
+                history.warn(&format!("a part is lost, because it cannot be written: {error}"));
                 history.shorten(until_ms);
             }
         }

@@ -51,6 +51,7 @@ pub(crate) struct Keeper {
 impl Keeper {
     /// Returns the key under which a client's row is kept.
     pub(super) fn key_of(&mut self, row: Row<'_>, until_ms: u64) -> &[u8] {
+        debug_assert!(has_subject(row.key), "only such a key can be restored from its subject");
         self.key.clear();
         put_subject(&mut self.key, row.key);
         put_times(&mut self.key, row.entry.begin(), until_ms);
@@ -105,9 +106,11 @@ pub(super) fn reduced_record(entry: Entry<'_>, windows: &Windows) -> Option<(u32
 fn insert_undominated(kept: &mut Memtable, stored_key: &[u8], entry: Entry<'_>) {
     let key = HistoryKey::of(stored_key);
     let boundary = without_until(stored_key);
+    // Of the rows that begin no later, the next one has the highest version. If any dominates, it does.
     let next = kept.range(Bound::Included(boundary)).next().map(|(next, stored)| (next, stored.entry.version));
     if let Some((next, version)) = next.filter(|(next, _)| HistoryKey::of(next).subject == key.subject) {
         let has_same_begin = next.starts_with(boundary);
+        // Of two copies of a row, the one that is needed longer sorts first, and stays.
         if version > entry.version || version == entry.version && has_same_begin && next <= stored_key {
             return;
         }
@@ -116,6 +119,7 @@ fn insert_undominated(kept: &mut Memtable, stored_key: &[u8], entry: Entry<'_>) 
             kept.remove(&dominated);
         }
     }
+    // The rows that begin later come before this one, and the nearest has the lowest version.
     while let Some((later, version)) = kept.last_before(boundary)
         && HistoryKey::of(later).subject == key.subject
         && version < entry.version

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use super::History;
 use super::files::{in_history_dir, is_no_damage};
 use super::run::Run;
 use super::writer::RunWriter;
-use super::{History, HistoryStats};
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -30,42 +30,6 @@ const MERGED_RUNS: usize = 4;
 /// runs, and how much has to be deleted at once.
 const PARTS: u64 = 32;
 
-impl Store {
-    /// Applies the core's windows, and starts the task if it has work.
-    pub(in crate::store) fn apply_history_windows(self: &Rc<Self>) {
-        let history = &self.history;
-        let windows = self.shared.history_windows();
-        // The WAL has been replayed with the earlier windows, if these have changed while the shard was being opened.
-        let earlier = self.state.borrow().windows.clone().unwrap_or_default();
-        history
-            .update_coverage(|coverage| [&earlier, &windows].into_iter().for_each(|each| coverage.restrict_to(each)));
-        if (windows.is_on() || history.has_dir.get()) && !history.is_active.replace(true) {
-            self.rt.spawn(maintain(self.rt.clone(), Rc::downgrade(self)));
-        }
-        self.state.borrow_mut().windows = windows.is_on().then(|| Rc::clone(&windows));
-        history.windows.replace(windows);
-        history.expired_at_ms.set(0);
-    }
-
-    pub(crate) fn history_stats(&self, now_ms: u64) -> HistoryStats {
-        let in_memory = self.state.borrow().memtables().map(|memtable| memtable.borrow().displaced_bytes()).sum();
-        self.history.stats(now_ms, in_memory)
-    }
-
-    /// Deletes the runs that nobody can read or that must give way, and the folder once history is off.
-    async fn prune_history(&self) {
-        let history = &self.history;
-        let since_ms = history.coverage().since.min();
-        history.retire(|run| run.times.until_ms < since_ms);
-        self.give_up_share_of_history();
-        self.unlink_history().await;
-        self.may_history_grow().await;
-        if !history.windows().is_on() && !history.can_free_space() && self.remove_history_dir().await.is_ok() {
-            history.is_active.set(history.windows().is_on());
-        }
-    }
-}
-
 async fn maintain(rt: Rt, store: Weak<Store>) {
     let mut merge_at = rt.now();
     loop {
@@ -75,14 +39,14 @@ async fn maintain(rt: Rt, store: Weak<Store>) {
         };
         let pace = Pace::new(&rt, store.shared.tunables.job_quantum);
         store.scheduler.job_started();
-        store.prune_history().await;
+        store.history.prune(&store).await;
         while rt.now() >= merge_at
             && let Some(inputs) = store.history.runs_to_rewrite()
         {
             if pace.drive(rewrite(&Job::new(&store, &pace), inputs)).await.is_err() {
                 merge_at = rt.now() + RETRY_AFTER;
             }
-            store.prune_history().await;
+            store.history.prune(&store).await;
         }
         store.scheduler.job_ended();
         if !store.history.is_active() {
@@ -92,6 +56,32 @@ async fn maintain(rt: Rt, store: Weak<Store>) {
 }
 
 impl History {
+    /// Applies the core's windows, and starts the task if it has work.
+    pub(in crate::store) fn apply_windows(&self, store: &Rc<Store>) {
+        let windows = self.shared.history_windows();
+        // The WAL has been replayed with the earlier windows, if these have changed while the shard was being opened.
+        let earlier = store.state.borrow().windows.clone().unwrap_or_default();
+        self.update_coverage(|coverage| [&earlier, &windows].into_iter().for_each(|each| coverage.restrict_to(each)));
+        if (windows.is_on() || self.has_dir.get()) && !self.is_active.replace(true) {
+            self.rt.spawn(maintain(self.rt.clone(), Rc::downgrade(store)));
+        }
+        store.state.borrow_mut().windows = windows.is_on().then(|| Rc::clone(&windows));
+        self.windows.replace(windows);
+        self.expired_at_ms.set(0);
+    }
+
+    /// Deletes the runs that nobody can read or that must give way, and the folder once history is off.
+    async fn prune(&self, store: &Store) {
+        let since_ms = self.coverage().kept_since().min();
+        self.retire(|run| run.times.until_ms < since_ms);
+        self.give_up_share(store);
+        self.unlink_unused(store).await;
+        self.may_grow(store).await;
+        if !self.windows().is_on() && !self.can_free_space() && self.remove_dir().await.is_ok() {
+            self.is_active.set(self.windows().is_on());
+        }
+    }
+
     /// Returns one run that may be damaged or has rows to drop, or else the oldest few small runs of a similar size.
     fn runs_to_rewrite(&self) -> Option<Vec<Rc<Run>>> {
         let mut runs = self.runs.borrow().clone();
@@ -126,7 +116,7 @@ async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
             if inputs[0].failed_reads.get() < FAILED_READS_MAX {
                 return Err(JobError::Damaged(why));
             }
-            job.store.warn_of_history(&format!("a part is lost: {why}"));
+            history.warn(&format!("a part is lost: {why}"));
             history.shorten(inputs[0].times.until_ms);
         }
         result => result?,
@@ -152,6 +142,7 @@ async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
     let mut last_begin = Version::ZERO;
     let mut prune_at = job.store.rt.now() + INTERVAL;
     for step in 1u64.. {
+        // The runs are sorted by begin, but no run has a dominated row, so its versions descend too.
         let heads = cursors.iter().enumerate().filter_map(|(at, cursor)| Some((at, cursor.head()?)));
         let first = heads.min_by_key(|(_, (key, row))| (HistoryKey::of(key).subject, Reverse(row.entry.version), *key));
         let Some((at, (stored_key, stored))) = first else {
@@ -168,8 +159,9 @@ async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
         cursors[at].advance().await.map_err(unreadable)?;
         if step.is_multiple_of(16) {
             job.yield_if_due().await?;
+            // A merge may take minutes, and the disk may fill meanwhile.
             if job.store.rt.now() >= prune_at {
-                job.store.prune_history().await;
+                job.store.history.prune(job.store).await;
                 prune_at = job.store.rt.now() + INTERVAL;
             }
             // An input that has given way must be unlinked, or further runs would be given up for its space.

@@ -29,9 +29,19 @@ use self::coverage::Coverage;
 use self::run::Run;
 use crate::base::history::NEVER;
 use crate::base::history::windows::Windows;
+use crate::base::time::millis;
+use crate::base::version::Version;
+use crate::rt::Rt;
 use crate::rt::semaphore::Semaphore;
+use crate::store::Store;
+use crate::store::format::Owner;
+use crate::store::shared::Shared;
 
+/// The runs of one shard, with their coverage and their `INDEX`. A method that needs the tree borrows the store.
 pub(crate) struct History {
+    rt: Rt,
+    shared: Rc<Shared>,
+    owner: Owner,
     dir: PathBuf,
     windows: RefCell<Rc<Windows>>,
     coverage: RefCell<Coverage>,
@@ -44,8 +54,6 @@ pub(crate) struct History {
     unlinking_bytes: Cell<u64>,
     /// The time up to which windows have been applied to the coverage.
     expired_at_ms: Cell<u64>,
-    /// The latest time that has been given up within its window, for lack of space or after an error.
-    shortened_to_ms: Cell<u64>,
     /// The number of runs in a row that could not be written, although the disk had room.
     failed_writes: Cell<u32>,
     /// True while the maintenance task runs. `INDEX` is then written before each edit of the manifest.
@@ -78,12 +86,27 @@ impl History {
         self.coverage.borrow()
     }
 
+    /// Returns the version below which history allows tombstones to be purged, given the shard's `newest` one.
+    ///
+    /// A round that finds no row hides the seconds before its ballot from reads of the past. A tombstone within the
+    /// window must therefore have its minimum age at every later ballot, even if the clock is set back.
+    pub(super) fn purge_limit(&self, newest: Version) -> Version {
+        let old_enough_ms = newest.wall_ms().saturating_sub(millis(self.shared.tombstone_age_min()));
+        let since_ms = if self.is_active() { self.coverage().kept_since().min() } else { NEVER };
+        Version::at_ms(old_enough_ms.max(since_ms))
+    }
+
+    fn warn(&self, what: &str) {
+        self.shared.log()(&format!("history of shard {}: {what}", self.owner.shard));
+    }
+
     /// Changes the coverage, which is stored soon.
-    pub(crate) fn update_coverage(&self, change: impl FnOnce(&mut Coverage)) {
+    pub(crate) fn update_coverage<R>(&self, change: impl FnOnce(&mut Coverage) -> R) -> R {
         let mut coverage = self.coverage.borrow_mut();
         let before = coverage.clone();
-        change(&mut coverage);
+        let result = change(&mut coverage);
         self.is_index_outdated.update(|is_outdated| is_outdated || *coverage != before);
+        result
     }
 
     /// Begins what has been turned on, and gives up what has left its window. `now_ms` must come from a confirmed
@@ -98,16 +121,15 @@ impl History {
 
     /// Records that rows within their window have been lost, which reads may need up to `until_ms`.
     fn shorten(&self, until_ms: u64) {
-        self.update_coverage(|coverage| coverage.give_up(until_ms));
-        self.shortened_to_ms.update(|ms| ms.max(until_ms));
+        self.update_coverage(|coverage| coverage.shorten(until_ms));
     }
 
     /// Gives up all history, which begins again with the next [`History::advance`].
     pub(crate) fn restart(&self, now_ms: u64) {
         if self.can_free_space() {
-            self.shortened_to_ms.set(now_ms);
+            self.update_coverage(|coverage| coverage.on_discarded(now_ms));
         }
-        self.update_coverage(|coverage| coverage.give_up(NEVER));
+        self.update_coverage(|coverage| coverage.restrict_to(&Windows::default()));
     }
 
     fn has_runs_before(&self, time_ms: u64) -> bool {
@@ -125,6 +147,7 @@ impl History {
     }
 
     fn add(&self, run: Rc<Run>) {
+        debug_assert!(self.has_dir.get(), "the tables of a run are in the folder");
         self.runs.borrow_mut().push(run);
         self.is_index_outdated.set(true);
     }
@@ -156,15 +179,15 @@ impl History {
         self.runs.borrow().iter().chain(&*self.retired.borrow()).any(|run| run.times.windows != fingerprint)
     }
 
-    /// `in_memory` is the size of the displaced rows of memtables.
-    pub(super) fn stats(&self, now_ms: u64, in_memory: u64) -> HistoryStats {
+    pub(crate) fn stats(&self, store: &Store, now_ms: u64) -> HistoryStats {
+        let in_memory: u64 = store.state.borrow().memtables().map(|memtable| memtable.borrow().displaced_bytes()).sum();
         let coverage = self.coverage();
         let longest = self.windows().ms.max();
         let wanted_ms = now_ms.saturating_sub(longest);
         HistoryStats {
             bytes: self.disk_bytes() + in_memory,
             since_ms: if longest == 0 { 0 } else { coverage.readable().min().clamp(wanted_ms, now_ms) },
-            shortfall_ms: coverage.lost_ms.max(self.shortened_to_ms.get()).saturating_sub(wanted_ms).min(longest),
+            shortfall_ms: coverage.shortfall_end_ms().saturating_sub(wanted_ms).min(longest),
         }
     }
 }

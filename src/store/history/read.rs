@@ -15,7 +15,7 @@ use super::files::in_history_dir;
 use super::run::Run;
 use crate::base::condition::record::Record;
 use crate::base::hash::KeyHash;
-use crate::base::history::{NEVER, PastView, Selection};
+use crate::base::history::{PastView, Selection};
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::rows::Rows;
@@ -52,6 +52,15 @@ pub(super) enum Part {
 }
 
 impl Part {
+    /// Returns the parts of history that may have rows for `time_ms` or later.
+    pub(super) fn all(store: &Store, time_ms: u64) -> Vec<Part> {
+        let state = store.state.borrow();
+        let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().displaced.clone());
+        let runs = store.history.runs.borrow();
+        let runs = runs.iter().filter(|run| run.times.until_ms >= time_ms).cloned();
+        in_memory.map(Part::Memory).chain(runs.map(Part::Run)).collect()
+    }
+
     pub(super) fn source(&self, filter: &Rc<TableFilter>, rows: usize, cache: Option<Rc<Cache>>) -> Source {
         match self {
             Part::Memory(kept) => Source::Memtable(MemtableCursor::new(kept, rows).with_direction(filter.direction)),
@@ -69,38 +78,25 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, PastError> {
-        let since_ms = self.check_coverage(range, view)?;
+        let since_ms = check_coverage(self, range, view)?;
         let needed_until_ms = if view.selection == Selection::LastChange { since_ms } else { view.at.wall_ms() };
         let reader = Reader { store: self, range, view, needed_until_ms, rows_max, bytes_max };
         self.complete_record();
         let page = reader.read().await;
-        self.check_coverage(range, view)?;
+        // A run may have been given up during the read.
+        check_coverage(self, range, view)?;
         page.map_err(|error| PastError::Unreadable(self.on_read_error(error)))
     }
+}
 
-    /// Returns the time since which the range can be read, unless that is after the time of `view`.
-    fn check_coverage(&self, range: &ScanRange, view: PastView) -> Result<u64, PastError> {
-        if self.lacks_current_rows() {
-            return Err(PastError::Incomplete);
-        }
-        let since_ms = self.history.coverage().readable_since(range.from.as_deref(), range.to.as_deref());
-        if since_ms <= view.at.wall_ms() { Ok(since_ms) } else { Err(PastError::NotCovered { since_ms }) }
+/// Returns the time since which the range can be read, unless that is after the time of `view`.
+fn check_coverage(store: &Store, range: &ScanRange, view: PastView) -> Result<u64, PastError> {
+    let coverage = store.history.coverage();
+    if coverage.lacks_current_rows(store.has_gaps()) {
+        return Err(PastError::Incomplete);
     }
-
-    /// True while a shard with history waits for current rows from other replicas.
-    pub(super) fn lacks_current_rows(&self) -> bool {
-        let coverage = self.history.coverage();
-        (self.has_gaps() || coverage.lost_ms == NEVER) && coverage.since.min() != NEVER
-    }
-
-    /// Returns the parts of history that may have rows for `time_ms` or later.
-    pub(super) fn history_parts(&self, time_ms: u64) -> Vec<Part> {
-        let state = self.state.borrow();
-        let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().displaced.clone());
-        let runs = self.history.runs.borrow();
-        let runs = runs.iter().filter(|run| run.times.until_ms >= time_ms).cloned();
-        in_memory.map(Part::Memory).chain(runs.map(Part::Run)).collect()
-    }
+    let since_ms = coverage.readable_since(range.from.as_deref(), range.to.as_deref());
+    if since_ms <= view.at.wall_ms() { Ok(since_ms) } else { Err(PastError::NotCovered { since_ms }) }
 }
 
 struct Reader<'a> {
@@ -116,7 +112,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     async fn read(&self) -> Result<Page, FileError> {
         let mut page = self.read_tree().await?;
-        for part in self.store.history_parts(self.needed_until_ms) {
+        for part in Part::all(self.store, self.needed_until_ms) {
             let found = match self.only_key() {
                 Some(key) => self.read_key(&part, key).await,
                 None => self.read_part(&part, page.resume.as_deref().or(self.last_key())).await,
@@ -251,6 +247,7 @@ impl Reader<'_> {
     /// Reads the rows of `part` up to the key `last`.
     async fn read_part(&self, part: &Part, last: Option<&[u8]>) -> Result<Page, FileError> {
         let direction = self.range.direction;
+        // The cursor is bounded by subjects. A scan without an end stops before the transaction records.
         let beyond = |subject: &[u8]| if direction == Direction::Forward { end_of(subject) } else { subject.to_vec() };
         let last = last.or((direction == Direction::Forward).then_some(&[RESERVED_KEY_BYTE]));
         let filter = TableFilter::up_to(direction, last.map(|last| beyond(&subject_of(last)).into()));
@@ -265,6 +262,7 @@ impl Reader<'_> {
             first.copy_row_key(&mut key);
             let rows_before = page.rows.len();
             if !self.step_through(&mut page.rows, &mut cursor, &subject, &key).await? {
+                // The key has many rows, so one seek finds its row, and another the next key.
                 truncate(&mut page.rows, rows_before);
                 self.seek_row(&mut page.rows, part, &subject, &key).await?;
                 cursor = Merge::seek_in_direction(source(), &beyond(&subject), direction).await?;
@@ -320,10 +318,12 @@ impl Reader<'_> {
         merged.rows.reserve(page.rows.len(), page.rows.byte_len());
         let (mut earlier, mut added) = (page.rows.iter().peekable(), found.rows.iter().peekable());
         loop {
+            // Take the next key from whichever page has it, or from both.
             let order = earlier.peek().zip(added.peek()).map(|(one, other)| direction.order(one.key, other.key));
             let one = earlier.next_if(|_| order != Some(Ordering::Greater));
             let other = added.next_if(|_| order != Some(Ordering::Less));
             let higher = one.into_iter().chain(other).max_by(|one, other| one.entry.order(&other.entry));
+            // Beyond the end of the shorter page, its part may have rows that have not been read.
             let is_within =
                 |row: &Row<'_>| merged.resume.as_ref().is_none_or(|end| direction.order(row.key, end).is_le());
             let Some(row) = higher.filter(is_within) else {
@@ -355,6 +355,7 @@ async fn add_record(rows: &mut Rows, merge: &Merge, key: &[u8], attempt: u32) ->
 
 /// Removes the row that has been added since there were `len`, if any.
 fn truncate(rows: &mut Rows, len: usize) {
+    debug_assert!(rows.len() <= len + 1, "a key has at most one row in a page");
     if rows.len() > len {
         rows.pop();
     }

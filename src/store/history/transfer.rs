@@ -15,7 +15,7 @@ use std::rc::Rc;
 use super::archive::Archive;
 use super::displaced::{Keeper, Successor};
 use super::files::in_history_dir;
-use super::read::PastError;
+use super::read::{Part, PastError};
 use crate::base::codec::{Cursor, put_version};
 use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::DISPLACED_PAGE_ROWS;
@@ -56,10 +56,11 @@ impl Store {
             _ => export.read_tree(after.get(1..).unwrap_or_default()).await.map(Some),
         };
         let resume = resume.map_err(|error| PastError::Unreadable(self.on_read_error(error)))?;
-        if self.lacks_current_rows() {
+        if self.history.coverage().lacks_current_rows(self.has_gaps()) {
             return Err(PastError::Incomplete);
         }
         let end = resume.map_or_else(|| PageEnd::Since(self.history.coverage().readable()), PageEnd::Resume);
+        debug_assert_eq!(export.rows.len(), export.until_ms.len(), "each row has its time");
         Ok(DisplacedPage { rows: export.rows, until_ms: export.until_ms, end })
     }
 
@@ -79,16 +80,14 @@ impl Store {
         }
         let written = Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
         if let PageEnd::Since(theirs) = &page.end {
-            let later = |own: u64, theirs: u64| own.max(theirs.min(needed_before_ms));
-            let before_ms = history.coverage().since.min().max(history.coverage().created_ms);
-            history.update_coverage(|coverage| coverage.since = coverage.since.combined(theirs, later));
-            let after_ms = history.coverage().since.min().min(self.rt.wall_ms());
+            let before_ms = history.update_coverage(|coverage| coverage.limit_to_sender(theirs, needed_before_ms));
+            let after_ms = history.coverage().kept_since().min().min(self.rt.wall_ms());
             if after_ms.saturating_sub(before_ms) > UNREPORTED_LOSS_MS && history.has_runs_before(after_ms) {
-                self.warn_of_history("a part is lost, because a member that has sent rows has a shorter history");
+                history.warn("a part is lost, because a member that has sent rows has a shorter history");
                 history.shorten(after_ms);
             }
         }
-        let saved = self.save_history().await;
+        let saved = self.history.save(self).await;
         self.scheduler.job_ended();
         written.and(saved)
     }
@@ -107,7 +106,7 @@ struct Export<'a> {
 
 impl Export<'_> {
     fn is_wanted(&self, key: &[u8], until_ms: u64) -> bool {
-        until_ms >= self.store.history.coverage().since.of_key(key)
+        until_ms >= self.store.history.coverage().kept_since().of_key(key)
             && self.slices.contains(self.store.partitioner().hash(key).slice())
     }
 
@@ -161,7 +160,7 @@ impl Export<'_> {
     /// Returns the position of the next page, if there is one.
     async fn read_history(&mut self, after: &[u8]) -> Result<Option<Vec<u8>>, FileError> {
         let filter = TableFilter::up_to(Direction::Forward, None);
-        let parts = self.store.history_parts(0);
+        let parts = Part::all(self.store, 0);
         let sources = parts.iter().map(|part| part.source(&filter, READ_AHEAD_ROWS, None)).collect();
         let mut merge = Merge::seek(sources, &[after, &[0]].concat()).await?;
         let mut key = Vec::new();

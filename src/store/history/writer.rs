@@ -38,7 +38,7 @@ impl<'a> RunWriter<'a> {
     pub(super) fn admit(&mut self, stored_key: &[u8]) -> bool {
         let key = HistoryKey::of(stored_key);
         key.copy_row_key(&mut self.row_key);
-        if key.until_ms < self.store.history.coverage().since.of_key(&self.row_key) {
+        if key.until_ms < self.store.history.coverage().kept_since().of_key(&self.row_key) {
             return false;
         }
         self.times.until_ms = self.times.until_ms.max(key.until_ms);
@@ -48,6 +48,7 @@ impl<'a> RunWriter<'a> {
 
     /// Adds the row that has just been admitted.
     pub(super) async fn add(&mut self, stored_key: &[u8], entry: Entry<'_>) -> io::Result<()> {
+        debug_assert!(HistoryKey::of(stored_key).until_ms <= self.times.until_ms, "the row has been admitted");
         if self.writer.is_none() {
             Box::pin(self.begin_table()).await?;
         }
@@ -65,13 +66,13 @@ impl<'a> RunWriter<'a> {
     }
 
     async fn check_room(&self) -> io::Result<()> {
-        if self.store.may_history_grow().await { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        if self.store.history.may_grow(self.store).await { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     async fn begin_table(&mut self) -> io::Result<()> {
         let store = self.store;
         self.check_room().await?;
-        store.create_history_dir().await?;
+        store.history.create_dir().await?;
         let id = store.next_table_id.replace(store.next_table_id.get() + 1);
         self.names.push(table_name(id));
         let policy = TablePolicy {
@@ -87,7 +88,7 @@ impl<'a> RunWriter<'a> {
 
     async fn finish_table(&mut self) -> io::Result<()> {
         if let Some(writer) = self.writer.take() {
-            let opened = self.store.open_history_table(writer.finish().await?).await;
+            let opened = self.store.history.open_table(self.store, writer.finish().await?).await;
             self.tables.push(opened.map_err(|error| io::Error::other(error.to_string()))?);
         }
         Ok(())
@@ -97,6 +98,7 @@ impl<'a> RunWriter<'a> {
     pub(super) async fn install(&mut self) -> io::Result<()> {
         self.finish_table().await?;
         if !self.tables.is_empty() {
+            debug_assert_eq!(self.tables.len(), self.names.len(), "every table of the run is finished");
             self.store.rt.sync_dir(&self.store.history.dir).await?;
             self.store.history.add(Run::new(self.times, std::mem::take(&mut self.tables)));
             self.names.clear();

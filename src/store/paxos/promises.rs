@@ -86,6 +86,7 @@ impl Promises {
             let is_old = false;
             self.open.insert(key.into(), OpenPromise { ballot, max_promised, is_old });
             self.highest = self.highest.max(ballot);
+            debug_assert!(max_promised <= self.highest, "`highest` bounds all promises");
         }
     }
 

@@ -92,7 +92,7 @@ impl Store {
             admission: Admission::new(rt, &options, shared, &wal, reserve),
             scheduler: Scheduler::default(),
             wal,
-            history: History::new(&dir, &found),
+            history: History::new(rt, shared, owner, &dir, &found),
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
             partial_record: Cell::default(),

@@ -34,7 +34,7 @@ impl Store {
             let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
             return Err(FileError::io(&self.dir.join("wal"))(error));
         }
-        self.open_history().await?;
+        self.history.open(self).await?;
         let refused = match self.try_become_writable(&mut resume).await {
             Err(error) if error.io.is_some_and(still_allows_reads) => Some(error),
             result => {
@@ -43,7 +43,7 @@ impl Store {
             }
         };
         self.shared.add(self);
-        self.create_history().await;
+        self.history.create(self).await;
         if let Some(unapplied) = &unapplied
             && let Err(error) = self.replay_unapplied(unapplied).await
         {
@@ -151,6 +151,7 @@ impl Store {
     /// corrupt files whose gaps are closed. It may run only before the first job. A failure is harmless, because the
     /// next open tries again.
     async fn remove_orphans(&self) {
+        debug_assert!(!self.is_writable.get(), "the output of a running job would look like an orphan");
         let sst = self.dir.join("sst");
         let Ok(names) = self.rt.list(&sst).await else {
             return;

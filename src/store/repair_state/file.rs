@@ -67,6 +67,7 @@ impl RepairFile {
     }
 
     async fn write_queued(self: Rc<Self>) {
+        debug_assert!(self.is_writing.get(), "the flag keeps a second writer out");
         while let Some(stored) = self.queued.take() {
             let bytes = checksummed::encode(&Content { format: FORMAT, owner: self.owner.clone(), stored });
             let written = self.rt.replace(&self.path, &bytes).await;
@@ -122,6 +123,7 @@ impl Store {
             return;
         }
         self.complete_group();
+        debug_assert!(self.partial_record.get().is_none(), "the file accounts only for whole WAL groups");
         file.queued.set(Some(self.repair_state_mut().take_for_storing()));
         if !file.is_writing.replace(true) {
             self.rt.spawn(Rc::clone(file).write_queued());

@@ -94,6 +94,7 @@ impl RepairState {
     #[inline]
     pub(super) fn on_row(&mut self, version: Version, seq: u64) {
         if seq > self.recovered_seq {
+            debug_assert!(seq >= self.stored.seq, "WAL groups are accounted for in order");
             self.stored.seq = seq;
             if !bugs::is_active(Bug::LateRowIgnored) {
                 self.oldest_arrival = self.oldest_arrival.min(version.hlc);
@@ -121,14 +122,17 @@ impl RepairState {
             self.stored.timeline.advance(position);
             self.is_changed = true;
         }
+        debug_assert!(self.stored.timeline.includes(position), "the reported timeline reaches the present");
         self.stored.timeline.clone()
     }
 
     /// Begins a comparison with `peer`, which has reported `timeline`, and abandons any other. Returns the timestamp
     /// from which rows must be compared.
     pub(crate) fn begin_comparison(&mut self, epoch: EpochId, peer: &PeerShard, timeline: &Timeline) -> u64 {
+        // The rows that have arrived so far must lower the agreements before the count begins again.
         self.cap_agreements();
         self.oldest_arrival = u64::MAX;
+        // In another epoch, the two shards share other keys.
         if self.stored.epoch != epoch && !bugs::is_active(Bug::AgreementOutlivesEpoch) {
             self.stored.agreements.clear();
         }

@@ -90,6 +90,7 @@ impl SizeSamples {
                 };
                 sampled.add(store, row, value_bytes);
             }
+            debug_assert!(*parent < next, "a prefix comes before those that extend it");
             next = *parent;
         }
     }

@@ -129,6 +129,7 @@ impl SampledPrefix {
     }
 
     fn end_scan(&self) {
+        debug_assert!(self.scan.borrow().is_some(), "only one task reads for the samples");
         let mut sample = self.sample.borrow_mut();
         if let Some(mut replacement) = self.scan.take().and_then(|scan| scan.replacement) {
             replacement.max_bytes = sample.max_bytes;

@@ -63,6 +63,7 @@ impl Sample {
                 self.limit_rows();
             }
         }
+        debug_assert!(self.unverified.len() <= self.rows.len(), "only sampled rows await verification");
         self.mark_outdated();
     }
 
@@ -134,7 +135,8 @@ impl Sample {
         self.retain(|_, row| now_ms < row.ends_ms);
         self.outdated_at_ms = u64::MAX;
         let mut sizes = vec![0; SLICES];
-        for row in self.rows.values() {
+        for (hash, row) in &self.rows {
+            debug_assert!(is_sampled(*hash, row, self.threshold), "the sample depends only on the current rows");
             sizes[row.slice.index()] += self.threshold.max(row.bytes.into());
             self.outdated_at_ms = self.outdated_at_ms.min(row.ends_ms);
         }

@@ -21,6 +21,7 @@ use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
 use crate::store::format::initial_current;
+use crate::store::history::coverage::Coverage;
 use crate::store::history::read::PastError;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -208,7 +209,7 @@ async fn transfer(sender: &TestShard, receiver: &mut TestShard) {
     for row in sender.store.scan_page(&all, 100, 1 << 20).await.unwrap().rows.iter() {
         receiver.store_row(row.key, row.entry).await;
     }
-    receiver.store.history.update_coverage(|coverage| coverage.created_ms = 0);
+    receiver.store.history.update_coverage(Coverage::on_past_streamed);
     let mut end = PageEnd::Resume(Vec::new());
     while let PageEnd::Resume(after) = end {
         let page = sender.store.displaced_page(&Slices::ALL, &after, 1 << 20).await.unwrap();
@@ -271,7 +272,7 @@ fn a_new_shard_that_loses_power_after_its_first_write_can_still_be_given_the_pas
         let shard = open(&rt, options(), Windows::uniform(HOUR)).await;
         assert!(shard.value_at("k", at).await.is_err(), "it may have replaced a disk, and lack rows");
         // A node does this when other replicas send it the earlier rows.
-        shard.store.history.update_coverage(|coverage| coverage.created_ms = 0);
+        shard.store.history.update_coverage(Coverage::on_past_streamed);
         assert_eq!(shard.value_at("k", at).await, Ok(Some("1".to_owned())));
     });
 }
@@ -307,7 +308,9 @@ fn a_damaged_run_is_an_error_and_then_shortens_history() {
         assert!(matches!(read, Err(PastError::Unreadable(error)) if error.file.contains("history/")));
         shard.pass(Duration::from_secs(30)).await;
         assert_eq!(shard.value_at("k", at).await, Err(overwritten.wall_ms() + 1));
-        assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0 && history_tables(&world).is_empty());
+        assert!(
+            shard.store.history.stats(&shard.store, rt.wall_ms()).shortfall_ms > 0 && history_tables(&world).is_empty()
+        );
     });
 }
 
@@ -333,7 +336,7 @@ fn history_gives_way_oldest_first_and_no_put_is_refused() {
         for number in (first..3000).step_by(37) {
             assert!(shard.value_at("k", versions[number]).await == Ok(Some(value(number))), "value {number}");
         }
-        assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0);
+        assert!(shard.store.history.stats(&shard.store, rt.wall_ms()).shortfall_ms > 0);
     });
 }
 

@@ -64,13 +64,17 @@ impl PastReader<'_> {
                 Err(Failure::NoHistory { .. }) if reads > 0 || !is_first_page => break,
                 Err(failure) => return Err(PastFailure::of_key(failure, key)),
             };
+            // The page ends only once a further row is known. Rows that are not listed cost reads too, so those have a
+            // limit of their own.
             if page.rows.len() >= entries_max || bytes >= SCAN_BUFFER_BYTES || reads > 4 * entries_max {
                 page.next = Some(time);
                 break;
             }
             let entry = row.as_entry();
+            // Just before this row began, the key had its previous one.
             time = entry.begin().predecessor();
-            // A later round would have found a value that had been chosen, or else its tombstone.
+            // If a round has found the key absent, the proposals right before it were never chosen: it would have found
+            // a chosen value, or else its tombstone.
             let is_unchosen = was_found_absent && entry.metadata().0.lineage.is_some() && !entry.is_deletion();
             was_found_absent = is_unchosen || entry.visible_version().hlc == 0;
             // Neither an expiry nor a round on an absent key is a write.
@@ -99,10 +103,16 @@ impl PastReader<'_> {
     ) -> Result<Option<OwnedEntry>, Failure> {
         let row = highest(self.rows(key, PastView { at, selection }).await?);
         let row = row.filter(|row| row.version <= at || !bugs::is_active(Bug::PastByStoredVersion));
+        // Nearly always, the highest row of the majority is the answer.
         let Some(entry) = row.as_ref().map(OwnedEntry::as_entry).filter(|entry| entry.is_undecided_at(at)) else {
             return Ok(row);
         };
-        let id = entry.intent().filter(|_| entry.begin() <= at).ok_or(Failure::FutureVersion)?;
+        // A replica returns a row that had not begun only if a wrong clock has dated it, so its real time is unknown.
+        if entry.begin() > at {
+            return Err(Failure::FutureVersion);
+        }
+        // The row holds the value from before its transaction. Only the record says whether and when that committed.
+        let id = entry.intent().expect("an undecided row that has begun has an intent");
         let outcome = Box::pin(self.outcome(id, at)).await?;
         let outcome = outcome.filter(|record| record.version <= at || !bugs::is_active(Bug::RecordReadAtTime));
         let Some(record) = Record::of(id, outcome.as_ref()).filter(|record| record.state == RecordState::Committed)
@@ -111,8 +121,11 @@ impl PastReader<'_> {
         };
         // A replica of the record whose rules give this key no history has left it out.
         let lock = record.locks.iter().find(|lock| lock.key == key).ok_or(Failure::NoHistory { since_ms: NEVER })?;
-        let committed = lock.new_row.filter(|new_row| new_row.visible_version() <= at);
-        Ok(committed.map(|new_row| new_row.to_owned()).or(row))
+        match lock.new_row {
+            Some(new_row) if new_row.visible_version() <= at => Ok(Some(new_row.to_owned())),
+            // The transaction has only read the key, or has committed later.
+            _ => Ok(row),
+        }
     }
 
     /// Decides a transaction if it is still pending, and returns the last row of its record.
@@ -127,6 +140,7 @@ impl PastReader<'_> {
                 return Ok(Some(copy));
             }
         }
+        // A pending transaction could still commit before `at`. It gets some time to end, and is then aborted.
         let abort_at = registers.rt.now() + registers.timeout / 4;
         loop {
             let ask =
@@ -137,6 +151,7 @@ impl PastReader<'_> {
             match state_of(row.as_ref()) {
                 Some(RecordState::Pending) if !bugs::is_active(Bug::PendingRecordUndecided) => {}
                 Some(_) => return Ok(row),
+                // The record has been released or reused, so its last row is in history.
                 None => return self.rows(&key, view).await.map(highest),
             }
             registers.rt.sleep(RETRY_PAUSE).await;

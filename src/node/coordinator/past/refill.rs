@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::base::history::{DisplacedRequest, NEVER, PageEnd};
+use crate::base::history::{DisplacedRequest, PageEnd};
 use crate::base::member::NodeId;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::transaction::registers::Registers;
@@ -40,13 +40,13 @@ struct Plan {
 impl Refill {
     /// Returns the refill of the first shard that needs one, which may continue `suspended`.
     pub(super) fn next(shards: &Shards, members: &Membership, suspended: &mut Option<Refill>) -> Option<Refill> {
-        let needs_refill = |store: &Store| (1..NEVER).contains(&store.history.coverage().lost_ms);
+        let needs_refill = |store: &Store| store.history.coverage().refill_before_ms().is_some();
         let (at, store) = shards.open().find(|(_, store)| needs_refill(store) && members.placement.next.is_none())?;
         let plan = Plan {
             shard: shards.first() + at as u16,
             shard_count: shards.owners.shards(),
             epoch: members.placement.number,
-            lost_ms: store.history.coverage().lost_ms,
+            lost_ms: store.history.coverage().refill_before_ms()?,
             sources: repair_sources(shards, members, at)?,
         };
         let resumed = suspended.take().filter(|refill| refill.plan == plan);
@@ -64,12 +64,7 @@ impl Refill {
             // Clients keep at least half of both cores.
             rt.sleep(rt.now().since(began).clamp(Duration::from_micros(1), Duration::from_secs(1))).await;
         }
-        self.store.history.update_coverage(|coverage| {
-            if coverage.lost_ms == self.plan.lost_ms {
-                coverage.lost_ms = 0;
-                coverage.created_ms = 0;
-            }
-        });
+        self.store.history.update_coverage(|coverage| coverage.on_refilled(self.plan.lost_ms));
         None
     }
 

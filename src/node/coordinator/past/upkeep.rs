@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::refill::Refill;
-use crate::base::history::NEVER;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::time::{Instant, millis};
@@ -11,6 +10,7 @@ use crate::node::coordinator::Coordinator;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::store::Store;
+use crate::store::history::coverage::Coverage;
 use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -73,14 +73,12 @@ impl Facts {
         if self.has_older_member {
             store.history.restart(shards.wall_ms);
         }
-        store.history.update_coverage(|coverage| {
-            if !has_current_rows {
-                coverage.lost_ms = NEVER;
-            }
-            if self.is_joining {
-                coverage.created_ms = 0;
-            }
-        });
+        if !has_current_rows {
+            store.history.update_coverage(Coverage::on_current_rows_lost);
+        }
+        if self.is_joining {
+            store.history.update_coverage(Coverage::on_past_streamed);
+        }
         if !self.has_older_member && !self.is_clock_doubtful {
             let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
             let newest_ms = store.newest_version().wall_ms().min(horizon_ms);
