@@ -53,6 +53,21 @@ impl Sub for Instant {
     }
 }
 
+/// Limits the share of a core that background work takes, by a pause after each step.
+#[derive(Clone, Copy)]
+pub(crate) struct DutyCycle {
+    /// The ratio of a pause to the time that the step before it took.
+    pub pause_per_work: u32,
+    pub pause_min: Duration,
+    pub pause_max: Duration,
+}
+
+impl DutyCycle {
+    pub(crate) fn pause_after(self, work: Duration) -> Duration {
+        (self.pause_per_work * work).clamp(self.pause_min, self.pause_max)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,7 @@ use std::time::Duration;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
-use crate::base::time::Instant;
+use crate::base::time::{DutyCycle, Instant};
 use crate::wire::anti_entropy::KeyVersion;
 
 /// The delay between startup and the first pass, unless `REPAIR_INTERVAL` is shorter. Writes that a crash has lost
@@ -40,6 +40,8 @@ pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// After this many consecutive failures, a member is skipped until the next pass.
 pub const FAILURES_MAX: u32 = 3;
 
+const DUTY_CYCLE: DutyCycle =
+    DutyCycle { pause_per_work: PAUSE_PER_WORK, pause_min: Duration::ZERO, pause_max: PAUSE_MAX };
 /// The minimum delay before a page is retried after a `Busy` reply. Each core of a member serves only one comparison at
 /// a time.
 const BUSY_RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -161,7 +163,7 @@ impl AntiEntropy {
                 if self.after.is_none() {
                     self.jobs.pop_front();
                 }
-                return self.pause(now, (PAUSE_PER_WORK * self.page_duration(now)).min(PAUSE_MAX));
+                return self.pause(now, DUTY_CYCLE.pause_after(self.page_duration(now)));
             }
             Event::Failed => {
                 self.failures += 1;

@@ -197,23 +197,23 @@ pub(crate) async fn run_core(
     shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());
     let dir = config.store.dir.clone();
+    let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));
+    let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
+    let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
     let cluster = config.cluster.as_ref().map(|cluster| {
         let identity = LocalIdentity {
             node_uuid: config.store.node_uuid,
-            cores: port.cores() as u16,
+            cores: shards.port.cores() as u16,
             shards: config.shards,
             partitioner: config.partitioner,
             fields: topology_text(config.partitioner, cluster.topology.fields()),
         };
         let cluster = Rc::new(cluster.clone());
         let settings = (&cluster, config.default_level);
-        let mut members = Membership::new(&rt, settings, identity, &dir, logger.clone());
+        let mut members = Membership::new(&rt, settings, identity, &dir, shards.logger.clone());
         members.peers.requests_max = config.tunables.peer_requests_max;
-        Box::new(ClusterState::new(&rt, members, config.repair_full_interval))
+        Box::new(ClusterState::new(&shards, members, config.repair_full_interval))
     });
-    let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));
-    let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
-    let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
     let mut coordinator = Coordinator::new(shards, cluster, dir);
     coordinator.keep_history(config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
     let served = serve(&rt, &mut coordinator, config, announce).await;

@@ -27,7 +27,6 @@ pub(super) enum Timer {
     Query(u64),
     ForwardedCas(u64),
     Scan(u64),
-    History(u64),
 }
 
 /// What a read or write over replicas serves.

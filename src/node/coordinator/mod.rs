@@ -86,7 +86,6 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster;
 use crate::node::coordinator::past::Past;
-use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
 
@@ -150,15 +149,15 @@ enum Pending {
 }
 
 impl ClusterState {
-    pub(crate) fn new(rt: &Rt, members: Membership, repair_full_interval: Option<Duration>) -> ClusterState {
+    pub(crate) fn new(shards: &Shards, members: Membership, repair_full_interval: Option<Duration>) -> ClusterState {
         ClusterState {
             clock_writer: ClockWriter::new(&members.dir),
-            repair: ReplicaRepair::new(rt, &members, repair_full_interval),
+            repair: ReplicaRepair::start(shards, &members, repair_full_interval),
             reconfig: Reconfig::new(),
             members,
             deadlines: VecDeque::new(),
             hedges: VecDeque::new(),
-            rng: fastrand::Rng::with_seed(rt.entropy()),
+            rng: fastrand::Rng::with_seed(shards.rt.entropy()),
         }
     }
 }

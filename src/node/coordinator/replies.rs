@@ -18,6 +18,8 @@ use crate::cluster::latency::proposer::ReplicaOrder;
 use crate::node::admin::change_membership;
 use crate::node::peer::link::peers::ReceivedResponse;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::repair::RepairParts;
+use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Reply};
 use crate::store::completions::Completion;
@@ -74,8 +76,8 @@ impl Coordinator {
         // All must be polled, so that each registers the waker.
         let shards = self.shards.poll_any(cx);
         let cluster = self.cluster.as_ref();
-        let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.poll_any(cx));
-        let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.poll_any(cx));
+        let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.calls.queue.poll_any(cx));
+        let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.calls.queue.poll_any(cx));
         let transactions = self.transactions.poll_any(cx);
         if shards.is_ready() || transactions.is_ready() || repair.is_ready() || reconfig.is_ready() {
             Poll::Ready(())
@@ -92,7 +94,7 @@ impl Coordinator {
         // Results that arrive during this call wait too, so that the call always ends.
         let replies = self.shards.task_reply_count();
         let cluster = self.cluster.as_ref();
-        let repair_calls = cluster.map_or(0, |cluster| cluster.repair.call_count());
+        let repair_calls = cluster.map_or(0, |cluster| cluster.repair.calls.queue.len());
         if replies + repair_calls == 0 {
             return calls;
         }
@@ -103,9 +105,11 @@ impl Coordinator {
                 && let Some((reply_to, reply)) = self.shards.next_task_reply()
             {
                 self.reply(reply_to, reply);
-            } else if let Some(cluster) = &mut self.cluster {
+            } else if let Some(cluster) = &mut self.cluster
+                && let Some(call) = cluster.repair.calls.queue.pop()
+            {
                 let ClusterState { members, repair, .. } = &mut **cluster;
-                repair.run_next_call(&mut self.shards, members);
+                call(&mut RepairParts { repair, shards: &mut self.shards, members });
             }
             taken += 1;
             if self.now() >= deadline {
@@ -153,11 +157,10 @@ impl Coordinator {
 
     /// Delivers a reply for which a compare-and-set, a watch, an operator's request or a repair waits.
     fn pass_reply_on(&mut self, reply_to: ReplyTo, reply: Reply) {
-        let is_applied = matches!(reply, Reply::Applied(Ok(())));
         match (reply_to, reply, &mut self.cluster) {
             (ReplyTo::Cas(ticket), reply, _) => self.with_cas(|cas, core| cas.on_step(core, ticket, reply)),
             (ReplyTo::BlockedCas(ticket), ..) => self.with_cas(|cas, core| cas.check_blocked(core, ticket)),
-            (ReplyTo::History(ticket), reply, _) => self.past.requests.on_reply(ticket, reply),
+            (ReplyTo::Task(ticket), reply, _) => self.shards.task_requests.finish(ticket, reply),
             (ReplyTo::Transaction(ticket), reply, _) => self.transactions.on_reply(ticket, reply),
             (ReplyTo::PreemptedWrite(ticket), reply, _) => {
                 self.with_cas(|cas, core| cas.on_row_resolved(core, ticket, &reply))
@@ -178,17 +181,12 @@ impl Coordinator {
             (ReplyTo::BackupHold(ticket), Reply::Backup(result), _) => {
                 self.with_admin(|admin, core| admin.backups.on_core_held(core, ticket, *result));
             }
-            (ReplyTo::LocalHints { at, sent }, _, Some(cluster)) => {
+            (ReplyTo::LocalHints { at, sent }, Reply::Applied(result), Some(cluster)) => {
                 let members = &cluster.members;
                 let repair = &mut cluster.repair;
-                repair.on_local_hints_applied(&self.shards, members, (at, sent), is_applied);
+                repair.on_local_hints_applied(&self.shards, members, (at, sent), result.is_ok());
             }
-            (ReplyTo::RangeRepair(asked), _, Some(cluster)) => {
-                let members = &mut cluster.members;
-                let repair = &mut cluster.repair;
-                repair.on_gap_page_written(&self.shards, members, asked, is_applied);
-            }
-            _ => on_mismatched_reply(reply_to),
+            _ => on_mismatched_reply(&self.shards.logger, reply_to),
         }
     }
 
@@ -204,7 +202,7 @@ impl Coordinator {
             Reply::Compaction(status) => Outcome::Json(format!("{}\n", serde_json::json!(status))),
             Reply::Backup(report) => Outcome::Backup(report),
             Reply::Changed(changed) => Outcome::Changed(changed),
-            _ => return on_mismatched_reply(ReplyTo::Client(request_id)),
+            _ => return on_mismatched_reply(&self.shards.logger, ReplyTo::Client(request_id)),
         };
         self.outcomes.push((request_id, outcome));
     }
@@ -220,7 +218,7 @@ impl Coordinator {
             (Some(Pending::Delayed(_)), _) => self.run_delayed(ticket),
             // The request has finished without this reply.
             (None, _) => {}
-            (Some(_), _) => on_mismatched_reply(ReplyTo::Request(ticket)),
+            (Some(_), _) => on_mismatched_reply(&self.shards.logger, ReplyTo::Request(ticket)),
         }
     }
 
@@ -269,7 +267,6 @@ impl Coordinator {
             RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
                 self.on_peer_read(ticket, node, kind, response);
             }
-            RequestKind::History => self.past.requests.on_peer_response(ticket, response),
             RequestKind::Watch => {
                 let (watches, mut core) = self.watches();
                 watches.on_peer_response(&mut core, ticket, response);
@@ -278,12 +275,9 @@ impl Coordinator {
                 let (scans, mut core) = self.scans();
                 scans.on_peer_page(&mut core, ticket, source, response)
             }
-            RequestKind::Streaming
-            | RequestKind::Handoff(_)
-            | RequestKind::AntiEntropy
-            | RequestKind::RangeRepair
-            | RequestKind::IntegrityCheck
-            | RequestKind::PurgeReport => self.on_background_response(ticket, node, kind, response),
+            RequestKind::Task | RequestKind::Handoff(_) | RequestKind::PurgeReport => {
+                self.on_background_response(ticket, node, kind, response)
+            }
         }
     }
 
@@ -299,29 +293,28 @@ impl Coordinator {
         }
     }
 
-    /// Passes a peer's response to the repair, streaming or purge task that sent the request.
+    /// Passes a peer's response to the hinted handoff, the purging or the task that sent the request.
     fn on_background_response(&mut self, ticket: u64, node: NodeId, kind: RequestKind, response: PeerResponse) {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        let members = &mut cluster.members;
         let repair = &mut cluster.repair;
         match kind {
             RequestKind::Handoff(at) => repair.on_handoff_response(&self.shards, (at, node), ticket, &response),
-            RequestKind::Streaming => cluster.reconfig.on_response(ticket, response),
-            RequestKind::RangeRepair => repair.on_gap_page(&mut self.shards, members, ticket, response),
-            RequestKind::IntegrityCheck => repair.on_integrity_response(&self.shards, members, ticket, &response),
             RequestKind::PurgeReport => {
                 if let Some(controller) = &mut repair.purging.controller {
                     controller.on_report(node, Instant(ticket), &response);
                 }
             }
-            _ => repair.on_anti_entropy_response(&self.shards, members, ticket, response),
+            _ => cluster.members.peers.task_requests.finish(ticket, response),
         }
     }
 }
 
 /// Handles a reply of a kind that its recipient never asks for. That is a bug, which would leave a request unanswered.
-fn on_mismatched_reply(reply_to: ReplyTo) {
-    debug_assert!(false, "{reply_to:?} got a reply of the wrong kind");
+#[cold]
+fn on_mismatched_reply(logger: &Logger, reply_to: ReplyTo) {
+    let line = format!("internal error: {reply_to:?} got a reply of the wrong kind; please report this");
+    logger.warn_once_a_minute("reply of the wrong kind", &line);
+    debug_assert!(false, "{line}");
 }

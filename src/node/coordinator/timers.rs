@@ -26,7 +26,7 @@ impl Coordinator {
         }
     }
 
-    /// The next time at which a deadline, hedged request, anti-entropy step, connection attempt or ping is due.
+    /// The next time at which a deadline, hedged request, connection attempt or ping is due.
     pub(crate) fn wake_at(&mut self) -> Option<Instant> {
         let local = [
             self.admin.wake_at(),
@@ -44,7 +44,6 @@ impl Coordinator {
             Timer::Query(ticket) => self.queries.is_pending(ticket),
             Timer::ForwardedCas(ticket) => self.cas.is_forwarded(ticket),
             Timer::Scan(ticket) => self.scans.is_open(ticket),
-            Timer::History(ticket) => self.past.requests.is_pending(ticket),
         };
         // Most requests are finished long before their deadline.
         for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
@@ -56,7 +55,6 @@ impl Coordinator {
             local,
             cluster.deadlines.front().map(|(at, _)| *at),
             cluster.hedges.front().map(|(at, _)| *at),
-            Some(cluster.repair.wake_at()),
             cluster.reconfig.wake_at(),
             Some(cluster.members.peers.wake_at()),
         ]
@@ -79,7 +77,7 @@ impl Coordinator {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),
                 Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
-                Timer::ForwardedCas(_) | Timer::Scan(_) | Timer::History(_) => {}
+                Timer::ForwardedCas(_) | Timer::Scan(_) => {}
             }
         }
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.deadlines, now)) {
@@ -90,7 +88,6 @@ impl Coordinator {
                     _ => {}
                 },
                 Timer::Query(ticket) => self.finish_query(ticket),
-                Timer::History(ticket) => self.past.requests.on_peer_response(ticket, PeerResponse::Lost),
                 Timer::ForwardedCas(ticket) => {
                     self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, PeerResponse::Lost))
                 }

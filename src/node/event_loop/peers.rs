@@ -202,18 +202,14 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Handles the timers for request deadlines, repair, heartbeats and hints, and closes inbound links that have gone
+    /// Handles the timers for request deadlines, purging, heartbeats and hints, and closes inbound links that have gone
     /// silent.
     pub(super) fn poll_peers(&mut self) {
         self.coordinator.poll_timers();
-        let shards = &self.coordinator.shards;
         let Some(cluster) = &mut self.coordinator.cluster else {
             return;
         };
-        let ClusterState { members, repair, .. } = &mut **cluster;
-        repair.poll_anti_entropy(shards, members, self.now);
-        repair.poll_range_repair(shards, members, self.now);
-        repair.poll_shard_rebuild(shards, members, self.now);
+        let members = &mut cluster.members;
         let is_due = members.peers.wake_at() <= self.now;
         if is_due {
             members.tick(&mut self.net);

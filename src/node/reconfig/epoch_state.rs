@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::Call;
+use super::Reconfig;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -34,7 +34,7 @@ use crate::node::shared::backup_files::LABEL;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::node::shared::epoch_msg::{CoreEpochStatus, EpochMsg, StreamProgress};
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mailbox::Mailbox;
+use crate::node::shared::task::Calls;
 use crate::rt::Rt;
 
 /// How long, in addition to `NETWORK_TIMEOUT`, requests of the old epoch are accepted from peers that have not yet
@@ -55,7 +55,7 @@ pub(super) struct EpochState {
     pub rt: Rt,
     pub config: Rc<ClusterSettings>,
     pub logger: Logger,
-    pub calls: Rc<Mailbox<Call>>,
+    pub calls: Rc<Calls<Reconfig>>,
     dir: PathBuf,
     /// The identity of this node's data directory.
     node_uuid: u128,
@@ -124,7 +124,7 @@ impl EpochState {
         shards: &Shards,
         members: &Membership,
         file: EpochFile,
-        calls: &Rc<Mailbox<Call>>,
+        calls: &Rc<Calls<Reconfig>>,
     ) -> Rc<EpochState> {
         let core_progress = CoreProgress {
             statuses: vec![None; shards.owners.cores()],
@@ -326,7 +326,7 @@ impl EpochState {
 
     /// Has the event loop send a message to all cores.
     fn broadcast(&self, message: EpochMsg) {
-        self.calls.push(Box::new(move |reconfig, parts| reconfig.broadcast(parts, &message)));
+        self.calls.push(move |(reconfig, parts)| reconfig.broadcast(parts, &message));
     }
 
     /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid,

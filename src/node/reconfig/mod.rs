@@ -20,21 +20,17 @@
 
 mod epoch_state;
 mod joiner_wait;
-mod oneshot;
 mod proposer;
 mod rpc;
 mod streaming;
 
 use std::rc::{Rc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use self::epoch_state::{EpochState, PeerSummary};
 use self::joiner_wait::JoinerWait;
-use self::oneshot::Oneshot;
 use self::rpc::{OpenRpcs, Rpc};
 use self::streaming::Streaming;
-use super::peer::link::state::{PeerResponse, RequestKind};
 use super::peer::membership::Membership;
 use super::peer::membership::epoch_file::EpochFile;
 use super::peer::membership::member_table::Role;
@@ -42,13 +38,13 @@ use super::repair::ReplicaRepair;
 use super::shards::{Barrier, Shards};
 use super::shared::counters::{Metric, Snapshot};
 use super::shared::epoch_msg::{CoreEpochStatus, DrainStep, EpochMsg};
-use super::shared::mailbox::{Mailbox, ReplyTo};
+use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
+use super::shared::task::{Calls, TaskOwner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
-use crate::base::slab::Slab;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::ORIGIN_CORE_BITS;
@@ -56,9 +52,7 @@ use crate::cluster::PeerState;
 use crate::cluster::change::ChangeRequest;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
-
 use crate::rt::net::{Net, Token};
-use crate::wire::protocol::Message;
 
 /// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
 /// it sends pings.
@@ -84,17 +78,16 @@ pub(crate) struct Reconfig {
     to_clean: Option<Box<Slices>>,
     /// The streaming of this core's shards in the current epoch, if it has rows to send.
     streaming: Option<Rc<Streaming>>,
-    /// The streamed pages that await their responses, indexed by ticket.
-    pages: Slab<Rc<Oneshot<PeerResponse>>>,
-    calls: Rc<Mailbox<Call>>,
+    pub calls: Rc<Calls<Reconfig>>,
     /// The open membership RPCs.
     rpcs: OpenRpcs,
     /// The node's epoch state. Only core 0 has it.
     epoch_state: Option<Rc<EpochState>>,
 }
 
-/// What a task of a membership change has the event loop do.
-type Call = Box<dyn FnOnce(&mut Reconfig, &mut CoreParts<'_>)>;
+impl TaskOwner for Reconfig {
+    type Parts<'a> = (&'a mut Reconfig, CoreParts<'a>);
+}
 
 /// The parts of a core that the event loop lends to this module for one call.
 pub(crate) struct CoreParts<'a> {
@@ -116,8 +109,7 @@ impl Reconfig {
             due: Some(Instant(0)),
             to_clean: None,
             streaming: None,
-            pages: Slab::new(),
-            calls: Rc::default(),
+            calls: Rc::new(Calls::new()),
             rpcs: OpenRpcs::default(),
             epoch_state: None,
         }
@@ -146,18 +138,14 @@ impl Reconfig {
         self.due
     }
 
-    /// Is ready when a task has queued a call.
-    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.calls.poll_any(cx)
-    }
-
     /// Runs the calls that tasks have queued so far. Returns true if there were any.
     #[inline]
     pub(crate) fn run_calls(&mut self, parts: &mut CoreParts<'_>) -> bool {
-        let count = self.calls.len();
+        let count = self.calls.queue.len();
         for _ in 0..count {
-            if let Some(call) = self.calls.pop() {
-                call(self, parts);
+            if let Some(call) = self.calls.queue.pop() {
+                let CoreParts { net, shards, members, repair } = parts;
+                call(&mut (&mut *self, CoreParts { net, shards, members, repair }));
             }
         }
         count > 0
@@ -171,31 +159,6 @@ impl Reconfig {
     fn begin_rpc(&mut self, parts: &mut CoreParts<'_>, rpc: Rpc) {
         self.rpcs.begin(parts.net, &parts.members.peers, rpc);
         self.due = self.due.or(Some(parts.shards.rt.now() + TICK));
-    }
-
-    /// Sends a streamed page to a member, and sets `response` when that has answered.
-    fn send_page(
-        &mut self,
-        parts: &mut CoreParts<'_>,
-        node: NodeId,
-        page: &Message<'_>,
-        response: Rc<Oneshot<PeerResponse>>,
-    ) {
-        let ticket = self.pages.insert(response);
-        let hash = match page {
-            Message::Write { rows } => rows.first().map(|row| parts.shards.partitioner().hash(row.key)),
-            _ => None,
-        };
-        if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), page).is_err() {
-            self.on_response(ticket, PeerResponse::Lost);
-        }
-    }
-
-    /// Passes the response for a streamed page to the task that waits for it.
-    pub(crate) fn on_response(&mut self, ticket: u64, response: PeerResponse) {
-        if let Some(awaited) = self.pages.remove(ticket) {
-            awaited.set(response);
-        }
     }
 
     /// Handles readiness of a socket if it belongs to a membership RPC. Returns false if it does not.

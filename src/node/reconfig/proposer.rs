@@ -16,7 +16,6 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::epoch_state::EpochState;
-use super::oneshot::Oneshot;
 use super::rpc::Rpc;
 use crate::cluster::change::{
     ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan,
@@ -26,6 +25,7 @@ use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::{Ballot, PhaseResult, votes_needed};
 use crate::node::peer::membership::member_table::Role;
+use crate::node::shared::task::Oneshot;
 
 /// The maximum number of ballots that are tried for one epoch.
 const BALLOTS_MAX: usize = 8;
@@ -72,9 +72,9 @@ impl EpochState {
                     name,
                     request,
                     needs_zone_replicas: sets_zone_replicas || epoch.has_zone_replicas(),
-                    response: Rc::clone(&response),
+                    response: response.clone(),
                 };
-                self.calls.push(Box::new(move |reconfig, parts| reconfig.begin_rpc(parts, rpc)));
+                self.calls.push(move |(reconfig, parts)| reconfig.begin_rpc(parts, rpc));
                 response
             })
         };
@@ -83,7 +83,7 @@ impl EpochState {
         for (name, rpc) in rpcs {
             let parsed = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string());
             let report = match rpc {
-                Some(response) => response.get().await.and_then(parsed),
+                Some(response) => response.await.and_then(parsed),
                 None => self.handle_request(request.clone()).await,
             };
             if let Ok(Report { later: Some(later), .. }) = &report {

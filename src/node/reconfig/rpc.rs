@@ -8,7 +8,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::oneshot::Oneshot;
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::cluster::change::{EARLIER_VERSION, NO_ZONE_REPLICAS};
@@ -20,6 +19,7 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::describe_refusal;
 use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::send_buffer::SendBuffer;
+use crate::node::shared::task::Oneshot;
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::put_rpc;
 use crate::wire::hello::{
@@ -42,7 +42,7 @@ pub(super) struct Rpc {
     /// True if the node is of no use unless its version can place replicas by zone.
     pub needs_zone_replicas: bool,
     /// Receives the response as JSON, or the reason why there is none.
-    pub response: Rc<Oneshot<Result<Vec<u8>, String>>>,
+    pub response: Oneshot<Result<Vec<u8>, String>>,
 }
 
 /// The open membership RPCs of a core.

@@ -18,8 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::Call;
-use super::oneshot::Oneshot;
+use super::Reconfig;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -35,7 +34,7 @@ use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::epoch_msg::StreamProgress;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mailbox::Mailbox;
+use crate::node::shared::task::{Calls, TRANSFER_DUTY_CYCLE};
 use crate::rt::Rt;
 use crate::store::Store;
 use crate::wire::protocol::history::HistoryMessage;
@@ -57,7 +56,7 @@ pub(super) struct Streaming {
     rt: Rt,
     partitioner: Partitioner,
     logger: Logger,
-    calls: Rc<Mailbox<Call>>,
+    calls: Rc<Calls<Reconfig>>,
     /// The transfers that this node sends, each with the name of its receiver.
     transfers: Vec<(SliceTransfer, String)>,
     /// The slices of all transfers together.
@@ -79,7 +78,7 @@ impl Streaming {
         shards: &Shards,
         members: &Membership,
         streamed: &BTreeMap<u16, StreamProgress>,
-        calls: &Rc<Mailbox<Call>>,
+        calls: &Rc<Calls<Reconfig>>,
     ) -> Option<Rc<Streaming>> {
         let placement = &members.placement;
         let member_table = &members.peers.member_table;
@@ -164,13 +163,11 @@ impl Streaming {
 
     /// Gets the store of the shard with index `shard_index` on this core from the event loop.
     async fn store(&self, shard_index: usize) -> Result<Rc<Store>, String> {
-        let store = Oneshot::new();
-        let sender = Rc::clone(&store);
-        self.calls.push(Box::new(move |_, parts| {
+        let store = self.calls.call(move |(_, parts)| {
             let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
-            sender.set(parts.shards.store_at(shard_index).filter(|_| is_complete).cloned());
-        }));
-        store.get().await.ok_or_else(|| "the local replica is incomplete".to_owned())
+            parts.shards.store_at(shard_index).filter(|_| is_complete).cloned()
+        });
+        store.await.ok_or_else(|| "the local replica is incomplete".to_owned())
     }
 
     /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
@@ -210,16 +207,15 @@ impl Streaming {
         }
         self.stream_history(shard_index, shard).await?;
         self.progress.borrow_mut().entry(shard).or_default().is_done = true;
-        self.calls.push(Box::new(|reconfig, _| reconfig.poll_soon()));
+        self.calls.push(|(reconfig, _)| reconfig.poll_soon());
         Some(())
     }
 
-    /// Pauses at least as long as the page took, so that clients get at least half of this core and of the receivers'
-    /// cores. It pauses longer if the rate limit requires that.
+    /// Keeps the duty cycle, and pauses longer if the rate limit requires that.
     async fn pause_after_page(&self, began: Instant, bytes: u64) {
-        let took = self.rt.now().since(began).clamp(Duration::from_micros(1), RETRY_MAX);
+        let took = self.rt.now().since(began);
         let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second() as f64);
-        self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
+        self.rt.sleep(TRANSFER_DUTY_CYCLE.pause_after(took).max(allowed.saturating_sub(took))).await;
     }
 
     /// Streams the displaced rows of a shard. Even a shard without history sends the last page, from which its
@@ -253,11 +249,10 @@ impl Streaming {
     }
 
     async fn send_displaced(&self, transfer: &SliceTransfer, name: &str, page: &DisplacedPage) -> Result<(), String> {
-        let response = Oneshot::new();
-        let (node, sender) = (transfer.to, Rc::clone(&response));
+        let node = transfer.to;
         let message = Message::History(HistoryMessage::Keep(Box::new(page.clone())));
-        self.calls.push(Box::new(move |reconfig, parts| reconfig.send_page(parts, node, &message, sender)));
-        match response.get().await {
+        let response = self.calls.call(move |(_, parts)| parts.members.peers.ask(node, None, &message)).await;
+        match response.await {
             // An older member keeps no history.
             PeerResponse::Refused(RefusalReason::Unsupported) => Ok(()),
             response => check_written(name, &response),
@@ -287,31 +282,31 @@ impl Streaming {
     /// `None` if the streaming was stopped.
     async fn send(&self, rows: &Rows) -> Option<u64> {
         // A page that was read before the change was cancelled must not arrive after the fence of the next epoch.
-        (!self.is_stopped.get()).then_some(())?;
+        if self.is_stopped.get() {
+            return None;
+        }
         let slices: Vec<Slice> = rows.iter().map(|row| self.partitioner.hash(row.key).slice()).collect();
-        let bytes = Cell::new(0);
-        let start_send = |transfer: &SliceTransfer| {
-            let theirs = rows.iter().zip(&slices).filter(|(_, slice)| transfer.slices.contains(**slice));
-            let theirs: Rows = theirs.map(|(row, _)| row).collect();
-            let response = Oneshot::new();
-            bytes.update(|bytes| bytes + theirs.byte_len() as u64);
-            if theirs.is_empty() {
-                response.set(PeerResponse::Written)
-            } else {
-                let node = transfer.to;
-                let sender = Rc::clone(&response);
-                self.calls.push(Box::new(move |reconfig, parts| {
-                    reconfig.send_page(parts, node, &Message::Write { rows: theirs.iter().collect() }, sender)
-                }))
-            }
-            response
+        let start_send = |node, rows: &Rc<Rows>| {
+            let rows = Rc::clone(rows);
+            self.calls.call(move |(_, parts)| parts.members.peers.ask_to_write(node, &rows))
         };
-        let in_flight: Vec<_> = self.transfers.iter().map(|(transfer, _)| Some(start_send(transfer))).collect();
-        let bytes = bytes.get();
-        for ((transfer, name), mut response) in self.transfers.iter().zip(in_flight) {
-            let sent =
-                async || check_written(name, &response.take().unwrap_or_else(|| start_send(transfer)).get().await);
-            self.retry(sent).await?;
+        // All first attempts begin before any is awaited, so that the receivers write at the same time.
+        let mut bytes = 0;
+        let mut in_flight = Vec::new();
+        for (transfer, name) in &self.transfers {
+            let theirs = rows.iter().zip(&slices).filter(|(_, slice)| transfer.slices.contains(**slice));
+            let theirs: Rc<Rows> = Rc::new(theirs.map(|(row, _)| row).collect());
+            bytes += theirs.byte_len() as u64;
+            if !theirs.is_empty() {
+                in_flight.push((transfer.to, name, Some(start_send(transfer.to, &theirs)), theirs));
+            }
+        }
+        for (node, name, mut first_attempt, theirs) in in_flight {
+            let attempt = async || {
+                let response = first_attempt.take().unwrap_or_else(|| start_send(node, &theirs)).await;
+                check_written(name, &response.await)
+            };
+            self.retry(attempt).await?;
         }
         Some(bytes)
     }

@@ -1,4 +1,4 @@
-//! Makes the replicas converge in the background. There are four mechanisms:
+//! Makes the replicas converge in the background. There are five mechanisms:
 //!
 //! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, in the format of `hint_row`,
 //!   and sends them when that member is back.
@@ -8,6 +8,9 @@
 //!   other replicas, and writes the rows to the local log.
 //! - Shard rebuild (`repair::shard_rebuild`) replaces a shard that cannot be opened with an empty one, once all other
 //!   replicas are intact. Range repair then fills it.
+//! - The refill of history (`repair::history_refill`) fetches the past of the rows that a local shard had lost.
+//!
+//! Each but the first is a loop in a task of its own.
 //!
 //! Rows keep the versions of their writes, so nothing that is sent here undoes a newer write. Nothing here counts
 //! towards a quorum. Writes that this node has missed reach it through the hinted handoff and anti-entropy of the other
@@ -20,82 +23,113 @@ pub(crate) mod anti_entropy;
 pub(super) mod handoff;
 pub mod hint_log;
 pub mod hint_row;
-pub(super) mod range_repair;
+mod history_refill;
+mod range_repair;
 mod shard_rebuild;
+mod sources;
 
+use std::cell::RefCell;
 use std::rc::Rc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use self::anti_entropy::AntiEntropyDriver;
+use self::anti_entropy::Passes;
 use self::handoff::ShardHints;
-use self::range_repair::RangeRepair;
-use self::shard_rebuild::ShardRebuild;
+use super::peer::link::state::PeerResponse;
 use super::peer::membership::Membership;
 use super::peer::purging::Purging;
 use super::shards::Shards;
-use super::shared::counters::{Metric, Snapshot};
-use super::shared::mailbox::Mailbox;
-use crate::base::time::Instant;
+use super::shared::counters::{Counters, Metric, Snapshot};
+use super::shared::logging::Logger;
+use super::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
+
+/// A request to a peer fails if it has no response within this time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The background repair of one core's shards. The event loop lends it the shards and the membership for each call.
 pub(crate) struct ReplicaRepair {
     /// The hints and dirty slices of each shard of this core, in the order of the shards.
     pub hints: Vec<ShardHints>,
     /// The anti-entropy of this core's shards, or `None` if it is disabled.
-    anti_entropy: Option<AntiEntropyDriver>,
+    anti_entropy: Option<Rc<RefCell<Passes>>>,
     /// Decides from complete anti-entropy passes which tombstones may be purged.
     pub purging: Purging,
-    range_repair: RangeRepair,
-    shard_rebuild: ShardRebuild,
-    calls: Rc<Mailbox<Call>>,
+    /// Counts the changes of the placement, after each of which a shard may have other sources.
+    placement: u64,
+    pub calls: Rc<Calls<ReplicaRepair>>,
 }
 
-/// What a repair task has the event loop do.
-type Call = Box<dyn FnOnce(&mut ReplicaRepair, &mut Shards, &mut Membership)>;
+/// The parts of a core that the event loop lends to a call of a repair task.
+pub(crate) struct RepairParts<'a> {
+    pub repair: &'a mut ReplicaRepair,
+    pub shards: &'a mut Shards,
+    pub members: &'a mut Membership,
+}
+
+impl TaskOwner for ReplicaRepair {
+    type Parts<'a> = RepairParts<'a>;
+}
+
+/// What a repair task can use between its calls.
+#[derive(Clone)]
+struct RepairTask {
+    rt: Rt,
+    logger: Logger,
+    counters: Rc<Counters>,
+    calls: Rc<Calls<ReplicaRepair>>,
+}
+
+impl RepairTask {
+    /// Has the event loop send a request to a peer, and waits for the response.
+    async fn ask(&self, send: impl FnOnce(&mut Membership) -> Oneshot<PeerResponse> + 'static) -> PeerResponse {
+        let response = self.calls.call(|core| send(core.members)).await;
+        self.receive(response).await
+    }
+
+    /// Waits for the response to a request that has just been sent.
+    async fn receive(&self, response: Oneshot<PeerResponse>) -> PeerResponse {
+        response.until(&self.rt, self.rt.now() + REQUEST_TIMEOUT).await.unwrap_or(PeerResponse::Lost)
+    }
+
+    /// Returns the current value of `ReplicaRepair::placement`.
+    async fn placement(&self) -> u64 {
+        self.calls.call(|core| core.repair.placement).await
+    }
+}
 
 impl ReplicaRepair {
-    pub(crate) fn new(rt: &Rt, members: &Membership, full_interval: Option<Duration>) -> ReplicaRepair {
+    /// Starts the repair tasks. They do nothing until the event loop runs their first calls.
+    pub(crate) fn start(shards: &Shards, members: &Membership, full_interval: Option<Duration>) -> ReplicaRepair {
+        let task = RepairTask {
+            rt: shards.rt.clone(),
+            logger: shards.logger.clone(),
+            counters: Rc::clone(&shards.counters),
+            calls: Rc::new(Calls::new()),
+        };
+        shards.rt.spawn(range_repair::run(task.clone()));
+        shards.rt.spawn(shard_rebuild::run(task.clone()));
+        shards.rt.spawn(history_refill::run(task.clone()));
         let interval = members.config.comparing.every;
         ReplicaRepair {
             hints: Vec::new(),
-            anti_entropy: interval.map(|interval| AntiEntropyDriver::new(rt, interval, full_interval)),
+            anti_entropy: interval.map(|interval| anti_entropy::start(&task, interval, full_interval)),
             purging: Purging::default(),
-            range_repair: RangeRepair::new(rt.now()),
-            shard_rebuild: ShardRebuild::new(rt.now()),
-            calls: Rc::default(),
+            placement: 0,
+            calls: task.calls,
         }
     }
 
-    /// Returns when [`ReplicaRepair::poll_anti_entropy`], [`ReplicaRepair::poll_range_repair`] or
-    /// [`ReplicaRepair::poll_shard_rebuild`] is next due.
-    pub(crate) fn wake_at(&self) -> Instant {
-        let next_due = self.range_repair.due().min(self.shard_rebuild.due());
-        let anti_entropy_due = self.anti_entropy.as_ref().map(AntiEntropyDriver::due);
-        anti_entropy_due.map_or(next_due, |due| due.min(next_due))
-    }
-
-    /// Is ready when a task has queued a call.
-    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.calls.poll_any(cx)
-    }
-
-    /// The number of calls that tasks have queued.
-    pub(crate) fn call_count(&self) -> usize {
-        self.calls.len()
-    }
-
-    /// Runs the oldest queued call, if there is one.
-    pub(crate) fn run_next_call(&mut self, shards: &mut Shards, members: &mut Membership) {
-        if let Some(call) = self.calls.pop() {
-            call(self, shards, members);
+    /// Begins a full anti-entropy pass of this core's shards. Returns false if anti-entropy is disabled.
+    pub(crate) fn begin_full_pass(&mut self, shards: &Shards) -> bool {
+        if let Some(passes) = &self.anti_entropy {
+            passes.borrow_mut().request_full_pass(shards);
         }
+        self.anti_entropy.is_some()
     }
 
     /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
     pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
-        if let Some(pass) = self.anti_entropy.as_mut().and_then(AntiEntropyDriver::take_pass) {
+        if let Some(pass) = self.anti_entropy.as_ref().and_then(|passes| passes.borrow_mut().take_pass()) {
             self.purging.on_pass(pass, &mut shards.port);
         }
         self.purging.advance(members, &mut shards.port);
@@ -116,15 +150,15 @@ impl ReplicaRepair {
     }
 
     /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
-    /// slices and restarts range repair.
+    /// slices and restarts range repair and the refill of history.
     pub(crate) fn on_placement_change(&mut self, members: &Membership) {
         self.hints.iter_mut().for_each(|hints| hints.retain_shared_slices(members));
-        self.range_repair.reset();
+        self.placement += 1;
     }
 
     /// Adds the bytes of pending hints, the number of dirty slices and the state of anti-entropy to a core's metrics.
     pub(crate) fn add_to(&self, shards: &Shards, snapshot: &mut Snapshot) {
-        snapshot.repair = self.anti_entropy.as_ref().and_then(|driver| driver.status(shards));
+        snapshot.repair = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().status(shards));
         for hints in &self.hints {
             snapshot.add(Metric::HintBytes, hints.pending_bytes());
             snapshot.add(Metric::DirtySlices, hints.dirty_slice_count());

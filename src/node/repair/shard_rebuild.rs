@@ -19,19 +19,17 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::ReplicaRepair;
-use super::range_repair::repair_sources;
-use crate::base::bugs;
-use crate::base::bugs::Bug;
+use super::sources::Sources;
+use super::{RepairParts, RepairTask};
+use crate::base::bugs::{self, Bug};
 use crate::base::limits::CLOCK_SKEW_MAX;
-use crate::base::member::NodeId;
-use crate::base::time::Instant;
+use crate::base::time::millis;
 use crate::base::version::Version;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
-use crate::node::peer::membership::Membership;
-use crate::node::shards::{FailedShard, Shards};
+use crate::node::peer::link::state::PeerResponse;
+use crate::store::Store;
+use crate::store::options::Options;
 use crate::store::recovery::reset::{ReopenError, reset_shard};
-use crate::store::{Opened, Store};
+use crate::store::shared::Shared;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::scan::Scan;
 
@@ -39,208 +37,126 @@ use crate::wire::protocol::scan::Scan;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The number of consecutive attempts that must find the same wrong bytes before a shard counts as lost.
 const IDENTICAL_FAILURES_MIN: u32 = 3;
-/// A replica that does not respond within this time counts as not intact.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The recovery of one core's closed shards, one shard at a time.
-pub(crate) struct ShardRebuild {
-    due: Instant,
-    /// The index of the shard that was handled last.
-    shard_index: usize,
-    /// For each shard index, the checksum of the wrong bytes and the number of consecutive attempts that have found
-    /// them.
-    failures: Vec<(u32, u32)>,
-    /// The number of the latest request. Responses to earlier requests are ignored.
-    request_id: u64,
-    state: RebuildState,
+/// A shard that could not be opened.
+struct ClosedShard {
+    /// The index of the shard on this core.
+    index: usize,
+    options: Options,
+    shared: Rc<Shared>,
+    /// The checksum of the wrong bytes that were last found.
+    checksum: Option<u32>,
+    /// The number of consecutive attempts that have found those bytes.
+    failures: u32,
 }
 
-enum RebuildState {
-    /// Waiting for the next attempt.
-    Idle,
-    /// A background task is trying to open the shard.
-    Opening,
-    /// The members, and their shards, that still have to confirm that they are intact. The first entry is being asked.
-    CheckingReplicas(VecDeque<(NodeId, u16)>),
-}
-
-/// The result of an attempt to open a shard.
-type OpenResult = Result<(Rc<Store>, Opened), ReopenError>;
-
-impl ShardRebuild {
-    pub(crate) fn new(now: Instant) -> ShardRebuild {
-        ShardRebuild {
-            due: now + RETRY_DELAY,
-            shard_index: 0,
-            failures: Vec::new(),
-            request_id: 0,
-            state: RebuildState::Idle,
+/// Recovers this core's closed shards in turn. It ends with the last, because shards are closed only at the start.
+pub(super) async fn run(task: RepairTask) {
+    let mut closed = task.calls.call(closed_shards).await;
+    while let Some(mut shard) = closed.pop_front() {
+        task.rt.sleep(RETRY_DELAY).await;
+        if task.rt.stop().is_raised() {
+            return;
         }
-    }
-
-    /// Returns when [`ReplicaRepair::poll_shard_rebuild`] is next due.
-    pub(crate) fn due(&self) -> Instant {
-        self.due
-    }
-
-    fn back_off(&mut self, now: Instant) {
-        self.state = RebuildState::Idle;
-        self.due = now + RETRY_DELAY;
-    }
-
-    /// Returns the checksum of the wrong bytes of the shard with index `shard_index`, and the number of consecutive
-    /// attempts that have found them.
-    fn failures_of(&mut self, shard_index: usize) -> &mut (u32, u32) {
-        if self.failures.len() <= shard_index {
-            self.failures.resize(shard_index + 1, (0, 0));
+        if !shard.recover(&task).await {
+            closed.push_back(shard);
         }
-        &mut self.failures[shard_index]
     }
 }
 
-impl ReplicaRepair {
-    /// Takes the next step for the next closed shard, if one is due.
-    pub(crate) fn poll_shard_rebuild(&mut self, shards: &Shards, members: &mut Membership, now: Instant) {
-        if self.shard_rebuild.due > now {
-            return;
-        }
-        // If a request was outstanding, it has timed out.
-        self.shard_rebuild.back_off(now);
-        if members.replication_factor() == 1 || shards.rt.stop().is_raised() {
-            return;
-        }
-        let last = self.shard_rebuild.shard_index;
-        let next = shards.closed().find(|(shard_index, _)| *shard_index > last);
-        let Some((shard_index, failed)) = next.or_else(|| shards.closed().next()) else {
-            return;
-        };
-        self.shard_rebuild.shard_index = shard_index;
-        if self.shard_rebuild.failures_of(shard_index).1 < IDENTICAL_FAILURES_MIN {
-            return self.try_reopen(shards, shard_index, failed);
-        }
-        if let Some(remaining) = repair_sources(shards, members, shard_index) {
-            self.shard_rebuild.state = RebuildState::CheckingReplicas(remaining);
-            self.check_next_replica(shards, members);
-        }
+fn closed_shards(core: &mut RepairParts<'_>) -> VecDeque<ClosedShard> {
+    let closed = core.shards.closed().map(|(index, failed)| ClosedShard {
+        index,
+        options: failed.options.clone(),
+        shared: Rc::clone(&core.shards.shared),
+        checksum: None,
+        failures: 0,
+    });
+    closed.collect()
+}
+
+impl ClosedShard {
+    fn is_lost(&self) -> bool {
+        self.failures >= IDENTICAL_FAILURES_MIN
     }
 
-    /// Tries to open a closed shard in a background task.
-    fn try_reopen(&mut self, shards: &Shards, shard_index: usize, failed: &FailedShard) {
-        let rt = shards.rt.clone();
-        let shared = Rc::clone(&shards.shared);
-        let options = failed.options.clone();
-        let calls = Rc::clone(&self.calls);
-        self.shard_rebuild.state = RebuildState::Opening;
-        self.shard_rebuild.due = Instant(u64::MAX);
-        shards.rt.spawn(async move {
-            let result = Store::open_again(&rt, options, &shared).await;
-            calls.push(Box::new(move |repair, shards, _| repair.on_open_attempt(shards, shard_index, result)));
+    /// Makes one attempt. Returns true if the shard is open again.
+    async fn recover(&mut self, task: &RepairTask) -> bool {
+        if task.calls.call(|core| core.members.replication_factor()).await == 1 {
+            return false;
+        }
+        if self.is_lost() {
+            if !self.are_other_replicas_intact(task).await {
+                return false;
+            }
+            self.reset(task).await;
+        }
+        let index = self.index;
+        match Store::open_again(&task.rt, self.options.clone(), &self.shared).await {
+            Ok((store, opened)) => {
+                task.calls.call(move |core| core.shards.reopen(index, store, opened.max_version)).await;
+                task.logger.warn(&format!("shard {} is open again", self.options.shard));
+                return true;
+            }
+            Err(ReopenError { sign: None, .. }) => self.failures = 0,
+            Err(ReopenError { sign, .. }) if sign == self.checksum => self.failures += 1,
+            Err(ReopenError { sign, .. }) => {
+                self.checksum = sign;
+                self.failures = 1;
+            }
+        }
+        let is_lost = self.is_lost();
+        task.calls.push(move |core| {
+            if let Some((_, failed)) = core.shards.closed().find(|(other, _)| *other == index) {
+                failed.is_lost.set(is_lost);
+            }
         });
+        false
     }
 
-    /// Asks the next replica whether all its rows are readable. Once all replicas have confirmed that, it resets the
-    /// shard.
-    fn check_next_replica(&mut self, shards: &Shards, members: &mut Membership) {
-        let now = shards.rt.now();
-        let rebuild = &mut self.shard_rebuild;
-        let RebuildState::CheckingReplicas(remaining) = &rebuild.state else {
-            return;
+    /// Asks each other replica whether all its rows are readable. One that does not respond counts as not intact.
+    async fn are_other_replicas_intact(&self, task: &RepairTask) -> bool {
+        let index = self.index;
+        let Some(sources) = task.calls.call(move |core| Sources::of(core, index)).await else {
+            return false;
         };
-        let Some((node, shard)) = remaining.front() else {
-            return self.reset_shard(shards);
-        };
-        rebuild.due = now + CHECK_TIMEOUT;
-        rebuild.request_id += 1;
-        let message = Message::Scan(Scan {
-            shard: *shard,
-            rows_max: Scan::CHECK_ONLY,
-            from: None,
-            after: None,
-            to: None,
-            slices: Some(Box::new(members.shared_slices(*node))),
-            options: None,
-        });
-        let request = RequestKind::IntegrityCheck.tag(rebuild.request_id);
-        let sent = members.peers.send(*node, None, request, &message);
-        if sent.is_err() {
-            rebuild.back_off(now);
+        for source in sources.list {
+            let response = task.ask(move |members| {
+                let scan = Scan {
+                    shard: source.shard,
+                    rows_max: Scan::CHECK_ONLY,
+                    from: None,
+                    after: None,
+                    to: None,
+                    slices: Some(Box::new(members.shared_slices(source.node))),
+                    options: None,
+                };
+                members.peers.ask(source.node, None, &Message::Scan(scan))
+            });
+            if !confirms_intact(&response.await) && !bugs::is_active(Bug::WipedWithoutIntactReplica) {
+                return false;
+            }
         }
+        true
     }
 
-    /// Handles a member's response to the integrity check with the number `request_id`.
-    pub(crate) fn on_integrity_response(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        request_id: u64,
-        response: &PeerResponse,
-    ) {
-        let rebuild = &mut self.shard_rebuild;
-        let RebuildState::CheckingReplicas(remaining) = &mut rebuild.state else {
-            return;
-        };
-        if rebuild.request_id != request_id {
-            return;
-        }
-        if !confirms_intact(response) && !bugs::is_active(Bug::WipedWithoutIntactReplica) {
-            return rebuild.back_off(shards.rt.now());
-        }
-        remaining.pop_front();
-        self.check_next_replica(shards, members);
-    }
-
-    /// Moves the corrupt shard aside, and opens an empty one in its place, in a background task.
-    fn reset_shard(&mut self, shards: &Shards) {
-        let shard_index = self.shard_rebuild.shard_index;
-        let Some((_, failed)) = shards.closed().find(|(index, _)| *index == shard_index) else {
-            return self.shard_rebuild.back_off(shards.rt.now());
-        };
-        let rt = shards.rt.clone();
-        let shared = Rc::clone(&shards.shared);
-        let options = failed.options.clone();
-        let calls = Rc::clone(&self.calls);
-        let logger = shards.logger.clone();
+    /// Moves the corrupt shard aside, and puts an empty one in its place.
+    async fn reset(&self, task: &RepairTask) {
         // This is an upper bound for the versions of the lost rows, because no member follows a clock that is further
         // ahead.
-        let latest_ms = shards.wall_ms + 2 * CLOCK_SKEW_MAX.as_millis() as u64;
-        let lost = shards.clock.current().max(Version::at_ms(latest_ms));
-        self.shard_rebuild.state = RebuildState::Opening;
-        self.shard_rebuild.due = Instant(u64::MAX);
-        shards.rt.spawn(async move {
-            let shard = options.shard;
-            match reset_shard(&rt, &options, lost).await {
-                Ok(aside) => logger.warn(&format!(
-                    "shard {shard}: all other replicas are intact, and fill it again; what was here is kept as {}",
-                    aside.display()
-                )),
-                Err(error) => {
-                    let line = format!("shard {shard} cannot be given an empty folder: {error}");
-                    logger.warn_once_a_minute(&line, &line);
-                }
-            }
-            let result = Store::open_again(&rt, options, &shared).await;
-            calls.push(Box::new(move |repair, shards, _| repair.on_open_attempt(shards, shard_index, result)));
+        let newest_lost = task.calls.call(|RepairParts { shards, .. }| {
+            shards.clock.current().max(Version::at_ms(shards.wall_ms + 2 * millis(CLOCK_SKEW_MAX)))
         });
-    }
-
-    /// Handles the result of an attempt to open a shard.
-    fn on_open_attempt(&mut self, shards: &mut Shards, shard_index: usize, result: OpenResult) {
-        self.shard_rebuild.back_off(shards.rt.now());
-        let failures = self.shard_rebuild.failures_of(shard_index);
-        match result {
-            Ok((store, opened)) => {
-                *failures = (0, 0);
-                shards.reopen(shard_index, store, opened.max_version);
-                let shard = shards.first() + shard_index as u16;
-                shards.logger.warn(&format!("shard {shard} is open again"));
+        let shard = self.options.shard;
+        match reset_shard(&task.rt, &self.options, newest_lost.await).await {
+            Ok(aside) => task.logger.warn(&format!(
+                "shard {shard}: all other replicas are intact, and fill it again; what was here is kept as {}",
+                aside.display()
+            )),
+            Err(error) => {
+                let line = format!("shard {shard} cannot be given an empty folder: {error}");
+                task.logger.warn_once_a_minute(&line, &line);
             }
-            Err(ReopenError { sign: None, .. }) => *failures = (0, 0),
-            Err(ReopenError { sign: Some(sum), .. }) if failures.0 == sum => failures.1 += 1,
-            Err(ReopenError { sign: Some(sum), .. }) => *failures = (sum, 1),
-        }
-        let is_lost = failures.1 >= IDENTICAL_FAILURES_MIN;
-        if let Some((_, failed)) = shards.closed().find(|(index, _)| *index == shard_index) {
-            failed.is_lost.set(is_lost);
         }
     }
 }

@@ -40,6 +40,7 @@ use super::shared::logging::Logger;
 use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::memory::MemoryUsage;
 use super::shared::mesh::{Failure, FreeSpace, Msg, PromiseCheck, Reply};
+use super::shared::task::Requests;
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::MEMORY_WAIT_TIMEOUT;
@@ -76,6 +77,8 @@ pub(crate) struct Shards {
     pub counters: Rc<Counters>,
     pub memory: Rc<MemoryUsage>,
     pub logger: Logger,
+    /// The requests that tasks have made with [`ReplyTo::Task`].
+    pub task_requests: Requests<Reply>,
     /// Replies of this core's own tasks.
     mailbox: Rc<Mailbox<(ReplyTo, Reply)>>,
     /// The operations that wait for a log or another core.
@@ -166,6 +169,7 @@ impl Shards {
             counters: Rc::default(),
             memory: Rc::new(MemoryUsage::new(rt.memory_pool())),
             logger,
+            task_requests: Requests::new(),
             mailbox: Rc::default(),
             tickets: Slab::new(),
             last_versioned_write: vec![None; owners.shards_of(rt.core()).len()],

@@ -35,8 +35,8 @@ pub(crate) enum ReplyTo {
     BlockedCas(u64),
     /// The task of a transaction, for one of its operations.
     Transaction(u64),
-    /// A task that reads the past, for one of its requests.
-    History(u64),
+    /// A background task, for one of `Shards::task_requests`.
+    Task(u64),
     /// A plain write that was preempted by a Paxos promise, for one of its rows.
     PreemptedWrite(u64),
     /// A conditional write that accepts several versions, for its current attempt.
@@ -51,8 +51,6 @@ pub(crate) enum ReplyTo {
     Core { core: usize, ticket: u64 },
     /// Hinted handoff to the local replica: batch number `sent` of this core's shard with index `at`.
     LocalHints { at: usize, sent: u64 },
-    /// The repair of a gap in the local replica, for the rows fetched by the request with this number.
-    RangeRepair(u64),
     /// The backup that is being created or removed, for one of its steps.
     Backup,
     /// A step in holding transactions for a backup, for the result of one core.

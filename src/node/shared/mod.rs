@@ -16,6 +16,7 @@ pub(super) mod quota;
 pub(crate) mod repair_status;
 pub(super) mod send_buffer;
 pub(crate) mod tar;
+pub(super) mod task;
 pub(super) mod token_counters;
 pub(crate) mod top;
 pub(super) mod waits;

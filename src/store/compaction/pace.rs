@@ -15,8 +15,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use crate::base::limits::TIME_QUANTUM;
-use crate::base::time::Instant;
+use crate::base::time::{DutyCycle, Instant};
 use crate::rt::Rt;
+
+const DUTY_CYCLE: DutyCycle =
+    DutyCycle { pause_per_work: 1, pause_min: TIME_QUANTUM, pause_max: TIME_QUANTUM.saturating_mul(5) };
 
 /// Tracks the time quantum of one lane of background jobs.
 pub(crate) struct Pace {
@@ -50,7 +53,7 @@ impl Pace {
             if is_urgent() {
                 self.rt.yield_now().await;
             } else {
-                self.rt.sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM)).await;
+                self.rt.sleep(DUTY_CYCLE.pause_after(worked)).await;
             }
         }
     }

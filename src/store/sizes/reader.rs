@@ -10,7 +10,7 @@ use super::{SampledPrefix, Scan, SizeSamples};
 use crate::base::hash::KeyHash;
 use crate::base::limits::{SCAN_PAGE_BYTES, SIZE_READ_PERCENT_MAX};
 use crate::base::scan::{Projection, ScanRange};
-use crate::base::time::Instant;
+use crate::base::time::{DutyCycle, Instant};
 use crate::rt::Rt;
 use crate::store::shared::Shared;
 
@@ -33,8 +33,8 @@ async fn run(rt: Rt, shared: Rc<Shared>, startup_ends: Instant) {
     let mut next = shared.sizes.next_with_work("");
     while let Some(sampled) = next.filter(|_| !rt.stop().is_raised()) {
         let busy = busy_time(&rt, sampled.step(&shared, rt.wall_ms())).await;
-        let pause = if rt.now() < startup_ends { busy } else { busy * (100 / SIZE_READ_PERCENT_MAX - 1) };
-        rt.sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        let pause_per_work = if rt.now() < startup_ends { 1 } else { 100 / SIZE_READ_PERCENT_MAX - 1 };
+        rt.sleep(DutyCycle { pause_per_work, pause_min: PAUSE_MIN, pause_max: PAUSE_MAX }.pause_after(busy)).await;
         next = shared.sizes.next_with_work(&sampled.prefix);
     }
     shared.sizes.has_reader.set(false);

@@ -3,18 +3,16 @@
 //! - `time` fixes the time of a read, and waits until it has passed.
 //! - `read` finds the state of one key at a time. A scan uses it for the keys that have an intent.
 //! - `requests` lets a task ask replicas for pages.
-//! - `upkeep` tells the local shards since when their history is complete, and `refill` fetches what they have lost.
+//! - `upkeep` tells the local shards since when their history is complete.
 //!
 //! These reads run as tasks of transactions, because they may have to decide one.
 
 pub(super) mod read;
-mod refill;
 mod requests;
 mod time;
 mod upkeep;
 
 use self::read::PastReader;
-use self::requests::Requests;
 use self::upkeep::Upkeep;
 use super::Coordinator;
 use super::outcome::{Outcome, PastFailure, PastRows};
@@ -41,13 +39,12 @@ pub(crate) enum PastQuery {
 pub(super) struct Past {
     /// The number of running reads.
     pub reads: usize,
-    pub requests: Requests,
     pub upkeep: Upkeep,
 }
 
 impl Past {
     pub(super) fn new() -> Past {
-        Past { reads: 0, requests: Requests::new(), upkeep: Upkeep::default() }
+        Past { reads: 0, upkeep: Upkeep::default() }
     }
 }
 

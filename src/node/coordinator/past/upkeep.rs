@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::refill::Refill;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::time::{Instant, millis};
@@ -25,9 +24,6 @@ pub(in crate::node::coordinator) struct Upkeep {
     facts: Facts,
     /// The time by which windows were last applied, and when.
     expired: Option<(u64, Instant)>,
-    is_refilling: bool,
-    /// A refill that has been interrupted.
-    suspended: Option<Refill>,
 }
 
 /// The state of a member, as far as history depends on it. The default is that of a standalone node.
@@ -109,17 +105,5 @@ impl Coordinator {
         let expiry_ms = upkeep.expiry_ms(now, self.shards.wall_ms);
         upkeep.due = Some(now + INTERVAL);
         self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards, expiry_ms));
-        if !upkeep.is_refilling
-            && !self.shards.rt.stop().is_raised()
-            && let Some(cluster) = &self.cluster
-            && let Some(refill) = Refill::next(&self.shards, &cluster.members, &mut upkeep.suspended)
-        {
-            upkeep.is_refilling = true;
-            let on_end = |coordinator: &mut Coordinator, suspended| {
-                coordinator.past.upkeep.is_refilling = false;
-                coordinator.past.upkeep.suspended = suspended;
-            };
-            self.transactions.spawn(async move |registers| refill.run(registers).await, on_end);
-        }
     }
 }

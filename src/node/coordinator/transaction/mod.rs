@@ -78,7 +78,7 @@ impl Transactions {
 
     /// Ready when a task has queued a call.
     pub(super) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_busy() { self.registers.calls.poll_any(cx) } else { Poll::Pending }
+        if self.is_busy() { self.registers.calls.queue.poll_any(cx) } else { Poll::Pending }
     }
 
     pub(super) fn wake_at(&self, shards: &Shards) -> Option<Instant> {
@@ -100,10 +100,10 @@ impl Transactions {
         let registers = Rc::clone(&self.registers);
         self.registers.rt.spawn(async move {
             let result = work(&registers).await;
-            registers.calls.push(Box::new(move |coordinator| {
+            registers.calls.push(move |coordinator| {
                 coordinator.transactions.tasks -= 1;
                 done(coordinator, result);
-            }));
+            });
         });
     }
 
@@ -161,7 +161,7 @@ impl Coordinator {
     pub(super) fn run_transaction_calls(&mut self) -> usize {
         let mut count = 0;
         while self.transactions.is_busy()
-            && let Some(call) = self.transactions.registers.calls.pop()
+            && let Some(call) = self.transactions.registers.calls.queue.pop()
         {
             call(self);
             count += 1;

@@ -4,7 +4,6 @@
 //! not when it is awaited, so several can run at once.
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -16,7 +15,6 @@ use crate::base::condition::record::{Record, record_key};
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
-use crate::base::notify::Notify;
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
@@ -26,8 +24,9 @@ use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::context::{Purpose, RequestContext};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
-use crate::node::shared::mailbox::{Mailbox, ReplyTo};
+use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::wire::hello::PROTOCOL_VERSION_COMMIT_VERSIONS;
@@ -35,8 +34,9 @@ use crate::wire::hello::PROTOCOL_VERSION_COMMIT_VERSIONS;
 /// The pause before a failed operation is repeated, and between two checks of a backup's hold.
 pub(in crate::node::coordinator) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// What a task of a transaction has the event loop do.
-type Call = Box<dyn FnOnce(&mut Coordinator)>;
+impl TaskOwner for Coordinator {
+    type Parts<'a> = Coordinator;
+}
 
 /// The row that an operation returns, if any.
 type OperationResult = Result<Option<OwnedEntry>, Failure>;
@@ -50,19 +50,16 @@ pub(in crate::node::coordinator) struct Registers {
     pub tunables: Tunables,
     /// The end of a backup's hold.
     pub held_until: Cell<Option<Instant>>,
-    pub calls: Mailbox<Call>,
+    pub calls: Calls<Coordinator>,
     operations: RefCell<Slab<Slot>>,
 }
 
 /// The state of an [`Operation`].
-#[derive(Default)]
 struct Slot {
     is_read: bool,
-    result: Option<OperationResult>,
-    verdict: Option<Verdict>,
+    reply: Oneshot<Reply>,
     /// The memory of a large row that has been read, until the task takes it.
     memory: Option<Grant>,
-    finished: Notify,
 }
 
 /// An operation in flight. If it is dropped, it goes on and its result is ignored.
@@ -70,6 +67,7 @@ struct Slot {
 pub(in crate::node::coordinator) struct Operation<'a> {
     registers: &'a Registers,
     ticket: u64,
+    reply: Oneshot<Reply>,
 }
 
 impl Registers {
@@ -80,7 +78,7 @@ impl Registers {
             timeout,
             tunables: shards.shared.tunables,
             held_until: Cell::new(None),
-            calls: Mailbox::default(),
+            calls: Calls::new(),
             operations: RefCell::new(Slab::new()),
         }
     }
@@ -181,11 +179,7 @@ impl Registers {
         &self,
         work: impl FnOnce(&mut Coordinator) -> T + 'static,
     ) -> T {
-        let results = Rc::new(Mailbox::default());
-        let sender = Rc::clone(&results);
-        self.calls.push(Box::new(move |coordinator| sender.push(work(coordinator))));
-        poll_fn(|cx| results.poll_any(cx)).await;
-        results.pop().expect("the mailbox is ready")
+        self.calls.call(work).await
     }
 
     /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict,
@@ -212,27 +206,23 @@ impl Registers {
         }
     }
 
-    pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
-        if let Some(slot) = self.operations.borrow_mut().get_mut(ticket) {
-            let length = |row: &OwnedEntry| row.as_entry().value().map_or(0, <[u8]>::len);
-            slot.verdict = match reply {
-                Reply::Written(Ok(version)) => Some(Verdict::written(version)),
-                Reply::Verdict(verdict) => Some(verdict),
-                _ => None,
-            };
-            slot.result = Some(match reply {
-                // Only a read may be refused here, because `Busy` says that nothing has happened.
-                Reply::Got(Ok(Some(row))) if slot.is_read && length(&row) > SMALL_REQUEST_BYTES_MAX => {
-                    slot.memory = self.rt.memory_pool().take(length(&row) as u64);
-                    slot.memory.as_ref().map(|_| Some(row)).ok_or(Failure::Busy)
-                }
-                Reply::Got(row) => row,
-                Reply::Written(written) => written.map(|_| None),
-                Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(None),
-                _ => Err(Failure::Undecided),
-            });
-            slot.finished.notify();
+    pub(super) fn on_reply(&self, ticket: u64, mut reply: Reply) {
+        let mut operations = self.operations.borrow_mut();
+        let Some(slot) = operations.get_mut(ticket) else {
+            return;
+        };
+        // Only a read may be refused here, because `Busy` says that nothing has happened.
+        if slot.is_read
+            && let Reply::Got(Ok(Some(row))) = &reply
+            && let Some(value) = row.as_entry().value()
+            && value.len() > SMALL_REQUEST_BYTES_MAX
+        {
+            slot.memory = self.rt.memory_pool().take(value.len() as u64);
+            if slot.memory.is_none() {
+                reply = Reply::Got(Err(Failure::Busy));
+            }
         }
+        slot.reply.set(reply);
     }
 
     fn change_record(&self, step: TransactionStep, id: TransactionId) -> Operation<'_> {
@@ -247,9 +237,10 @@ impl Registers {
     }
 
     fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
-        let ticket = self.operations.borrow_mut().insert(Slot { is_read, ..Slot::default() });
-        self.calls.push(Box::new(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket))));
-        Operation { registers: self, ticket }
+        let reply = Oneshot::new();
+        let ticket = self.operations.borrow_mut().insert(Slot { is_read, reply: reply.clone(), memory: None });
+        self.calls.push(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
+        Operation { registers: self, ticket, reply }
     }
 
     /// Starts an operation for each item, one wave whenever the iterator advances.
@@ -283,21 +274,25 @@ impl Registers {
 impl Operation<'_> {
     /// Waits for an operation that returns no row.
     pub(super) async fn verdict(mut self) -> Result<Verdict, Failure> {
-        (&mut self).await?;
-        self.registers.operations.borrow().get(self.ticket).and_then(|slot| slot.verdict).ok_or(Failure::Undecided)
+        match (&mut self.reply).await {
+            Reply::Written(written) => written.map(Verdict::written),
+            Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(verdict),
+            Reply::Got(Err(failure)) => Err(failure),
+            _ => Err(Failure::Undecided),
+        }
     }
 }
 
 impl Future for Operation<'_> {
     type Output = OperationResult;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OperationResult> {
-        let mut operations = self.registers.operations.borrow_mut();
-        let Slot { result, finished, .. } = operations.get_mut(self.ticket).expect("kept until the drop");
-        if result.is_none() {
-            finished.register(cx);
-        }
-        result.take().map_or(Poll::Pending, Poll::Ready)
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OperationResult> {
+        Pin::new(&mut self.reply).poll(cx).map(|reply| match reply {
+            Reply::Got(row) => row,
+            Reply::Written(written) => written.map(|_| None),
+            Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(None),
+            _ => Err(Failure::Undecided),
+        })
     }
 }
 

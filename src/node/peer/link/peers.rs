@@ -33,6 +33,7 @@ use crate::base::hash::Map;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_REQUESTS_MAX};
 use crate::base::member::NodeId;
+use crate::base::rows::Rows;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster::clock::SkewDetector;
@@ -44,6 +45,7 @@ use crate::node::peer::log_messages;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::peer::membership::member_table::MemberTable;
 use crate::node::shared::logging::Logger;
+use crate::node::shared::task::{Oneshot, Requests};
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::rt::reload::Latest;
@@ -86,6 +88,8 @@ pub(crate) struct Peers {
     pub(super) by_token: Map<Token, LinkId>,
     /// The outstanding requests of all links, indexed by frame id.
     requests: Slab<OutstandingRequest>,
+    /// The requests of the kind [`RequestKind::Task`].
+    pub(crate) task_requests: Requests<PeerResponse>,
     /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     in_flight_bytes_max: usize,
     /// The maximum number of requests in flight on one link.
@@ -157,6 +161,7 @@ impl Peers {
             identity: Rc::clone(identity),
             by_token: Map::default(),
             requests: Slab::new(),
+            task_requests: Requests::new(),
             requests_max: PEER_REQUESTS_MAX,
             // All cores together may have half of the memory budget for requests outstanding to one member.
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
@@ -199,6 +204,26 @@ impl Peers {
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         self.send_at(self.rt.now(), node, hash, request, message)
+    }
+
+    /// Like [`Peers::send`], for a task, which awaits the response. That is `Lost` if the request cannot be sent.
+    pub(crate) fn ask(
+        &mut self,
+        node: NodeId,
+        hash: Option<PlacementHash>,
+        message: &Message<'_>,
+    ) -> Oneshot<PeerResponse> {
+        let (ticket, response) = self.task_requests.begin();
+        if self.send(node, hash, RequestKind::Task.tag(ticket), message).is_err() {
+            self.task_requests.finish(ticket, PeerResponse::Lost);
+        }
+        response
+    }
+
+    /// Asks a peer to store rows under the versions that they have.
+    pub(crate) fn ask_to_write(&mut self, node: NodeId, rows: &Rows) -> Oneshot<PeerResponse> {
+        let hash = rows.get(0).map(|row| self.partitioner().hash(row.key));
+        self.ask(node, hash, &Message::Write { rows: rows.iter().collect() })
     }
 
     /// Like [`Peers::send`], for a caller that has just read the clock.

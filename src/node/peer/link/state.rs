@@ -150,14 +150,8 @@ pub(crate) enum RequestKind {
     Page(usize),
     /// A batch of hints, or a page of dirty slices, from the shard with this index on this core.
     Handoff(usize),
-    /// An anti-entropy comparison of this core's shards with the peer's, or the rows that it found missing.
-    AntiEntropy,
-    /// A page for a task that reads the past, or that fetches displaced rows.
-    History,
-    /// A page of rows to repair a gap in a local shard.
-    RangeRepair,
-    /// A check that all rows of one of the peer's shards are readable.
-    IntegrityCheck,
+    /// A request whose response a background task awaits.
+    Task,
     /// The peer's status.
     NodeStatus,
     /// The peer's busiest keys and clients.
@@ -174,8 +168,6 @@ pub(crate) enum RequestKind {
     Cas,
     /// A forwarded read that asks whether the peer has taken over from this node as the proposer of a key.
     SuccessorSearch,
-    /// Rows that are streamed to the peer because it replicates them from this epoch on.
-    Streaming,
 }
 
 /// A peer's response, in owned form.

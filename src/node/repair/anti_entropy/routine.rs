@@ -5,7 +5,7 @@
 //! holds. It asks again after its last page, for the position at which the new agreement holds.
 
 use super::plan::{epoch_id, peer_shard, plan_jobs};
-use super::{InFlight, repair_filter};
+use super::repair_filter;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::timeline::{Position, Timeline};
@@ -14,12 +14,11 @@ use crate::base::version::Version;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
 use crate::cluster::purge::Pass;
 use crate::node::peer::membership::Membership;
-use crate::node::repair::ReplicaRepair;
+use crate::node::repair::RepairParts;
 use crate::node::repair::handoff::ShardHints;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::wire::anti_entropy::RepairFilter;
-use crate::wire::protocol::Message;
 
 /// The routine passes of one core.
 pub(super) struct RoutinePass {
@@ -56,7 +55,9 @@ impl RoutinePass {
     pub(super) fn on(&mut self, shards: &Shards, members: &Membership, hints: &[ShardHints], event: Event) -> Step {
         let now = shards.rt.now();
         match (&event, &mut self.comparison) {
+            // The job has had no rows to compare, or `on_last_timeline` would have ended its comparison.
             (Event::Done { upto: None }, Some(comparison)) => comparison.record(shards, members),
+            // Rows have been skipped, so the agreement cannot grow beyond what it was.
             (Event::Unreadable { .. }, Some(comparison)) => comparison.below = comparison.below.min(comparison.since),
             _ => {}
         }
@@ -82,6 +83,26 @@ impl RoutinePass {
         step
     }
 
+    /// Begins `job` with the timeline that the peer has reported.
+    pub(super) fn on_first_timeline(&mut self, core: &RepairParts<'_>, job: Job, timeline: &Timeline) {
+        debug_assert!(self.comparison.is_none(), "the first page of a job ends the comparison before it");
+        let (Some(store), Some(position)) = (core.shards.store_at(job.at), timeline.latest()) else {
+            return;
+        };
+        let peer = peer_shard(core.members, job);
+        let agreed = store.repair_state_mut().begin_comparison(epoch_id(core.members), &peer, timeline);
+        let purge_state = core.repair.purging.state();
+        // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
+        let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
+        let needs_all_rows = purge_state.is_by_age() || agreed < purged;
+        let since = if needs_all_rows { 0 } else { agreed };
+        let comparison = Comparison { job, since, below: repair_filter(core).young_from, position, has_rows: false };
+        if bugs::is_active(Bug::AgreedBeforeCompared) {
+            comparison.record(core.shards, core.members);
+        }
+        self.comparison = Some(comparison);
+    }
+
     /// Returns the timestamp from which the current job compares rows.
     pub(super) fn since(&self) -> u64 {
         self.comparison.as_ref().map_or(0, |comparison| comparison.since)
@@ -92,9 +113,17 @@ impl RoutinePass {
         let Some(comparison) = &mut self.comparison else {
             return;
         };
-        comparison.below = if purges_by_age { 0 } else { comparison.below.min(filter.young_from) };
+        if purges_by_age {
+            // The filter then leaves out old tombstones that the peer may never have had, so the job proves nothing.
+            comparison.below = 0;
+        } else {
+            // Recent rows are left out too. Their limit falls if the wall clock goes back, and the agreement may cover
+            // only what every page has compared.
+            comparison.below = comparison.below.min(filter.young_from);
+        }
         if comparison.since > 0 {
-            // The peer does not list its rows below `since`, so any tombstone may have an older row to replace.
+            // An old tombstone is usually sent only if the peer lists an older row of its key. But the peer lists no
+            // row below `since`, so every tombstone that the job reads must be sent unless the peer has it.
             filter.graves_from = filter.graves_from.min(comparison.since);
         }
     }
@@ -106,9 +135,9 @@ impl RoutinePass {
         }
     }
 
-    /// Returns the current job, if it cannot end without the peer's latest position.
-    pub(super) fn job_that_needs_position(&self) -> Option<Job> {
-        self.comparison.as_ref().filter(|comparison| comparison.has_rows).map(|comparison| comparison.job)
+    /// True if the current job cannot end without the peer's latest position.
+    pub(super) fn needs_position(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|comparison| comparison.has_rows)
     }
 
     /// Ends the comparison with the timeline that the peer has reported after the last page. If its shard is in another
@@ -125,9 +154,10 @@ impl RoutinePass {
     /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
     /// or the clock is no longer confirmed.
     pub(super) fn check_pass(&mut self, shards: &Shards, members: &Membership) {
-        let both = self.pass.zip(pass_from_now(shards, members));
-        let both = both.filter(|(pass, now)| pass.epoch == now.epoch);
-        self.pass = both.map(|(pass, now)| Pass { sent_ms: pass.sent_ms.min(now.sent_ms), ..pass });
+        match (&mut self.pass, pass_from_now(shards, members)) {
+            (Some(pass), Some(now)) if pass.epoch == now.epoch => pass.sent_ms = pass.sent_ms.min(now.sent_ms),
+            _ => self.pass = None,
+        }
     }
 
     /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
@@ -154,56 +184,6 @@ impl Comparison {
                 store.save_repair_state();
             }
         }
-    }
-}
-
-impl ReplicaRepair {
-    /// Asks for the timeline of the peer's shard in `job`, and waits for it in the state `in_flight`.
-    pub(super) fn request_timeline(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        job: Job,
-        in_flight: InFlight,
-    ) {
-        let Some(driver) = &mut self.anti_entropy else {
-            return;
-        };
-        if driver.send_request(members, job.node, None, &Message::TimelineRequest { shard: job.shard }) {
-            driver.in_flight = in_flight;
-        } else {
-            self.drive_anti_entropy(shards, members, Event::Failed);
-        }
-    }
-
-    /// Begins `job` with the timeline that the peer has reported.
-    pub(super) fn on_first_timeline(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        job: Job,
-        timeline: &Timeline,
-    ) {
-        if let Some(driver) = &mut self.anti_entropy
-            && let Some(store) = shards.store_at(job.at)
-            && let Some(position) = timeline.latest()
-        {
-            let peer = peer_shard(members, job);
-            let agreed = store.repair_state_mut().begin_comparison(epoch_id(members), &peer, timeline);
-            let purge_state = self.purging.state();
-            let filter = repair_filter(shards, members, purge_state.limit_ms);
-            // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
-            let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
-            let needs_all_rows = purge_state.is_by_age() || agreed < purged;
-            let since = if needs_all_rows { 0 } else { agreed };
-            let comparison = Comparison { job, since, below: filter.young_from, position, has_rows: false };
-            if bugs::is_active(Bug::AgreedBeforeCompared) {
-                comparison.record(shards, members);
-            }
-            driver.routine.comparison = Some(comparison);
-            driver.routine.schedule.begin_work(shards.rt.now());
-        }
-        self.read_page(shards, members, job, None);
     }
 }
 

@@ -538,8 +538,7 @@ impl ReplicaRepair {
         let calls = Rc::clone(&self.calls);
         rt.spawn(async move {
             let result = task.await;
-            calls
-                .push(Box::new(move |repair, shards, members| repair.on_handoff_result(shards, members, pair, result)));
+            calls.push(move |core| core.repair.on_handoff_result(core.shards, core.members, pair, result));
         });
     }
 }
