@@ -20,7 +20,7 @@ use super::io_threads::IoThreads;
 use super::malloc_trim::HeapTrimmer;
 use super::panics::abort_on_panic;
 use super::watchdog::{Heartbeat, watch};
-use super::{Core, preflight, ring, uring};
+use super::{Core, check_io_uring, preflight, ring};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
@@ -229,7 +229,7 @@ fn check_io_uring_threads(cores: usize) -> Result<(), StartError> {
 /// Starts a thread with an executor on each CPU. After an error, all of these threads have ended.
 fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, StartError> {
     if backend == Backend::IoUring {
-        uring::check_io_uring()?;
+        check_io_uring()?;
         preflight::register_membarrier();
     }
     let mut threads = Vec::new();

@@ -1,4 +1,5 @@
-//! The single-threaded executor of the epoll backend: a run queue, timers, and a sleep in `ppoll`.
+//! The single-threaded executor of the epoll backend, and of builds without glommio: a run queue, timers, and a sleep
+//! in `ppoll`.
 //!
 //! It schedules as glommio does, so that the code above it is the same on both backends. Tasks run until all of them
 //! are pending. Then the reactor runs once: it fires timers, collects the wake-ups from other threads, and sleeps if no

@@ -1,5 +1,5 @@
 //! The Linux runtime: one pinned executor per core, with an epoll set for its sockets and a few threads for its
-//! blocking calls. The executor is glommio's, or our own where io_uring cannot be used (`backend.rs`).
+//! blocking calls. The executor is glommio's, or our own without io_uring or without glommio (`backend.rs`).
 //!
 //! ```text
 //! prepare_process ──> locks ──> Cores::start ──> Cores::run ──> body(Rt, seed) on each core
@@ -20,6 +20,7 @@ mod file;
 mod idle_wait;
 mod in_flight;
 mod io_threads;
+mod io_uring_check;
 mod locks;
 mod malloc_trim;
 mod mapped;
@@ -32,6 +33,7 @@ mod ready_queue;
 mod ring;
 mod signals;
 mod tls_socket;
+#[cfg(feature = "glommio")]
 mod uring;
 pub(super) mod usage;
 mod watchdog;
@@ -58,6 +60,7 @@ pub use cores::{RunError, run_offline};
 pub(super) use direct_io::Buf;
 pub use error::{Holder, StartError, remedy};
 pub(super) use file::File;
+pub(crate) use io_uring_check::check_io_uring;
 pub(crate) use locks::host;
 pub use locks::{CpuClaim, DirLock, PortClaim, await_port, claim_cpu, claim_port, hold_stopped, lock_dir};
 pub(super) use mapped::Mapped;
@@ -67,7 +70,6 @@ pub use preflight::{available_cpus, check_descriptors, file_system, preflight, r
 pub(super) use reactor_yield::task_time;
 pub(crate) use signals::handle_signals;
 pub use signals::raise_on_signals;
-pub(crate) use uring::check_io_uring;
 pub use usage::space;
 pub(super) use usage::{file_bytes_max, usage};
 pub(crate) use usage::{known_space, reserved_bytes};

@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use socket2::Socket;
 
+use super::backend::WaitState;
 use super::idle_wait::{SpinPolicy, WaitOutcome, idle_wait};
 use super::reactor_yield::YieldedTask;
 use super::ready_queue::{Connection, ReadyQueue};
-use super::uring::ArmedPoll;
 use super::{Core, preflight, reactor_yield, retry_if_interrupted};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -63,7 +63,7 @@ pub(in crate::rt) struct Net {
     spin_policy: SpinPolicy,
     /// True if at most [`FEW_SOCKETS_MAX`] sockets were ready at the last `poll` that found any.
     has_few_ready: bool,
-    waiting: Option<ArmedPoll>,
+    waiting: WaitState,
     /// Descriptors from this number upwards are reserved for files and for parking, and are not used for clients.
     descriptors_high: RawFd,
     /// The descriptor of the newest connection. The kernel hands out the lowest free one, so it tells how many are in
@@ -96,7 +96,7 @@ impl Net {
             next_listener: 0,
             connections: Slab::new(),
             ready_queue: ReadyQueue::default(),
-            waiting: None,
+            waiting: WaitState::default(),
             descriptors_high: preflight::descriptors_for_connections(),
             newest: 0,
         };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use super::error::StartError;
-use super::uring::check_io_uring;
+use super::io_uring_check::check_io_uring;
 
 /// What new files and folders never allow: writing by the group, and anything by other users.
 const UMASK: libc::mode_t = 0o027;

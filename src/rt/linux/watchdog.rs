@@ -240,14 +240,11 @@ fn task_file(thread: i32, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-
-    use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
-
     use super::*;
 
     /// Waits up to `timeout` until `count` stops changing (if `standstill`) or changes (otherwise). Returns whether
     /// that happened.
+    #[cfg(feature = "glommio")]
     #[expect(clippy::disallowed_methods, reason = "the observer is a plain thread")]
     fn wait_for_counter(count: &AtomicU64, standstill: bool, timeout: Duration) -> bool {
         const STILL: Duration = Duration::from_millis(300);
@@ -290,7 +287,12 @@ mod tests {
     /// Provokes the hang that the design avoids, with a short preemption timer and a latency queue. An executor that
     /// sleeps with a runnable task has no timer or event left to wake it, so only the ping does.
     #[test]
+    #[cfg(feature = "glommio")]
     fn a_ping_revives_an_executor_that_sleeps_with_work_at_hand() {
+        use std::sync::mpsc;
+
+        use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
+
         if let Err(why) = super::super::preflight() {
             eprintln!("skipped: {why}");
             return;

@@ -28,7 +28,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 pub(super) use self::aio::may_try_aio;
-use super::backend::Backend;
+use super::backend::{Backend, WaitState};
 use super::direct_io::Buf;
 use super::file::Descriptor;
 use super::ready_if;
@@ -262,11 +262,11 @@ impl Ring {
 
     /// Submits and reaps whenever the ring is busy and no loop does it. Runs as a task for the life of the core.
     pub(super) async fn reap_for_absent_loop(&self) {
-        let mut armed = None;
+        let mut wait_state = WaitState::default();
         loop {
             if !self.is_busy() {
                 // A wait that is armed holds a descriptor.
-                armed = None;
+                wait_state = WaitState::default();
                 poll_fn(|cx| {
                     let is_busy = self.is_busy();
                     self.idle_reaper.set((!is_busy).then(|| cx.waker().clone()));
@@ -282,7 +282,7 @@ impl Ring {
             if self.prepare_wait() {
                 let fd = self.as_fd();
                 let timeout = Some(LOOP_TIMEOUT);
-                self.backend.wait_readable(fd, &mut armed, timeout, &mut |_| false).await;
+                self.backend.wait_readable(fd, &mut wait_state, timeout, &mut |_| false).await;
                 self.reap();
             } else {
                 // Transfers that end at once must not keep the reactor from running.

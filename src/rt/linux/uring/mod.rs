@@ -4,7 +4,6 @@
 //! no `Latency::Matters`, no glommio TCP, a preemption timer of an hour, and every yield goes through the reactor. Each
 //! of them prevents one way in which glommio 0.9.0 can sleep while tasks are runnable.
 
-mod availability;
 mod reactor_yield;
 mod waiting;
 
@@ -17,7 +16,6 @@ use glommio::timer::Timer;
 use glommio::{LocalExecutorBuilder, Placement};
 
 pub(super) use self::reactor_yield::ReactorYield;
-pub(crate) use availability::check_io_uring;
 pub(super) use glommio::LocalExecutor as Executor;
 pub(super) use waiting::{ArmedPoll, wait_readable};
 

@@ -1,4 +1,4 @@
-//! Checks whether glommio can run here. Where it cannot, glommio itself would panic or end the process.
+//! Checks whether the io_uring backend can run here. Where it cannot, glommio would panic or end the process.
 
 use std::io;
 
