@@ -48,6 +48,7 @@ use self::args::flag::Syntax;
 use self::args::subcommand::expand_help_and_version;
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
+use crate::rt::log::journald;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::cli::*;
@@ -88,7 +89,7 @@ pub fn main() -> ExitCode {
                 server::log::escape(&failure.error),
                 server::log::escape(&failure.hint)
             );
-            print_to(&mut std::io::stderr(), &text);
+            journald::write_stderr(&text);
             ExitCode::from(failure.exit)
         }
     }
@@ -113,7 +114,7 @@ fn install_panic_hook() {
              hint: please report this line; the node can be restarted, and every acknowledged write is on disk\n",
             server::log::escape(message)
         );
-        print_to(&mut std::io::stderr(), &text);
+        journald::write_stderr(&text);
     }));
 }
 
@@ -153,8 +154,9 @@ fn dispatch() -> Result<ExitCode, StartError> {
         print_to(out, &format!("kvstore {VERSION}\n"));
         return Ok(ExitCode::SUCCESS);
     }
-    let (mut settings, mut warnings) = load_settings(&args)?;
-    warnings.extend(config::paths::check_data_dir(&settings).map_err(invalid_setting)?);
+    config::exit_code::requested()?;
+    let (mut settings, mut warnings) = load_settings(&args).map_err(StartError::caused_by_settings)?;
+    warnings.extend(config::paths::check_data_dir(&settings).map_err(|bad| invalid_setting(bad).caused_by_settings())?);
     warnings.extend(backups::start::prepare(&mut settings)?);
     server::serve::run_node(&settings, &warnings)
 }

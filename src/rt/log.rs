@@ -12,6 +12,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the writer thread and its file live here")]
 
+pub(crate) mod journald;
 pub(crate) mod rotating;
 pub(crate) mod throttle;
 
@@ -144,8 +145,8 @@ impl LineReceiver {
 }
 
 impl LogSink {
-    /// Queues complete lines, each ended by `
-    /// `. Never blocks: if the queue is full, the text is dropped and counted.
+    /// Queues complete lines, each with its line feed. Never blocks: if the queue is full, the text is dropped and
+    /// counted.
     pub fn send(&self, echo: Echo, text: String) {
         if self.lines.try_send(Some((echo, text))).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -172,7 +173,7 @@ fn show(echo: Echo, text: &str) {
             let mut stdout = io::stdout().lock();
             stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
         }
-        Echo::Stderr => io::stderr().write_all(text.as_bytes()),
+        Echo::Stderr => io::stderr().write_all(journald::for_stderr(text).as_bytes()),
         Echo::FileOnly => Ok(()),
     };
     written.unwrap_or_default();

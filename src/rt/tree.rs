@@ -127,6 +127,12 @@ pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
     })
 }
 
+/// Returns the user and group that own `dir`, if this process runs as root and the owner is another user.
+pub(crate) fn other_owner_if_root(dir: &Path) -> Option<(u32, u32)> {
+    let found = fs::metadata(dir).ok()?;
+    if is_root() && found.uid() != 0 { Some((found.uid(), found.gid())) } else { None }
+}
+
 #[expect(unsafe_code, reason = "geteuid has no safe wrapper")]
 fn is_root() -> bool {
     // SAFETY: the call has no arguments.

@@ -29,6 +29,7 @@ mod real_clients;
 mod reshard;
 mod resource_limits;
 mod salvage;
+mod service;
 mod settings;
 mod size;
 mod start;

@@ -207,7 +207,7 @@ fn perform(action: Action, options: Options) -> Result<u8, StartError> {
 
 fn warn(quiet: bool, text: &str) {
     if !quiet {
-        print_to(&mut std::io::stderr(), &format!("warning: {}\n", super::server::log::escape(text)));
+        crate::rt::log::journald::write_stderr(&format!("warning: {}\n", super::server::log::escape(text)));
     }
 }
 

@@ -289,7 +289,7 @@ impl NodeReport {
         }
         let full = self.count("shards_full").unwrap_or(0);
         if full > 0 {
-            let why = "the disk is full or fails";
+            let why = "the disk is full or fails, or is read-only";
             problems.push(format!("{why}: shards that accept only deletions, or no writes: {full}"));
         } else if self.count("shards_low").unwrap_or(0) > 0 {
             let why = "the disk is nearly full: puts will soon be refused";

@@ -6,6 +6,7 @@ pub mod cluster;
 pub(super) mod cpus;
 mod env;
 pub mod env_file;
+pub(in crate::cli) mod exit_code;
 mod hostnames;
 mod join;
 pub(super) mod load;

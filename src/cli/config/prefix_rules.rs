@@ -34,12 +34,16 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
         let history = Windows::uniform(settings.history);
         return Ok(history.is_on().then(|| PrefixRules::new(&BTreeMap::new()).with_history(history)));
     };
-    let rules = match blocking_fs::read_small(Path::new(path)) {
-        Ok(Some(bytes)) => parse(&bytes, settings.history).map_err(|(line, why)| format!("{path}:{line} {why}")),
-        Ok(None) => Err(format!("{path} does not exist")),
-        Err(error) => Err(format!("{path} cannot be used: {error}")),
+    let failed = |why: String| StartError::new(format!("PREFIX_RULES_FILE: {why}"), HINT);
+    let bytes = match blocking_fs::read_small(Path::new(path)) {
+        Ok(Some(bytes)) => bytes,
+        Ok(None) => return Err(failed(format!("{path} does not exist"))),
+        Err(error) => return Err(failed(format!("{path} cannot be used: {error}"))),
     };
-    rules.map(Some).map_err(|why| StartError::new(format!("PREFIX_RULES_FILE: {why}"), HINT))
+    match parse(&bytes, settings.history) {
+        Ok(rules) => Ok(Some(rules)),
+        Err((line, why)) => Err(failed(format!("{path}:{line} {why}")).caused_by_settings()),
+    }
 }
 
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.

@@ -338,7 +338,7 @@ fn check_shard_count(dir: &Path, identity: NodeIdentity, requested: Option<(u16,
             format!(
                 "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely, and kvstore reshard changes the number of shards"
             ),
-        )),
+        ).caused_by_settings()),
         _ => Ok(()),
     }
 }
@@ -357,7 +357,7 @@ pub(in crate::cli) fn check_separator(
             ),
             "leave it out, or replace the directory if it has no data yet; the separator decides where keys are stored, \
              so only export and import can change it",
-        )),
+        ).caused_by_settings()),
         _ => Ok(()),
     }
 }

@@ -37,7 +37,7 @@ use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
 use crate::rt::threaded::wall_ms;
-use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve};
+use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve, tree};
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
 
 pub use crate::compat::settings::serve;
@@ -65,7 +65,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let dir = Path::new(&settings.dir);
     let has_voted = identity::has_voted(dir);
-    let mut setup = cluster::validate_member(settings, has_voted)?;
+    let mut setup = cluster::validate_member(settings, has_voted).map_err(StartError::caused_by_settings)?;
     let reloader = Reloader::new(settings, setup.cluster.as_mut())?;
     linux::prepare_process();
     if settings.io_backend == Some(Backend::IoUring) {
@@ -126,11 +126,12 @@ fn plan_cores(settings: &Settings, member: usize) -> Result<cpus::CpuPlan, Start
     // A directory that cannot be read is reported when it is opened.
     let node_files = identity::inspect(Path::new(&settings.dir)).ok();
     let shards = node_files.and_then(|files| files.identity).map(|identity| identity.shards);
-    cpus::plan(settings, machine, member, shards)
+    cpus::plan(settings, machine, member, shards).map_err(StartError::caused_by_settings)
 }
 
 fn plan_memory(settings: &Settings, cores: usize, shards: u16) -> Result<memory::MemoryPlan, StartError> {
-    let plan = memory::plan_memory(settings, &linux::memory(), cores, shards)?;
+    let plan =
+        memory::plan_memory(settings, &linux::memory(), cores, shards).map_err(StartError::caused_by_settings)?;
     Ok(plan.below_high(settings, linux::memory_high()))
 }
 
@@ -151,6 +152,13 @@ fn environment_warnings(dir: &Path, descriptors: u64) -> Vec<String> {
     if blocking_fs::is_open_to_all(dir) {
         warnings.push(format!(
             "every user of this machine can read the data in {0}, whatever tokens are set: chmod o-rwx {0}",
+            dir.display()
+        ));
+    }
+    if let Some((user, group)) = tree::other_owner_if_root(dir) {
+        warnings.push(format!(
+            "this node runs as root in {0}, whose owner cannot open the files that root creates; before the owner \
+             serves it again, stop this node and run: chown -R {user}:{group} {0}",
             dir.display()
         ));
     }
@@ -246,7 +254,8 @@ fn open_identity(settings: &Settings, cores: usize, log: &Log) -> Result<identit
         return Err(StartError::new(
             format!("{source}: KEY_GROUP_SEPARATOR is only a comment or white space"),
             "put it in quotes, or leave it empty: a new directory keeps its separator for good",
-        ));
+        )
+        .caused_by_settings());
     }
     // Release 0.10.0 took such a separator for a comment, and created directories without it.
     if let Some((requested, Source::Environment)) = separator

@@ -369,6 +369,9 @@ impl Shards {
     /// The failure for a full disk. It includes the free space if this core's own shard is the one that rejects puts.
     pub(crate) fn disk_full_failure(&self, shard: u16) -> Failure {
         let full = self.local(shard).filter(|store| store.refuses_puts());
+        if full.is_some_and(|store| store.is_disk_read_only()) {
+            return Failure::Full(FreeSpace::ReadOnly);
+        }
         let space = full.and_then(|store| store.disk_space());
         Failure::Full(space.map_or(FreeSpace::Unknown, |space| match space.free_inodes {
             0 => FreeSpace::NoInodes,

@@ -284,6 +284,8 @@ pub(crate) enum FreeSpace {
     Bytes(u64),
     /// There are free bytes, but no file can be created.
     NoInodes,
+    /// The file system takes no writes, however much of it is free.
+    ReadOnly,
     /// The free space is not known, for example because the disk is another member's.
     Unknown,
 }

@@ -149,7 +149,7 @@ impl StartError {
             }
             Self::Address { .. } => "use an address of this machine",
             Self::PortPrivileged { .. } => {
-                "ports below 1024 need CAP_NET_BIND_SERVICE (AmbientCapabilities= of systemd, setcap); or choose a -port of 1024 or higher"
+                "ports below 1024 need CAP_NET_BIND_SERVICE (setcap; under systemd, in AmbientCapabilities= and CapabilityBoundingSet=, with PrivateUsers=no); or choose a -port of 1024 or higher"
             }
             Self::DirLocked { holder: Some(_), .. } => "stop that process or choose another -dir",
             Self::DirLocked { holder: None, .. } => {
@@ -174,7 +174,9 @@ pub fn remedy(kind: io::ErrorKind) -> &'static str {
             "make room on its file system (df -h, df -i, quota), raise ulimit -f if it is set, or choose another -dir"
         }
         Kind::PermissionDenied => "make it readable and writable for this user (chown, chmod), or choose another -dir",
-        Kind::ReadOnlyFilesystem => "mount it writable, or choose another -dir",
+        Kind::ReadOnlyFilesystem => {
+            "mount it writable (under systemd, create it and list it in ReadWritePaths=), or choose another -dir"
+        }
         Kind::NotADirectory | Kind::NotFound => "check its path, or choose another -dir",
         Kind::FileTooLarge => "ulimit -f unlimited | LimitFSIZE=infinity (systemd)",
         Kind::OutOfMemory => "give the process more memory: the machine's, the container's, ulimit -v and ulimit -l",

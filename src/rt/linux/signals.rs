@@ -3,12 +3,13 @@
 //! A process often gets two signals at once: timeout(1) signals its child and then its group, and a terminal signals a
 //! group whose shell forwards the signal. Signals that arrive close together therefore count as one request.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
+use crate::rt::log::journald;
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
 
@@ -79,7 +80,6 @@ fn is_hangup_ignored() -> bool {
 }
 
 fn force_exit(exit_message: &str) -> ! {
-    // A terminal that is gone must not prevent the exit.
-    io::stderr().write_all(exit_message.as_bytes()).unwrap_or_default();
+    journald::write_stderr(exit_message);
     std::process::exit(INTERRUPTED)
 }

@@ -29,6 +29,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::base::limits::WATCHDOG_TIMEOUT;
+use crate::rt::log::journald;
 
 /// How often a busy core is pinged. The wake-up costs it no system call.
 const BUSY_PING_INTERVAL: Duration = Duration::from_millis(20);
@@ -203,7 +204,6 @@ pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
 }
 
 /// Aborts the process because a core is unresponsive. All acknowledged writes are in the WAL.
-#[expect(clippy::print_stderr, reason = "the process aborts, so the log writer would not print this")]
 #[expect(clippy::disallowed_methods, reason = "the one thread that must not wait")]
 fn abort_process(core: usize, thread: i32) -> ! {
     // The message may never get out: if the reader of our standard error has stopped, the write blocks.
@@ -214,12 +214,13 @@ fn abort_process(core: usize, thread: i32) -> ! {
     if spawned.is_err() {
         std::process::abort();
     }
-    eprintln!(
+    // The log writer would not get to print this before the abort.
+    journald::write_stderr(&format!(
         "error: core {core} has not answered for {} ms{}; the node stops\n\
-         hint: start it again, everything answered OK is on disk; please report the line above",
+         hint: start it again, everything answered OK is on disk; please report the line above\n",
         WATCHDOG_TIMEOUT.as_millis(),
         describe_thread(thread)
-    );
+    ));
     std::process::abort()
 }
 

@@ -68,6 +68,11 @@ impl Store {
         Ok(())
     }
 
+    /// Returns true if the shard rejects writes because its file system is read-only.
+    pub(crate) fn is_disk_read_only(&self) -> bool {
+        self.admission.is_disk_read_only.get()
+    }
+
     async fn retry_until_writable(self: &Rc<Self>, mut resume: Resume) {
         loop {
             self.rt.sleep(RETRY_INTERVAL).await;
@@ -100,6 +105,8 @@ impl Store {
             }
             result => result,
         };
+        let error_kind = result.as_ref().err().and_then(|error| error.io);
+        self.admission.is_disk_read_only.set(error_kind == Some(io::ErrorKind::ReadOnlyFilesystem));
         result?;
         // What cannot be removed now is released with the next flush.
         self.wal.release(self.manifest.flushed_seq()).await.ok();

@@ -52,6 +52,8 @@ pub(crate) struct Admission {
     logged_space_state: Cell<DiskSpace>,
     /// The number of bytes that the running compaction has yet to write.
     pub(in crate::store) compaction_pending_bytes: Cell<u64>,
+    /// Whether the last attempt to make the shard writable found a read-only file system.
+    pub(in crate::store) is_disk_read_only: Cell<bool>,
     throttle: Cell<Throttle>,
     /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
     last_space_check: Cell<(Instant, u64)>,
@@ -75,6 +77,7 @@ impl Admission {
             space_state: Cell::default(),
             logged_space_state: Cell::default(),
             compaction_pending_bytes: Cell::default(),
+            is_disk_read_only: Cell::default(),
             throttle: Cell::default(),
             last_space_check: Cell::default(),
         }

@@ -254,15 +254,7 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
             "timeout",
             format!("{answered} of the {needed} replicas needed answered in time").into(),
         ),
-        Failure::Full(free_space) => (
-            Status::InsufficientStorage,
-            "disk_full",
-            format!(
-                "{}; reads and deletions go on, nothing was done; delete something or make room, and writes work again",
-                describe_free_space(free_space)
-            )
-            .into(),
-        ),
+        Failure::Full(free_space) => (Status::InsufficientStorage, "disk_full", describe_full_disk(free_space)),
         Failure::NoHistory { since_ms } => past_errors::not_covered(since_ms),
         Failure::FutureVersion => past_errors::future_version(None),
         Failure::RecordUnreachable(members) => (
@@ -286,15 +278,23 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
     }
 }
 
-fn describe_free_space(free_space: FreeSpace) -> Cow<'static, str> {
-    match free_space {
+fn describe_full_disk(free_space: FreeSpace) -> Cow<'static, str> {
+    let cause = match free_space {
+        FreeSpace::ReadOnly => {
+            return "the data directory is on a read-only file system; reads go on, nothing was done; mount it \
+                    writable, or under systemd list it in ReadWritePaths="
+                .into();
+        }
         FreeSpace::Bytes(bytes) => {
             format!("the disk has no room for writes: the {} MiB that are left are kept for deletions", bytes >> 20)
-                .into()
         }
         FreeSpace::NoInodes => "the file system has room, but no inodes for new files (df -i)".into(),
-        FreeSpace::Unknown => "the disk is full: what is left is kept for deletions".into(),
-    }
+        FreeSpace::Unknown => "the disk is full, or else read-only, as the replica's log tells".into(),
+    };
+    format!(
+        "{cause}; reads and deletions go on, nothing was done; delete something or make room, and writes work again"
+    )
+    .into()
 }
 
 /// Returns the status, code and message for a failure whose message has no variable part.

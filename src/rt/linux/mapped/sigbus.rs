@@ -7,7 +7,6 @@
 
 #![expect(unsafe_code, reason = "signal handlers have no safe wrapper")]
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Once;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
@@ -29,12 +28,12 @@ impl SigbusGuard {
         static INSTALL: Once = Once::new();
         INSTALL.call_once(install);
         let others = LIVE_MAPS.fetch_add(1, Ordering::SeqCst) > 0;
-        let mut text = b"error: the disk failed to read a page of ".to_vec();
-        text.extend_from_slice(path.as_os_str().as_bytes());
+        let mut text = format!("error: the disk failed to read a page of {}", path.display());
         if others {
-            text.extend_from_slice(b" (or of another log read at the same time)");
+            text.push_str(" (or of another log read at the same time)");
         }
-        text.extend_from_slice(b"\nhint: check the kernel log and the disk; nothing was changed\n");
+        text.push_str("\nhint: check the kernel log and the disk; nothing was changed\n");
+        let text = crate::rt::log::journald::for_stderr(&text).into_owned().into_bytes();
         // The previous message is leaked, because the handler may be reading it. Each log segment is mapped only once
         // per start.
         MESSAGE.store(Box::into_raw(Box::new(text)), Ordering::SeqCst);
