@@ -29,6 +29,11 @@ put 755 usr/bin/kvstore <"$program"
 strip --remove-section=.comment "$root/usr/bin/kvstore"
 put 600 etc/kvstore/kvstore.env <"$deploy/systemd/kvstore.env"
 sed 's|/usr/local/bin/|/usr/bin/|' "$deploy/systemd/kvstore.service" | put 644 usr/lib/systemd/system/kvstore.service
+# A new node has no tokens, so its backups must work without the file of one.
+sed 's/^CLIENT_TOKEN_FILE=/#&/' "$deploy/systemd/backup.env" | put 600 etc/kvstore/backup.env
+for unit in kvstore-backup.service kvstore-backup.timer; do
+    put 644 usr/lib/systemd/system/$unit <"$deploy/systemd/$unit"
+done
 put 644 usr/lib/sysusers.d/kvstore.conf <"$deploy/systemd/kvstore.sysusers.conf"
 put 644 usr/lib/tmpfiles.d/kvstore.conf <"$deploy/systemd/kvstore.tmpfiles.conf"
 if (cd "$deploy" && cargo --version) >/dev/null 2>&1; then
@@ -47,10 +52,10 @@ END
 "$program" completion bash | put 644 usr/share/bash-completion/completions/kvstore
 "$program" completion zsh | put 644 usr/share/zsh/vendor-completions/_kvstore
 "$program" completion fish | put 644 usr/share/fish/vendor_completions.d/kvstore.fish
-for script in postinst prerm; do
+for script in postinst prerm postrm; do
     put 755 DEBIAN/$script <"$deploy/debian/$script"
 done
-echo /etc/kvstore/kvstore.env | put 644 DEBIAN/conffiles
+printf '/etc/kvstore/%s\n' backup.env kvstore.env | put 644 DEBIAN/conffiles
 (cd "$root" && find usr -type f | sort | xargs md5sum) | put 644 DEBIAN/md5sums
 
 # dpkg-shlibdeps runs only beside a debian/control. It prints nothing for a static program.
