@@ -2,13 +2,23 @@ name: CI
 on: [push, pull_request]
 permissions:
   contents: read
+env:
+  # A new compiler brings new lints and other instruction counts, so it is raised by a commit.
+  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   ci:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the compatibility tests build the released commits
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - name: Cache the programs of old releases
+        uses: actions/cache@v4
+        with:
+          path: ~/.cache/kvstore-ci
+          key: releases-ubuntu-24.04-${{ hashFiles('.ci/run') }}
+          restore-keys: releases-ubuntu-24.04-
       # As root, the script can install packages, and the tests can create namespaces.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" .ci/run

@@ -1,0 +1,26 @@
+#!/bin/sh
+# deploy/release.sh FOLDER [TAG]: builds the files of a release for this machine's architecture: an archive with the
+# static program, and the Debian package. It refuses a TAG, such as v0.11.0, that is not the version in Cargo.toml.
+set -eu
+out=$(realpath -m "${1:?usage: deploy/release.sh FOLDER [TAG]}")
+cd "$(dirname "$0")/.."
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+if [ "${2:-v$version}" != "v$version" ]; then
+    echo "error: the tag is $2, but Cargo.toml has version $version" >&2
+    exit 1
+fi
+name=kvstore-$version-$(uname -m)-linux
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+program=$(deploy/static.sh)
+install -D --strip "$program" "$work/$name/kvstore"
+KVSTORE_BIN=$work/$name/kvstore .ci/smoke >&2
+deploy/debian/notices.sh "$work/$name"
+# The static program also contains the C library.
+cp /usr/share/doc/libc6/copyright "$work/$name/copyright.glibc"
+cp /usr/share/common-licenses/LGPL-2.1 "$work/$name/"
+mkdir -p "$out"
+tar -C "$work" --owner=0 --group=0 -czf "$out/$name.tar.gz" "$name"
+echo "$out/$name.tar.gz"
+deploy/debian/build.sh "$out"
