@@ -256,7 +256,7 @@ async fn serve(
         broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };
-    if rt.core() == 0 && gathered.open == 0 && !coordinator.has_other_replicas() {
+    if rt.core() == 0 && gathered.open == 0 && !coordinator.replicas().has_others() {
         return Err(event_loop::start::no_open_shard_error(&coordinator.shards));
     }
     if rt.core() == 0 {

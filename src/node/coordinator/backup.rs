@@ -13,7 +13,7 @@ impl Coordinator {
 
     /// Aborts the pending transactions, and then sends `reply` or the failure.
     pub(super) fn abort_for_backup(&mut self, reply_to: ReplyTo, reply: BackupReply) {
-        self.abort_pending_transactions(Box::new(move |coordinator, aborted| {
+        self.transactions.abort_pending(&self.shards, move |coordinator, aborted| {
             let text = |why| format!("pending transactions cannot be aborted, because {why}");
             let result = match aborted {
                 Ok(()) => Ok(reply),
@@ -21,6 +21,6 @@ impl Coordinator {
                 Err(_) => Err(BackupError::Failed(text("too few replicas of their records serve"))),
             };
             coordinator.reply(reply_to, Reply::Backup(Box::new(result)));
-        }));
+        });
     }
 }

@@ -67,7 +67,7 @@ impl Coordinator {
         let found = if is_stale(version, after) { Err(Failure::Stale) } else { Ok(entry) };
         match found {
             // The only replica is a majority.
-            Ok(row) if !self.has_other_replicas() => self.answer_majority_read(client, key, row),
+            Ok(row) if !self.replicas().has_others() => self.answer_majority_read(client, key, row),
             found => self.reply(client, Reply::Got(found)),
         }
     }

@@ -9,7 +9,7 @@
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
-//! - `multi_read` orders and paces the reads of a multi-get.
+//! - `waiting_reads` limits the reads that wait, and paces those of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order.
 //! - `past` reads keys as they were at an earlier time, and keeps the history of the local shards complete.
 //! - `backup` does what backups need of transactions.
@@ -34,7 +34,6 @@ mod cas;
 mod context;
 pub(super) mod expiry;
 mod local_read;
-mod multi_read;
 pub(super) mod outcome;
 pub(super) mod past;
 mod quorum_query;
@@ -47,6 +46,7 @@ mod split;
 mod steps;
 pub(super) mod timers;
 pub(super) mod transaction;
+mod waiting_reads;
 mod waits;
 mod write;
 
@@ -67,6 +67,7 @@ use self::scan::{ScanContext, Scans};
 use self::split::SplitWrite;
 use self::steps::SpareSteps;
 use self::transaction::Transactions;
+use self::waiting_reads::WaitingReads;
 use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
@@ -102,8 +103,7 @@ pub(crate) struct Coordinator {
     cas: Cas,
     transactions: Transactions,
     past: Past,
-    /// The number of client reads that wait for the disk, another core or other replicas.
-    pending_reads: usize,
+    pub waiting_reads: WaitingReads,
     scans: Scans,
     watches: Watches,
     /// Chooses the replicas from which scans and watches read.
@@ -175,7 +175,7 @@ impl Coordinator {
             queries: QuorumQueries::new(),
             cas: Cas::new(),
             past: Past::new(),
-            pending_reads: 0,
+            waiting_reads: WaitingReads::default(),
             scans: Scans::new(),
             watches: Watches::new(),
             planner: SourcePlanner::default(),
@@ -285,7 +285,7 @@ impl Coordinator {
         for answer in core.answers {
             match answer {
                 Answer::Reply(reply_to, reply) => self.reply(reply_to, reply),
-                Answer::HoldTransactions(until) => self.hold_transactions(until),
+                Answer::HoldTransactions(until) => self.transactions.hold_until(until),
                 Answer::AbortTransactions(reply_to, reply) => self.abort_for_backup(reply_to, reply),
                 Answer::Status(request_id, purpose, status) => {
                     self.outcomes.push((request_id, Outcome::Status(purpose, status)));
@@ -310,11 +310,6 @@ impl Coordinator {
     #[inline]
     fn context(&mut self) -> RequestContext<'_> {
         RequestContext::new(&mut self.shards, &mut self.cluster)
-    }
-
-    /// True if other members also store this node's keys.
-    pub(crate) fn has_other_replicas(&self) -> bool {
-        self.replicas().replication_factor() > 1
     }
 
     /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.

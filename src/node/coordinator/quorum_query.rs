@@ -290,6 +290,7 @@ impl Coordinator {
         let (alive, needed) = replies.tracker.complete_count();
         let failure = replies.refusal.unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, replies.tracker.is_enough() == Some(true)) {
+            // A majority of the old replicas may have missed a write that the new ones have acknowledged.
             (QueryPurpose::Write(request), true) if replies.placement.number != self.replicas().epoch() => {
                 self.coordinate_write(request)
             }
@@ -297,6 +298,7 @@ impl Coordinator {
                 let version = self.shards.next_version_above(replies.version);
                 self.start_replication(request, version, Purpose::Plain, self.replicas().me());
             }
+            // The replica may only be waiting to hear from this node. No row has been sent, so a repetition is safe.
             (QueryPurpose::Write(request), false)
                 if replies.tracker.any_is_bootstrapping() && self.replicas().has_just_started() =>
             {

@@ -18,7 +18,7 @@ use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
+use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::time::Instant;
@@ -166,11 +166,6 @@ impl ReadRequest {
 }
 
 impl Coordinator {
-    /// Fails if too many reads are pending, because each may return a value of the maximum length.
-    fn check_pending_reads(&self) -> Result<(), Failure> {
-        if self.pending_reads < READS_WAITING_MAX { Ok(()) } else { Err(Failure::Busy) }
-    }
-
     /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
     /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
     pub(crate) fn get<R>(
@@ -190,6 +185,7 @@ impl Coordinator {
         };
         let is_local_only = self.cluster.is_none() || self.can_read_locally(hash, options);
         let shards = &mut self.shards;
+        // The closure answers the read, or else returns the length of a value that has to wait.
         let got = is_local_only.then(|| {
             store.get(key, hash.whole_key(), |entry| {
                 let version = entry.map(|entry| entry.version);
@@ -214,10 +210,9 @@ impl Coordinator {
             Some(Err(error)) => Some(Err(error)),
             None => None,
         };
-        if let Err(failure) = self.check_pending_reads() {
+        if let Err(failure) = self.waiting_reads.admit() {
             return Some(Err(failure));
         }
-        self.pending_reads += 1;
         match got {
             Some(Ok(bytes)) => {
                 let read = LocalRead { client, key: key.into(), hash, after: options.after };
@@ -242,14 +237,12 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
         if self.cluster.is_some() && self.shards.owns(shard) {
-            self.check_pending_reads()?;
-            self.pending_reads += 1;
+            self.waiting_reads.admit()?;
             self.start_read(client, key, hash, ReadRequest::of_client(options));
             return Ok(());
         }
         let core = self.shards.remote_owner(shard)?;
-        self.check_pending_reads()?;
-        self.pending_reads += 1;
+        self.waiting_reads.admit()?;
         let core_request = CoreRequest::Get { key: key.into(), hash, needed: options.needed, after: options.after };
         self.shards.send_request(core, client, core_request);
         Ok(())
@@ -428,6 +421,7 @@ impl Coordinator {
         while let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) {
             let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             let action = steps.next(|event, out| pending.apply(core.replicas(), event, out));
+            // A round may be about to replace the rows that the read has seen, so they cannot answer the client.
             if let Some(by) = pending.preempted_by
                 && !pending.is_answered
             {
@@ -443,6 +437,7 @@ impl Coordinator {
                 read::Action::Full(node) => pending.read_from_peer(core, node, ticket, RequestKind::FullRow),
                 read::Action::Digest(node) => pending.read_from_peer(core, node, ticket, RequestKind::Digest),
                 read::Action::Repair(node) => pending.send_repair(core, node, ticket),
+                // The replica may only be waiting to hear from this node, so the client is spared the failure.
                 read::Action::Answer(read::Outcome::Unavailable { .. })
                     if pending.saw_bootstrapping && core.replicas().has_just_started() =>
                 {
@@ -468,6 +463,7 @@ impl Coordinator {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
+        debug_assert!(!pending.is_answered, "a read is answered once");
         pending.is_answered = true;
         let mut found = client_result(outcome, &mut pending.state_machine);
         if pending.local_unreadable && !matches!(found, Ok(Some(_))) {

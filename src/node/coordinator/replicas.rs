@@ -12,6 +12,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::membership::Membership;
+use crate::node::shards::Shards;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::{Failure, PromiseCheck};
 use crate::wire::protocol::Message;
@@ -29,6 +30,11 @@ impl Replicas<'_> {
     /// The replication factor N.
     pub(super) fn replication_factor(self) -> u16 {
         self.members.map_or(1, Membership::replication_factor)
+    }
+
+    /// True if other members also store this node's keys.
+    pub(crate) fn has_others(self) -> bool {
+        self.replication_factor() > 1
     }
 
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
@@ -87,6 +93,17 @@ impl Replicas<'_> {
         let slice = hash.slice();
         let signature = self.members.map(|members| members.placement.replica_signature(slice));
         signature.unwrap_or_default()
+    }
+
+    /// Returns the indexes of `keys` in an order in which the keys with the same shard and replicas are neighbours.
+    /// Their reads then travel together, because a loop iteration sends its messages for a core or a link at once.
+    pub(crate) fn read_order(self, shards: &Shards, keys: &[Vec<u8>]) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..keys.len()).collect();
+        order.sort_by_cached_key(|at| {
+            let hash = shards.partitioner().hash(&keys[*at]);
+            (hash.shard(shards.owners.shards()), self.signature(hash))
+        });
+        order
     }
 
     /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.

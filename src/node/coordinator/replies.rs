@@ -194,7 +194,7 @@ impl Coordinator {
     fn reply_to_client(&mut self, request_id: RequestId, reply: Reply) {
         let outcome = match reply {
             Reply::Got(found) => {
-                self.pending_reads -= 1;
+                self.waiting_reads.release();
                 found.map_or_else(Outcome::Failed, Outcome::Found)
             }
             Reply::Json(json) => Outcome::Json(json),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::context::Timer;
+use super::context::{RequestContext, Timer};
 use super::{Coordinator, Pending};
 use crate::base::time::Instant;
 use crate::cluster::{read, write};
@@ -72,7 +72,7 @@ impl Coordinator {
         let (watches, mut core) = self.watches();
         watches.poll(&mut core, now);
         self.shards.poll_subscribers(now);
-        self.poll_transactions(now);
+        self.transactions.poll(&RequestContext::new(&mut self.shards, &mut self.cluster), now);
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.hedges, now)) {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),

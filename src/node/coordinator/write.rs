@@ -231,6 +231,7 @@ impl Coordinator {
     /// Coordinates a write on the core that owns its shard: assigns the version, if necessary after a quorum query, and
     /// starts the write. The reply to its client carries the version.
     pub(super) fn coordinate_write(&mut self, request: WriteRequest) {
+        debug_assert!(self.shards.owns(request.shard), "only the core that owns a shard assigns its versions");
         let WriteRequest { client, needed, .. } = request;
         if self.cluster.is_none() {
             if self.cas.must_hold_write(request.keys()) {
@@ -362,6 +363,7 @@ impl Coordinator {
         };
         let WriteRequest { client, shard, .. } = pending.request;
         let outcome = match outcome {
+            // A replica that had promised a higher ballot has stored the row, but that round may not have seen it.
             write::Outcome::Stored { .. }
                 if !pending.preempted.is_empty() && !pending.state_machine.has_majority_without(&pending.preempted) =>
             {
@@ -375,6 +377,7 @@ impl Coordinator {
             }
             _ => client_result(outcome, pending.version, &pending.state_machine),
         };
+        // The proposal is now chosen, so it may reach the other replicas at any later time.
         if let Some(nodes) = pending.deferred_hints.take_if(|_| outcome.is_ok()) {
             let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster);
             for node in nodes {

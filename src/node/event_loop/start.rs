@@ -124,7 +124,7 @@ pub(in crate::node) async fn open_shards(
 ) -> Result<Started, NodeError> {
     let mut started = Started::default();
     let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
-    let has_other_replicas = coordinator.has_other_replicas();
+    let has_other_replicas = coordinator.replicas().has_others();
     let is_relisted = coordinator.cluster.as_ref().is_some_and(|cluster| cluster.members.is_relisted);
     let shards = &mut coordinator.shards;
     for (shard_options, opening) in openings {

@@ -85,7 +85,7 @@ impl Responder {
                 scan(context, request_id, query, level, row_format, tenant)
             }
             DataOp::MultiGet { keys, level, row_format } => {
-                let order = context.coordinator.read_order(&keys);
+                let order = context.coordinator.replicas().read_order(&context.coordinator.shards, &keys);
                 let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
@@ -177,7 +177,7 @@ impl Responder {
             Ok(needed) => ReadOptions::any_version(needed),
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
-        let slots_max = self.pipeline.len() + context.coordinator.wave_reads_max();
+        let slots_max = self.pipeline.len() + context.coordinator.waiting_reads.wave_max();
         while self.pipeline.len() < slots_max
             && let Some(at) = mget.unread.pop()
         {

@@ -1,4 +1,4 @@
-//! Pure. `/mget`, the multi-get. The keys are read in waves (`coordinator::multi_read`), and the response is written
+//! Pure. `/mget`, the multi-get. The keys are read in waves, and the response is written
 //! when the last read has finished.
 
 use crate::base::consistency::ConsistencyLevel;

@@ -104,6 +104,7 @@ impl PastRead {
                 context.encoder.found_at(context.out, options, entry, at.wall_ms());
             }
             DataOp::MultiGet { keys, level, row_format } => {
+                debug_assert!(keys.is_sorted_by(|key, next| key < next), "decoding sorts the keys, and drops repeats");
                 let mut mget = MultiGet::new(std::mem::take(keys), Vec::new(), *level, *row_format);
                 for (index, row) in rows.into_iter().enumerate() {
                     mget.record(index, Outcome::Found(row));

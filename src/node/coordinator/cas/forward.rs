@@ -97,6 +97,7 @@ impl Cas {
         }
         let reply = match response {
             PeerResponse::Got(row) => Reply::Got(Ok(row)),
+            // A read has no effect, so it goes to the next replica whatever has become of it.
             _ if cas.proposal.command.is_read() => {
                 return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
             }
@@ -117,6 +118,7 @@ impl Cas {
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
                 return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
             }
+            // The proposer may have applied the write, and another one would apply it again.
             _ => Reply::Written(Err(Failure::Undecided)),
         };
         self.answer(reply_to, reply)

@@ -109,6 +109,7 @@ impl Cas {
             proposer: Proposer::new(core.cluster.is_some()),
             has_timer: false,
         });
+        debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");
         self.by_key.insert(round.key.clone(), round.ticket);
         if let Command::Step(TransactionStep::Lock { .. }, _) = cas.proposal.command
             && let Some(id) = core.shards.intent_in_memory(&round.key, round.hash)

@@ -18,6 +18,7 @@ use super::Coordinator;
 use super::outcome::{Outcome, PastFailure, PastRows};
 use super::transaction::registers::Registers;
 use crate::base::history::read_time::ReadTime;
+use crate::base::history::windows::Windows;
 use crate::base::limits::PAST_READS_PER_CORE_MAX;
 use crate::cluster::quorum::Required;
 use crate::node::shared::mailbox::RequestId;
@@ -59,7 +60,7 @@ impl Coordinator {
     ) -> Result<(), PastFailure> {
         let now_ms = self.shards.now_ms();
         let fixed = time.fixed(now_ms);
-        let (limiting_key, window_ms) = self.shortest_window(&query)?;
+        let (limiting_key, window_ms) = query.shortest_window(&self.shards.shared.history_windows())?;
         let since_ms = now_ms.saturating_sub(window_ms);
         let lists_changes = matches!(query, PastQuery::Changes { .. });
         if self.past.reads >= PAST_READS_PER_CORE_MAX {
@@ -88,12 +89,13 @@ impl Coordinator {
         });
         Ok(())
     }
+}
 
+impl PastQuery {
     /// Returns a key of the query that has its shortest window, and that window in milliseconds.
-    fn shortest_window(&self, query: &PastQuery) -> Result<(Vec<u8>, u64), PastFailure> {
-        let windows = self.shards.shared.history_windows();
+    fn shortest_window(&self, windows: &Windows) -> Result<(Vec<u8>, u64), PastFailure> {
         let by_window = |(_, ms): &(&[u8], u64)| *ms;
-        let shortest = match query {
+        let shortest = match self {
             PastQuery::Keys(keys) => keys.iter().map(|key| (&key[..], windows.ms.of_key(key))).min_by_key(by_window),
             PastQuery::Changes { key, .. } => Some((&key[..], windows.ms.of_key(key))),
             PastQuery::Range([from, to]) => {

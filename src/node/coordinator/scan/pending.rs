@@ -77,6 +77,7 @@ impl PendingScan {
         self.update_memory(bytes);
         let writes = (self.body.len() < bytes_max || self.merge.is_limited()) && self.progress != ScanProgress::Done;
         let more = if writes { self.merge.write_bytes_max(bytes_max) } else { 0 };
+        // A scan that is alone always proceeds, or else a row above the limit could never be read.
         let is_only_scan = bytes.get() == self.accounted_bytes;
         let grows = self.accounted_bytes + more > before;
         if grows && !is_only_scan && bytes.get() + more > core.shards.memory.scan_bytes_max() {
@@ -95,6 +96,7 @@ impl PendingScan {
             let resolved = self.replicas.resolve_dispute(core, &mut self.merge);
             self.fail_on_error(core, resolved);
         }
+        // Only a transaction's record can tell the value under an intent, so the merge waits for a read of that key.
         if let Some(key) = self.merge.locked_key().filter(|_| self.progress == ScanProgress::Locked) {
             self.progress = ScanProgress::Blocked;
             let (key, at, needed) = (key.to_vec(), self.merge.at(), self.replicas.needed);
@@ -208,6 +210,7 @@ impl PendingScan {
         if self.progress == ScanProgress::Done {
             return ScanChunk::Last { rows: &self.body, next: self.merge.next_key() };
         }
+        debug_assert!(!self.merge.is_limited(), "a scan with a limit is returned in one piece");
         self.taken = true;
         self.is_streaming = true;
         ScanChunk::Part(&self.body)

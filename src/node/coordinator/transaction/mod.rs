@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use self::record_pool::{RecordPool, RecordSlot};
-use self::recovery::{Finisher, SWEEP_INTERVAL};
+use self::recovery::Finisher;
 use self::registers::Registers;
 use self::retries::Transaction;
 use super::context::RequestContext;
@@ -40,9 +40,6 @@ use crate::base::time::Instant;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
-
-/// What the coordinator does with the result of work on transactions.
-pub(crate) type Done = Box<dyn FnOnce(&mut Coordinator, Result<(), Failure>)>;
 
 /// The transactions of one core.
 pub(super) struct Transactions {
@@ -69,6 +66,11 @@ impl Transactions {
 
     pub(super) fn is_busy(&self) -> bool {
         self.tasks > 0
+    }
+
+    /// Holds this core's commits and releases of records until the given time, for a backup. `None` ends the hold.
+    pub(super) fn hold_until(&self, until: Option<Instant>) {
+        self.registers.held_until.set(until);
     }
 
     /// True while a backup holds commits back.
@@ -167,20 +169,6 @@ impl Coordinator {
             count += 1;
         }
         count
-    }
-
-    /// Looks for idle records, if that is due.
-    #[inline]
-    pub(super) fn poll_transactions(&mut self, now: Instant) {
-        if now >= self.transactions.sweep_at {
-            self.transactions.sweep_at = now + SWEEP_INTERVAL;
-            self.sweep_records();
-        }
-    }
-
-    /// Holds this core's commits and releases of records until the given time, for a backup. `None` ends the hold.
-    pub(crate) fn hold_transactions(&mut self, until: Option<Instant>) {
-        self.transactions.registers.held_until.set(until);
     }
 
     /// Answers a plain majority read with `row`. If that has an intent, the key's proposer answers instead, once the

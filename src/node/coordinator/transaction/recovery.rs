@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Done;
+use super::Transactions;
 use super::intents::{Intents, Sizes};
 use super::registers::Registers;
 use crate::base::bugs;
@@ -19,11 +19,13 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
 use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::Failure;
 
 /// The interval at which a core lists the records in its shards.
-pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of records that one core finishes at a time. The others wait for the next sweep.
 const FINISHING_MAX: usize = 512;
 
@@ -60,40 +62,54 @@ impl Finisher {
     }
 }
 
-impl Coordinator {
+impl Transactions {
+    /// Looks for idle records, if that is due.
+    #[inline]
+    pub(in crate::node::coordinator) fn poll(&mut self, core: &RequestContext<'_>, now: Instant) {
+        if now >= self.sweep_at {
+            self.sweep_at = now + SWEEP_INTERVAL;
+            self.sweep_records(core);
+        }
+    }
+
     /// Lists the local records, and finishes the idle ones.
-    pub(super) fn sweep_records(&mut self) {
-        if self.transactions.wake_at(&self.shards).is_none()
-            || self.transactions.finisher.is_sweeping
-            || self.shards.rt.stop().is_raised()
-            || !self.replicas().may_propose()
+    fn sweep_records(&mut self, core: &RequestContext<'_>) {
+        if self.wake_at(core.shards).is_none()
+            || self.finisher.is_sweeping
+            || core.shards.rt.stop().is_raised()
+            || !core.replicas().may_propose()
         {
             return;
         }
-        self.transactions.finisher.is_sweeping = true;
-        let listing = self.local_records();
+        self.finisher.is_sweeping = true;
+        let listing = local_records(core.shards);
         // The other replicas finish the records of a shard that cannot be read.
-        self.transactions.spawn(async move |_| listing.await.0, Coordinator::finish_idle_records);
+        self.spawn(
+            async move |_| listing.await.0,
+            |coordinator, records| {
+                let core = RequestContext::new(&mut coordinator.shards, &mut coordinator.cluster);
+                coordinator.transactions.finish_idle_records(&core, records);
+            },
+        );
     }
 
-    fn finish_idle_records(&mut self, mut records: LocalRecords) {
-        if let Some(members) = self.replicas().members {
+    fn finish_idle_records(&mut self, core: &RequestContext<'_>, mut records: LocalRecords) {
+        if let Some(members) = core.replicas().members {
             // A former replica keeps its rows after a restore or a change of `-peers`, and no release reaches it.
-            let partitioner = self.shards.partitioner();
+            let partitioner = core.shards.partitioner();
             records.retain(|(key, _)| members.placement.is_replica(partitioner.hash(key).slice(), members.config.me));
         }
-        let now = self.now();
-        let transactions = &mut self.transactions;
-        self.shards.counters.set(Metric::TransactionRecords, records.len() as u64);
-        transactions.finisher.is_sweeping = false;
-        let idle_max = transactions.registers.timeout + SWEEP_INTERVAL / 2;
-        for (key, version) in transactions.finisher.take_idle(records, now, idle_max) {
+        let now = core.now();
+        core.shards.counters.set(Metric::TransactionRecords, records.len() as u64);
+        self.finisher.is_sweeping = false;
+        let idle_max = self.registers.timeout + SWEEP_INTERVAL / 2;
+        for (key, version) in self.finisher.take_idle(records, now, idle_max) {
             let work = async move |registers: &Registers| {
                 // After a failure, a later sweep finds the record again.
                 finish(registers, &key, version).await.ok();
                 key
             };
-            transactions.spawn(work, |coordinator, key| {
+            self.spawn(work, |coordinator, key| {
                 coordinator.transactions.finisher.finishing.remove(&key);
             });
         }
@@ -101,28 +117,32 @@ impl Coordinator {
 
     /// Aborts every pending transaction of whose record this core has a row, so that a commit which is under way
     /// cannot take effect during a backup.
-    pub(crate) fn abort_pending_transactions(&mut self, done: Done) {
-        let listing = self.local_records();
+    pub(in crate::node::coordinator) fn abort_pending(
+        &mut self,
+        shards: &Shards,
+        done: impl FnOnce(&mut Coordinator, Result<(), Failure>) + 'static,
+    ) {
+        let listing = local_records(shards);
         let work = async move |registers: &Registers| {
             let (records, is_complete) = listing.await;
             is_complete?;
             registers.retry(async || abort_pending(registers, &records).await).await
         };
-        self.transactions.spawn(work, done);
+        self.spawn(work, done);
     }
+}
 
-    /// Returns the records of the shards that can be read, and the failure of any other.
-    fn local_records(&self) -> impl Future<Output = (LocalRecords, Result<(), Failure>)> + use<> {
-        let shards = self.shards.owners.shards_of(self.shards.rt.core());
-        let listings: Vec<_> = shards.filter_map(|shard| self.shards.record_keys(shard)).collect();
-        async move {
-            let mut records = Vec::new();
-            let mut result = Ok(());
-            for listing in listings {
-                result = result.and(listing.await.map(|found| records.extend(found)));
-            }
-            (records, result)
+/// Returns the records of the shards that can be read, and the failure of any other.
+fn local_records(shards: &Shards) -> impl Future<Output = (LocalRecords, Result<(), Failure>)> + use<> {
+    let own = shards.owners.shards_of(shards.rt.core());
+    let listings: Vec<_> = own.filter_map(|shard| shards.record_keys(shard)).collect();
+    async move {
+        let mut records = Vec::new();
+        let mut result = Ok(());
+        for listing in listings {
+            result = result.and(listing.await.map(|found| records.extend(found)));
         }
+        (records, result)
     }
 }
 
