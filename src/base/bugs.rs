@@ -175,6 +175,8 @@ pub(crate) enum Bug {
     PastByStoredVersion,
     /// A row that loses on arrival is left out of history.
     LateRowNotKept,
+    /// A replica stores only the newest version of each key in a batch of hints.
+    OlderHintsDropped,
     /// A read of the past ignores intents.
     PastIgnoresIntents,
     /// A read of the past ignores a commit whose ballot is later than its time.

@@ -74,6 +74,9 @@ pub(crate) const TRANSACTION_RECORD_BYTES_MAX: usize =
 pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
 /// The maximum number of transactions in progress on one core. Further ones get 503.
 pub(crate) const TRANSACTIONS_PER_CORE_MAX: usize = 2048;
+/// The further transactions that a core admits, for tokens with fewer than [`RESERVED_TRANSACTIONS_PER_TOKEN`].
+pub(crate) const RESERVED_TRANSACTIONS_PER_CORE: usize = 256;
+pub(crate) const RESERVED_TRANSACTIONS_PER_TOKEN: usize = 32;
 /// The maximum number of keys that one transaction reads, locks or applies at a time.
 pub(crate) const TRANSACTION_KEYS_IN_FLIGHT_MAX: usize = 32;
 /// The maximum total length of the stored values that one transaction locks, validates or replaces at a time.
@@ -289,6 +292,9 @@ pub(crate) const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
 pub(crate) const READ_AHEAD_MS_MAX: u64 = 5_000;
 /// The maximum number of reads of the past that one core coordinates at a time.
 pub(crate) const PAST_READS_PER_CORE_MAX: usize = 1024;
+/// The further reads of the past that a core admits, for tokens with fewer than [`RESERVED_PAST_READS_PER_TOKEN`].
+pub(crate) const RESERVED_PAST_READS_PER_CORE: usize = 256;
+pub(crate) const RESERVED_PAST_READS_PER_TOKEN: usize = 32;
 /// The windows that history may have. A read of `now` is a second old when it begins, and must end within its window.
 pub(crate) const HISTORY_WINDOWS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(3650 * 24 * 3600);

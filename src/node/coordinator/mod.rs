@@ -10,7 +10,7 @@
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `waiting_reads` limits the reads that wait, and paces those of a multi-get.
-//! - `scan` merges the rows of shards and replicas in key order.
+//! - `scan` merges the rows of shards and replicas in key order. `readers` says which replicas it asks.
 //! - `past` reads keys as they were at an earlier time, and keeps the history of the local shards complete.
 //! - `backup` does what backups need of transactions.
 //! - `timers` handles deadlines and hedged requests.
@@ -38,6 +38,7 @@ pub(super) mod outcome;
 pub(super) mod past;
 mod quorum_query;
 pub(super) mod read;
+pub(super) mod readers;
 mod replicas;
 mod replies;
 pub(super) mod scan;

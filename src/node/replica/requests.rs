@@ -14,7 +14,6 @@ use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::cluster::majority;
-use crate::node::shards::keep_newest_per_key;
 use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
 use crate::node::shared::mesh::{
     CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, ShardFilter,
@@ -52,8 +51,7 @@ impl LinkContext<'_> {
                 row.entry.version = self.shards.next_version();
             }
         }
-        keep_newest_per_key(&mut rows);
-        let sent = self.shards.apply_all(&rows, promise_check, reply_to);
+        let sent = self.shards.apply_all(rows, promise_check, reply_to);
         sent.map_err(RefusalReason::from)
     }
 

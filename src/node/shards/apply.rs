@@ -1,6 +1,7 @@
 //! Stores rows that already have their versions: replicated writes, repairs and hints.
 
 use super::{OnCommit, PendingOp, Shards};
+use crate::base::bugs::{self, Bug};
 use crate::base::record::{OwnedRow, Row};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, VersionBound};
@@ -15,22 +16,28 @@ pub(super) struct Gather {
 }
 
 impl Shards {
-    /// Makes rows durable, with one record for each shard. The rows must be grouped by shard. After `Ok`, the outcome
-    /// is delivered later as a reply.
+    /// Makes rows durable, with one record for each shard. After `Ok`, the outcome is delivered later as a reply.
+    ///
+    /// Hints may have several versions of a key. All are stored, oldest first, because history needs each of them.
     pub(crate) fn apply_all(
         &mut self,
-        rows: &[(u16, Row<'_>)],
+        mut rows: Vec<(u16, Row<'_>)>,
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
-        if let [(shard, row)] = rows {
+        if let [(shard, row)] = &rows[..] {
             return self.apply(*shard, std::slice::from_ref(row), promise_check, reply_to);
+        }
+        rows.sort_by_key(|(shard, row)| (*shard, row.key, row.entry.version));
+        if bugs::is_active(Bug::OlderHintsDropped) {
+            rows.reverse();
+            rows.dedup_by_key(|(_, row)| row.key);
         }
         let parts = rows.chunk_by(|a, b| a.0 == b.0);
         let count = parts.clone().count();
         if count <= 1 {
             return match rows.first() {
-                Some((shard, _)) => self.apply(*shard, &without_shards(rows), promise_check, reply_to),
+                Some((shard, _)) => self.apply(*shard, &without_shards(&rows), promise_check, reply_to),
                 None => {
                     self.mailbox.push((reply_to, Reply::Applied(Ok(()))));
                     Ok(())
@@ -105,13 +112,6 @@ impl Shards {
             _ => None,
         }
     }
-}
-
-/// Sorts rows by shard and key, and keeps only the newest row of each key, because a record may hold each key only
-/// once.
-pub(crate) fn keep_newest_per_key(rows: &mut Vec<(u16, Row<'_>)>) {
-    rows.sort_by(|a, b| (a.0, a.1.key).cmp(&(b.0, b.1.key)).then(b.1.entry.order(&a.1.entry)));
-    rows.dedup_by(|later, first| later.1.key == first.1.key);
 }
 
 fn without_shards<'a>(rows: &[(u16, Row<'a>)]) -> Vec<Row<'a>> {

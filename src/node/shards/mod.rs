@@ -55,7 +55,6 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{Store, WriteRejected};
 
-pub(crate) use self::apply::keep_newest_per_key;
 pub(crate) use self::barrier::Barrier;
 
 /// Gives one core access to every shard of the node.

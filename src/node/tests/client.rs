@@ -32,6 +32,8 @@ pub(super) struct Client {
     pub(super) cursor: Option<String>,
     /// The `X-KV-At` header of the last response.
     pub(super) at: Option<String>,
+    /// The `X-KV-Skipped` header of the last response.
+    pub(super) skipped: Option<String>,
 }
 
 impl Client {
@@ -49,6 +51,7 @@ impl Client {
             version: None,
             cursor: None,
             at: None,
+            skipped: None,
         }
     }
 
@@ -151,6 +154,7 @@ impl Client {
                     self.version = field("X-KV-Version");
                     self.cursor = field("X-KV-Cursor");
                     self.at = field("X-KV-At");
+                    self.skipped = field("X-KV-Skipped");
                     self.input.drain(..consumed);
                     return text;
                 }

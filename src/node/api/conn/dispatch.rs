@@ -32,6 +32,7 @@ use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::expiry::Expiry;
 use crate::node::coordinator::outcome::{Denied, Outcome};
 use crate::node::coordinator::read::ReadOptions;
+use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::cluster_view::Connectivity;
@@ -254,7 +255,8 @@ fn scan(
     let waits_for_intents =
         needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
     let isolation = Isolation::of_present(waits_for_intents);
-    Ok(State::Scan(ScanResponse::start(context, (request_id.token, tenant), (query, row_format), needed, isolation)?))
+    let client = (request_id.token, tenant);
+    Ok(State::Scan(ScanResponse::start(context, client, (query, row_format), Readers::fewest(needed), isolation)?))
 }
 
 /// Starts a batch of writes.

@@ -7,7 +7,7 @@ use crate::base::history::read_time::show_read_time;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
-use crate::cluster::quorum::Required;
+use crate::http::client::put_query_value;
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{DataOp, PastRequest};
@@ -16,6 +16,7 @@ use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
 use crate::node::coordinator::outcome::{Outcome, PastFailure, PastRows};
 use crate::node::coordinator::past::PastQuery;
+use crate::node::coordinator::readers::{Readers, SkipReason};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::rt::net::Token;
@@ -23,7 +24,7 @@ use crate::rt::net::Token;
 pub(crate) struct PastRead {
     connection: Token,
     request: PastRequest,
-    needed: Required,
+    readers: Readers,
     pub result: Option<Result<PastRows, PastFailure>>,
     pub scan: Option<ScanResponse>,
     /// The time of the read, from when it is known until the head of the response has been written.
@@ -51,8 +52,9 @@ impl PastRead {
         if let PastQuery::Keys(keys) = &query {
             context.encoder.counters.add(Metric::Reads, keys.len() as u64);
         }
-        context.coordinator.read_past(request_id, query, request.time, needed)?;
-        Ok(PastRead { connection: request_id.token, request, needed, result: None, scan: None, unsent_time: None })
+        context.coordinator.read_past(request_id, request.tenant, query, request.time, needed)?;
+        let readers = if request.is_thorough { Readers::thorough(needed) } else { Readers::fewest(needed) };
+        Ok(PastRead { connection: request_id.token, request, readers, result: None, scan: None, unsent_time: None })
     }
 
     /// Appends what is ready of the response. It must be called only for the first request in a pipeline.
@@ -79,7 +81,11 @@ impl PastRead {
         }
         let progress = self.scan.as_mut().map(|scan| scan.write_ready(context, options, bytes_max));
         if let Some(at) = self.unsent_time.take_if(|_| context.out.len() > response_start) {
-            insert_time_field(context.out, response_start, at);
+            insert_field(context.out, response_start, "X-KV-At", &show_read_time(at));
+            // A thorough scan has a limit, so it has ended before its head is written.
+            if let Some(skipped) = list_skipped(context, &self.readers) {
+                insert_field(context.out, response_start, "X-KV-Skipped", &skipped);
+            }
         }
         progress.unwrap_or(StreamProgress::Done)
     }
@@ -115,7 +121,8 @@ impl PastRead {
                 let bounds = [from.take(), to.take()];
                 let query = (scan_query(bounds, *rows_max, *row_format, *reverse, delimiter.take()), *row_format);
                 let client = (self.connection, *tenant);
-                self.scan = Some(ScanResponse::start(context, client, query, self.needed, Isolation::Snapshot(at))?);
+                let readers = self.readers.clone();
+                self.scan = Some(ScanResponse::start(context, client, query, readers, Isolation::Snapshot(at))?);
             }
             _ => unreachable!("only these reads take a time"),
         }
@@ -123,11 +130,28 @@ impl PastRead {
     }
 }
 
-/// Adds `X-KV-At` after the status line of a response, so that the encoders of ordinary reads need not know it.
-fn insert_time_field(out: &mut Vec<u8>, response_start: usize, at: Version) {
+/// Lists the replicas that a thorough scan has done without, if there are any.
+fn list_skipped(context: &Context<'_>, readers: &Readers) -> Option<String> {
+    let members = &context.coordinator.cluster.as_ref()?.members.peers.member_table;
+    let mut list = String::new();
+    for (node, reason) in readers.skipped() {
+        if !list.is_empty() {
+            list.push_str(", ");
+        }
+        put_query_value(&mut list, members.name(node).as_bytes());
+        list.push_str(match reason {
+            SkipReason::Unavailable => "=unavailable",
+            SkipReason::NoHistory => "=no_history",
+        });
+    }
+    if list.is_empty() { None } else { Some(list) }
+}
+
+/// Adds a field after the status line of a response, so that the encoders of ordinary reads need not know it.
+fn insert_field(out: &mut Vec<u8>, response_start: usize, name: &str, value: &str) {
     let status_line = out[response_start..].split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
     let position = response_start + status_line.len();
-    out.splice(position..position, format!("X-KV-At: {}\r\n", show_read_time(at)).into_bytes());
+    out.splice(position..position, format!("{name}: {value}\r\n").into_bytes());
 }
 
 /// Writes a page of `/history`, as a JSON array or as NDJSON.

@@ -25,6 +25,7 @@ use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::outcome::{Denied, Outcome};
+use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::{RowWriter, ScanQuery};
 use crate::node::shared::counters::Metric;
@@ -202,7 +203,14 @@ impl PrefixDeletion {
         };
         let (scans, mut core) = coordinator.scans();
         let isolation = Isolation::of_present(needed.is_majority());
-        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed, isolation)?)
+        Ok(scans.start(
+            &mut core,
+            self.request_id.token,
+            self.request.tenant,
+            query,
+            Readers::fewest(needed),
+            isolation,
+        )?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

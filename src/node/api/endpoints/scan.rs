@@ -9,7 +9,6 @@ use super::scan_cursor;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
-use crate::cluster::quorum::Required;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
 use crate::http::server::response::{ContentType, Stream};
@@ -19,6 +18,7 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::outcome::PastFailure;
+use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
@@ -82,13 +82,13 @@ impl ScanResponse {
         context: &mut Context<'_>,
         (connection, tenant): (Token, Tenant),
         (query, format): (ScanQuery, RowFormat),
-        needed: Required,
+        readers: Readers,
         isolation: Isolation,
     ) -> Result<ScanResponse, Failure> {
         context.encoder.counters.count(Metric::Scans);
         let direction = query.direction;
         let (scans, mut core) = context.coordinator.scans();
-        let ticket = scans.start(&mut core, connection, tenant, query, needed, isolation)?;
+        let ticket = scans.start(&mut core, connection, tenant, query, readers, isolation)?;
         Ok(ScanResponse { at: isolation.at(), ..ScanResponse::new(ticket, format, direction) })
     }
 

@@ -28,6 +28,7 @@ use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Metric, WriteKind};
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
+use crate::node::shared::quota::Tenant;
 
 const DONE: Outcome = Outcome::Written(WriteKind::Transaction, None);
 /// The most bytes of a holder's id or user that an audit line shows.
@@ -58,7 +59,7 @@ impl StateChange {
         request_id: RequestId,
         request: StateRequest,
     ) -> Result<StateChange, ApiError> {
-        let transaction = start(context, request_id, reads(&request))?;
+        let transaction = start(context, request_id, request.tenant, reads(&request))?;
         Ok(StateChange { request, request_id, attempts: 1, transaction })
     }
 
@@ -116,7 +117,7 @@ impl StateChange {
             Outcome::Transaction(Err(_)) => return answer(Outcome::Failed(Failure::Contended)),
             failed => return answer(failed),
         };
-        self.transaction = start(context, self.request_id, items)?;
+        self.transaction = start(context, self.request_id, self.request.tenant, items)?;
         Ok(StreamProgress::Waiting)
     }
 }
@@ -124,10 +125,11 @@ impl StateChange {
 fn start(
     context: &mut Context<'_>,
     request_id: RequestId,
+    tenant: Tenant,
     items: Vec<TransactionItem<'_>>,
 ) -> Result<PendingTransaction, ApiError> {
     let level = ConsistencyLevel::Quorum;
-    PendingTransaction::start(context, request_id, TransactionRequest { items, level }, false)
+    PendingTransaction::start(context, request_id, TransactionRequest { items, level, tenant }, false)
 }
 
 /// Returns an item without a condition that writes `content`, or else reads.

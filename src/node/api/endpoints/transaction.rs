@@ -46,7 +46,7 @@ impl PendingTransaction {
         context.encoder.counters.count(Metric::Transactions);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
-        coordinator.start_transaction(request_id, items, needed, lists_rejections);
+        coordinator.start_transaction(request_id, request.tenant, items, needed, lists_rejections);
         let writes_since = writes.then_some(context.now);
         Ok(PendingTransaction { keys, writes_since, outcome: None })
     }

@@ -168,9 +168,9 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
         DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),
         DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
         DecodedHead::MultiGet(level, format, time) => {
-            Ok(multi_row_query::mget_body(request.body, (level, format))?.at(time))
+            Ok(past_query::read_at(request, multi_row_query::mget_body(request.body, (level, format))?, time))
         }
-        DecodedHead::Transaction(level) => transaction::decode_body(request.body, level),
+        DecodedHead::Transaction(level) => transaction::decode_body(request, level),
         DecodedHead::TerraformState(head) => tfstate::decode_body(request, *head),
         DecodedHead::Reconfigure => {
             let request = serde_json::from_str(&text::decode(request.body).text);

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::body::parse_keys;
 use super::op::{DataOp, Op};
+use super::past_query::{read_at, thorough_scan};
 use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
 use super::write_options::merge_levels;
 use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
@@ -22,8 +23,8 @@ use crate::node::coordinator::scan::merge::listing::Delimiter;
 /// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
 /// pages have not covered.
 pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [start, end, prefix, limit, consistency, replicas, format, keys, count, reverse, cursor, delimiter, sizes, at] =
-        parameters(request, &SCAN_PARAMS)?;
+    let [start, end, prefix, limit, consistency, replicas, options @ ..] = parameters(request, &SCAN_PARAMS)?;
+    let [format, keys, count, reverse, cursor, delimiter, sizes, at, thorough] = options;
     let delimiter = parse_delimiter(delimiter.as_deref(), prefix.as_deref())?;
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
     let (mut from, mut to) = (present(start), present(end));
@@ -68,7 +69,8 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         delimiter,
         tenant: tenant_of(request.authorization),
     };
-    Ok(scan.at(time))
+    let is_thorough = parse_switch(thorough).map_err(|_| ApiError::BadParameter("thorough is true or false"))?;
+    if is_thorough { thorough_scan(request, scan, time) } else { Ok(read_at(request, scan, time)) }
 }
 
 fn parse_time(at: Option<Cow<'_, [u8]>>) -> Result<Option<ReadTime>, ApiError> {
@@ -124,7 +126,8 @@ pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
         1..=MGET_KEYS_MAX => {
             let level = level(consistency, replicas)?;
-            Ok(DataOp::MultiGet { keys, level, row_format: row_format(format, false)? }.at(parse_time(at)?))
+            let read = DataOp::MultiGet { keys, level, row_format: row_format(format, false)? };
+            Ok(read_at(request, read, parse_time(at)?))
         }
         _ => Err(ApiError::TooManyKeys),
     }

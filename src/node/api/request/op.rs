@@ -121,6 +121,9 @@ pub(crate) struct PastRequest {
     pub time: ReadTime,
     /// Set if the request lists the changes of the key up to that time.
     pub changes: Option<ChangesPage>,
+    /// True if a scan reads every replica that can answer.
+    pub is_thorough: bool,
+    pub tenant: Tenant,
 }
 
 /// The options of a page of `/history`.
@@ -146,6 +149,7 @@ pub(crate) struct KeyWrite<'a> {
 pub(crate) struct TransactionRequest<'a> {
     pub items: Vec<TransactionItem<'a>>,
     pub level: ConsistencyLevel,
+    pub tenant: Tenant,
 }
 
 /// One decoded item of a transaction.
@@ -169,7 +173,7 @@ impl TransactionRequest<'_> {
             write: item.write.map(|(content, effect)| (content.into_owned(), effect)),
             options: item.options,
         });
-        TransactionRequest { items: items.collect(), level: self.level }
+        TransactionRequest { items: items.collect(), level: self.level, tenant: self.tenant }
     }
 }
 
@@ -182,6 +186,7 @@ pub(crate) struct StateRequest {
     /// The id of the lock that the client holds or wants.
     pub id: Option<Vec<u8>>,
     pub action: StateAction,
+    pub tenant: Tenant,
 }
 
 /// A key that may hold the lock of a Terraform state.
@@ -292,16 +297,8 @@ impl<'a> Op<'a> {
     }
 }
 
-impl<'a> DataOp<'a> {
-    /// Turns a read into one of the past, if it has a time.
-    pub(super) fn at(self, time: Option<ReadTime>) -> Op<'a> {
-        Op::Data(match time {
-            Some(time) => DataOp::Past(Box::new(PastRequest { read: self.into_owned(), time, changes: None })),
-            None => self,
-        })
-    }
-
-    fn into_owned(self) -> DataOp<'static> {
+impl DataOp<'_> {
+    pub(super) fn into_owned(self) -> DataOp<'static> {
         let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
         match self {
             Self::Get { key, level, after, tags } => DataOp::Get { key: own(key), level, after, tags },

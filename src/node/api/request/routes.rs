@@ -113,7 +113,7 @@ pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
 pub(super) const DELETE_PARAMS: [&str; 8] = ["key", "consistency", "w", "if", "prefix", "limit", "cursor", "start"];
 pub(super) const MGET_PARAMS: [&str; 5] = ["key", "format", "consistency", "r", "at"];
 pub(super) const MGET_POST_PARAMS: [&str; 4] = ["format", "consistency", "r", "at"];
-pub(super) const SCAN_PARAMS: [&str; 14] = [
+pub(super) const SCAN_PARAMS: [&str; 15] = [
     "start",
     "end",
     "prefix",
@@ -128,6 +128,7 @@ pub(super) const SCAN_PARAMS: [&str; 14] = [
     "delimiter",
     "sizes",
     "at",
+    "thorough",
 ];
 pub(super) const HISTORY_PARAMS: [&str; 6] = ["key", "limit", "cursor", "format", "consistency", "r"];
 pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];

@@ -13,6 +13,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, TFSTATE_LOCK_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::query;
 use crate::http::server::request::{Method, Request};
+use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
 
@@ -117,7 +118,8 @@ pub(super) fn decode_body<'a>(request: &Request<'a>, head: StateHead) -> Result<
         // The lock at the other address may belong to a run on another state, which has not been saved yet.
         locks.truncate(1);
     }
-    Ok(Op::Data(DataOp::TerraformState(Box::new(StateRequest { key, locks, id, action }))))
+    let tenant = tenant_of(request.authorization);
+    Ok(Op::Data(DataOp::TerraformState(Box::new(StateRequest { key, locks, id, action, tenant }))))
 }
 
 /// Returns the locks that concern a request to the address `key`.

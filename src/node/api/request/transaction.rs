@@ -6,6 +6,7 @@ use super::{body, level, parameters, routes};
 use crate::base::consistency::ConsistencyLevel;
 use crate::http::fields;
 use crate::http::server::request::Request;
+use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::response::error::ApiError;
 
 const NO_IDEMPOTENCY: &str = "a transaction takes no Idempotency-Key; to make a retry safe, let it create a receipt \
@@ -25,8 +26,8 @@ pub(super) fn decode_head(request: &Request<'_>) -> Result<ConsistencyLevel, Api
     level(consistency, replicas)
 }
 
-pub(super) fn decode_body(body: &[u8], in_query: ConsistencyLevel) -> Result<Op<'_>, ApiError> {
-    let (items, in_body) = body::parse_transaction(body)?;
+pub(super) fn decode_body<'a>(request: &Request<'a>, in_query: ConsistencyLevel) -> Result<Op<'a>, ApiError> {
+    let (items, in_body) = body::parse_transaction(request.body)?;
     let level = merge_levels(in_query, in_body)?;
-    Ok(Op::Data(DataOp::Transaction(TransactionRequest { items, level })))
+    Ok(Op::Data(DataOp::Transaction(TransactionRequest { items, level, tenant: tenant_of(request.authorization) })))
 }

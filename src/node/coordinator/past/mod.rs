@@ -19,10 +19,12 @@ use super::outcome::{Outcome, PastFailure, PastRows};
 use super::transaction::registers::Registers;
 use crate::base::history::read_time::ReadTime;
 use crate::base::history::windows::Windows;
-use crate::base::limits::PAST_READS_PER_CORE_MAX;
+use crate::base::limits::{PAST_READS_PER_CORE_MAX, RESERVED_PAST_READS_PER_CORE, RESERVED_PAST_READS_PER_TOKEN};
 use crate::cluster::quorum::Required;
+use crate::node::coordinator::readers::Readers;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
+use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 
 /// What a client wants to know of the past.
 pub(crate) enum PastQuery {
@@ -38,14 +40,19 @@ pub(crate) enum PastQuery {
 
 /// One core's state for history.
 pub(super) struct Past {
-    /// The number of running reads.
-    pub reads: usize,
+    /// The running reads.
+    quota: Quota,
     pub upkeep: Upkeep,
 }
 
 impl Past {
     pub(super) fn new() -> Past {
-        Past { reads: 0, upkeep: Upkeep::default() }
+        let quota = Quota::new(QuotaLimits {
+            shared: PAST_READS_PER_CORE_MAX,
+            reserved: RESERVED_PAST_READS_PER_CORE,
+            per_tenant: RESERVED_PAST_READS_PER_TOKEN,
+        });
+        Past { quota, upkeep: Upkeep::default() }
     }
 }
 
@@ -54,6 +61,7 @@ impl Coordinator {
     pub(crate) fn read_past(
         &mut self,
         request_id: RequestId,
+        tenant: Tenant,
         query: PastQuery,
         time: ReadTime,
         needed: Required,
@@ -63,14 +71,14 @@ impl Coordinator {
         let (limiting_key, window_ms) = query.shortest_window(&self.shards.shared.history_windows())?;
         let since_ms = now_ms.saturating_sub(window_ms);
         let lists_changes = matches!(query, PastQuery::Changes { .. });
-        if self.past.reads >= PAST_READS_PER_CORE_MAX {
+        if !self.past.quota.admits(tenant) {
             return Err(Failure::Busy.into());
         }
-        self.past.reads += 1;
+        self.past.quota.acquire(tenant);
         let clocks = time::Clocks { now_ms, is_standalone: self.cluster.is_none() };
         let read = async move |registers: &Registers| {
             let at = clocks.choose(registers, fixed).await?;
-            let reader = PastReader { registers, needed };
+            let reader = PastReader { registers, readers: Readers::fewest(needed) };
             if !lists_changes {
                 if at.wall_ms() < since_ms {
                     return Err(reader.refusal_before(&limiting_key, since_ms).await.into());
@@ -84,7 +92,7 @@ impl Coordinator {
             }
         };
         self.transactions.spawn(read, move |coordinator, result| {
-            coordinator.past.reads -= 1;
+            coordinator.past.quota.release(tenant);
             coordinator.outcomes.push((request_id, Outcome::Past(Box::new(result))));
         });
         Ok(())

@@ -15,6 +15,7 @@ use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::outcome::{PastFailure, PastRows};
+use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::transaction::registers::{RETRY_PAUSE, Registers};
 use crate::node::shared::mesh::Failure;
 
@@ -23,7 +24,7 @@ const WAVE_KEYS: usize = 16;
 
 pub(in crate::node::coordinator) struct PastReader<'a> {
     pub registers: &'a Registers,
-    pub needed: Required,
+    pub readers: Readers,
 }
 
 impl PastReader<'_> {
@@ -61,7 +62,8 @@ impl PastReader<'_> {
             let row = match self.state(key, time, Selection::LastChange).await {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
-                Err(Failure::NoHistory { .. }) if reads > 0 || !is_first_page => break,
+                // History that begins later ends the list. Replicas that keep none would leave it incomplete.
+                Err(Failure::NoHistory { since_ms }) if since_ms != NEVER && (reads > 0 || !is_first_page) => break,
                 Err(failure) => return Err(PastFailure::of_key(failure, key)),
             };
             // The page ends only once a further row is known. Rows that are not listed cost reads too, so those have a
@@ -113,13 +115,13 @@ impl PastReader<'_> {
         }
         // The row holds the value from before its transaction. Only the record says whether and when that committed.
         let id = entry.intent().expect("an undecided row that has begun has an intent");
-        let outcome = Box::pin(self.outcome(id, at)).await?;
+        let outcome = Box::pin(self.outcome(id, key, at)).await?;
         let outcome = outcome.filter(|record| record.version <= at || !bugs::is_active(Bug::RecordReadAtTime));
         let Some(record) = Record::of(id, outcome.as_ref()).filter(|record| record.state == RecordState::Committed)
         else {
             return Ok(row);
         };
-        // A replica of the record whose rules give this key no history has left it out.
+        // The rules of every replica of the record give this key no history.
         let lock = record.locks.iter().find(|lock| lock.key == key).ok_or(Failure::NoHistory { since_ms: NEVER })?;
         match lock.new_row {
             Some(new_row) if new_row.visible_version() <= at => Ok(Some(new_row.to_owned())),
@@ -128,8 +130,8 @@ impl PastReader<'_> {
         }
     }
 
-    /// Decides a transaction if it is still pending, and returns the last row of its record.
-    async fn outcome(&self, id: TransactionId, at: Version) -> Result<Option<OwnedEntry>, Failure> {
+    /// Decides a transaction if it is still pending, and returns the last row of its record, which has locked a key.
+    async fn outcome(&self, id: TransactionId, locked: &[u8], at: Version) -> Result<Option<OwnedEntry>, Failure> {
         let registers = self.registers;
         let key = record_key(id.record);
         let state_of = |row: Option<&OwnedEntry>| Record::of(id, row).map(|record| record.state);
@@ -152,24 +154,50 @@ impl PastReader<'_> {
                 Some(RecordState::Pending) if !bugs::is_active(Bug::PendingRecordUndecided) => {}
                 Some(_) => return Ok(row),
                 // The record has been released or reused, so its last row is in history.
-                None => return self.rows(&key, view).await.map(highest),
+                None => return self.released_record(id, locked, view).await,
             }
             registers.rt.sleep(RETRY_PAUSE).await;
         }
     }
 
+    /// Returns the last row of a record from history. Each replica keeps it without the keys that have no history by
+    /// its own rules, so copies of one row differ. If it has committed, this looks for a copy that has `locked`.
+    async fn released_record(
+        &self,
+        id: TransactionId,
+        locked: &[u8],
+        view: PastView,
+    ) -> Result<Option<OwnedEntry>, Failure> {
+        let key = record_key(id.record);
+        // `None` stands for a row that has not committed.
+        let has_lock = |row: &OwnedEntry| {
+            let record = Record::of(id, Some(row)).filter(|record| record.state == RecordState::Committed)?;
+            Some(record.locks.iter().any(|lock| lock.key == locked))
+        };
+        // The outcome is on a majority, so even a thorough read needs no more.
+        let majority = PastReader { registers: self.registers, readers: Readers::fewest(self.readers.needed) };
+        let last = majority.rows(&key, view).await?.into_iter().max_by_key(|row| (row.version, has_lock(row)));
+        if last.as_ref().and_then(has_lock) != Some(false) {
+            return Ok(last);
+        }
+        let all = PastReader { registers: self.registers, readers: Readers::thorough(self.readers.needed) };
+        let mut copies = all.rows(&key, view).await?;
+        copies.retain(|row| has_lock(row) == Some(true));
+        Ok(highest(copies).or(last))
+    }
+
     /// Returns the rows of enough replicas. If one of them fails, the others are asked again together with another.
     async fn rows(&self, key: &[u8], view: PastView) -> Result<Vec<OwnedEntry>, Failure> {
-        let needed = self.needed;
         let mut excluded = Vec::new();
         let mut failures = Vec::new();
         let mut answered = BTreeSet::new();
         loop {
             let range =
                 ScanRange { from: Some(key.into()), to: Some(key.into()), past: Some(view), ..ScanRange::default() };
+            let readers = self.readers.clone();
             let failed_before = excluded.clone();
             let asked =
-                self.registers.call(move |coordinator| coordinator.request_rows(&range, needed, &failed_before));
+                self.registers.call(move |coordinator| coordinator.request_rows(&range, &readers, &failed_before));
             let responses = asked.await.map_err(|unavailable| self.cause(&failures, answered.len(), unavailable))?;
             let failure_count = failures.len();
             let mut rows = Vec::new();
@@ -180,6 +208,7 @@ impl PastReader<'_> {
                         rows.extend(row);
                     }
                     Err(failure) => {
+                        self.readers.skip(node, failure);
                         excluded.push(node);
                         failures.push(failure);
                     }
@@ -200,9 +229,14 @@ impl PastReader<'_> {
         };
         let mut times: Vec<u64> = failures.iter().filter_map(since_of).collect();
         times.sort_unstable();
-        if let Required::Global(acks) = self.needed
+        if let Required::Global(acks) = self.readers.needed
             && times.len() > usize::from(acks.of - acks.count)
         {
+            // A minority that keeps no history does not decide since when the others have it.
+            let keeping = times.partition_point(|since_ms| *since_ms < NEVER);
+            if times.len() - keeping <= usize::from(acks.of - acks.count) {
+                times.truncate(keeping);
+            }
             let lacking = usize::from(acks.count).saturating_sub(answered).clamp(1, times.len());
             return Failure::NoHistory { since_ms: times[lacking - 1] };
         }

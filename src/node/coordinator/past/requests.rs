@@ -6,8 +6,8 @@ use crate::base::record::OwnedEntry;
 use crate::base::scan::ScanRange;
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::cluster::quorum::Required;
 use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::readers::Readers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::ReplyTo;
@@ -57,7 +57,7 @@ impl Coordinator {
     pub(super) fn request_rows(
         &mut self,
         range: &ScanRange,
-        needed: Required,
+        readers: &Readers,
         excluded: &[NodeId],
     ) -> Result<Vec<(NodeId, Response)>, Failure> {
         let hash = self.shards.partitioner().hash(range.from.as_deref().unwrap_or_default());
@@ -68,8 +68,10 @@ impl Coordinator {
             return Ok(vec![(NodeId(0), request_local_row(&mut self.shards, range, hash))]);
         };
         let members = &mut cluster.members;
-        let plan = plan_slice_scan(members, hash.slice(), needed, |node| excluded.contains(&node));
-        let plan = plan.map_err(|gap| Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 })?;
+        let plan = plan_slice_scan(members, hash.slice(), readers.needed, |node| excluded.contains(&node));
+        let mut plan =
+            plan.map_err(|gap| Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 })?;
+        readers.widen(&mut plan, members, Some(hash.slice()), |node| excluded.contains(&node));
         let deadline = self.shards.rt.now() + members.config.timeout;
         let mut responses = Vec::new();
         for node in plan.iter().map(|part| part.node) {

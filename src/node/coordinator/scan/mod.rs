@@ -24,7 +24,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
 use crate::cluster::live_merge::Isolation;
-use crate::cluster::quorum::Required;
+use crate::node::coordinator::readers::Readers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::Shards;
 use crate::node::shared::mesh::Failure;
@@ -113,7 +113,7 @@ impl Scans {
         connection: Token,
         tenant: Tenant,
         query: ScanQuery,
-        needed: Required,
+        readers: Readers,
         isolation: Isolation,
     ) -> Result<u64, Failure> {
         if !self.quota.admits(tenant) {
@@ -121,7 +121,7 @@ impl Scans {
         }
         let partitioner = core.shards.partitioner();
         let group = query.group(partitioner);
-        let replicas = ScanReplicas::new(needed, group, core.epoch(), query.direction);
+        let replicas = ScanReplicas::new(readers, group, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
         let time_ms = isolation.at().map_or(core.shards.now_ms(), |at| at.wall_ms());
         let mut merge = ScanMerge::new(partitioner, query, sources, time_ms);

@@ -99,9 +99,11 @@ impl PendingScan {
         // Only a transaction's record can tell the value under an intent, so the merge waits for a read of that key.
         if let Some(key) = self.merge.locked_key().filter(|_| self.progress == ScanProgress::Locked) {
             self.progress = ScanProgress::Blocked;
-            let (key, at, needed) = (key.to_vec(), self.merge.at(), self.replicas.needed);
+            let key = key.to_vec();
+            let at = self.merge.at();
+            let readers = self.replicas.readers.clone();
             core.transactions.read_for_scan(self.ticket, async move |registers| match at {
-                Some(at) => PastReader { registers, needed }.state(&key, at, Selection::State).await,
+                Some(at) => PastReader { registers, readers }.state(&key, at, Selection::State).await,
                 None => registers.retry(async || registers.read(&key).await).await,
             });
         }

@@ -19,6 +19,7 @@ use crate::base::scan::Direction;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
+use crate::node::coordinator::readers::Readers;
 use crate::node::peer::membership::Membership;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::planner::{SourcePlanner, plan_slice_scan};
@@ -26,7 +27,7 @@ use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
 pub(super) struct ScanReplicas {
-    pub needed: Required,
+    pub readers: Readers,
     /// The key group that contains the whole range, if any.
     pub group: Option<PlacementHash>,
     /// The epoch in which the replicas were chosen.
@@ -49,13 +50,13 @@ struct PageRequest {
 
 impl ScanReplicas {
     pub(super) fn new(
-        needed: Required,
+        readers: Readers,
         group: Option<PlacementHash>,
         epoch: u64,
         direction: Direction,
     ) -> ScanReplicas {
         ScanReplicas {
-            needed,
+            readers,
             group,
             epoch,
             direction,
@@ -84,7 +85,7 @@ impl ScanReplicas {
 
     /// The failure to report if no replica can replace a failed one.
     pub(super) fn unavailable_failure(&self, members: &Membership) -> Failure {
-        let needed = replicas_per_key(members, self.needed, self.group);
+        let needed = replicas_per_key(members, self.readers.needed, self.group);
         Failure::Unavailable { alive: needed - 1, needed }
     }
 
@@ -121,7 +122,7 @@ impl ScanReplicas {
         let local_shards = core.shards.owners.shards();
         match &core.cluster {
             Some(cluster) => {
-                choose_sources(&cluster.members, core.planner, local_shards, self.needed, self.group, is_excluded)
+                choose_sources(&cluster.members, core.planner, local_shards, &self.readers, self.group, is_excluded)
             }
             None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
@@ -167,7 +168,9 @@ impl ScanReplicas {
         failure: Failure,
     ) -> Result<(), Failure> {
         let cluster = core.cluster.as_ref().ok_or(failure)?;
-        if cluster.members.placement.next.is_some() || core.epoch() != self.epoch {
+        self.readers.skip(node, failure);
+        // A thorough scan has no replica in reserve. A new plan tells whether enough are left.
+        if self.readers.is_thorough() || cluster.members.placement.next.is_some() || core.epoch() != self.epoch {
             return self.replan(core, merge, Some(node)).map_err(|_| failure);
         }
         let me = cluster.members.config.me;
@@ -178,7 +181,8 @@ impl ScanReplicas {
         let after = remainder.after.as_deref();
         self.mark_failed(node, remainder.after.clone());
         let excluded_slices = |node| {
-            let is_outside_zone = self.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
+            let is_outside_zone =
+                self.readers.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
             if is_outside_zone || self.has_failed(node, after) {
                 Slices::ALL
             } else {
@@ -207,16 +211,17 @@ fn choose_sources(
     members: &Membership,
     planner: &mut SourcePlanner,
     local_shards: u16,
-    needed: Required,
+    readers: &Readers,
     group: Option<PlacementHash>,
     is_excluded: impl Fn(NodeId) -> bool,
 ) -> Result<ScanSources, Failure> {
+    let needed = readers.needed;
     let slice = group.map(PlacementHash::slice);
     let plan = match slice {
-        Some(slice) => plan_slice_scan(members, slice, needed, is_excluded),
-        None => planner.plan_scan(members, needed, is_excluded),
+        Some(slice) => plan_slice_scan(members, slice, needed, &is_excluded),
+        None => planner.plan_scan(members, needed, &is_excluded),
     };
-    let plan = plan.map_err(|gap| {
+    let mut plan = plan.map_err(|gap| {
         let is_in_zone = |slice| members.placement.has_local_replica(slice, members.config.me);
         let are_in_zone = || slice.map_or_else(|| Slice::all().all(is_in_zone), is_in_zone);
         if needed == Required::LocalQuorum && !are_in_zone() {
@@ -225,8 +230,11 @@ fn choose_sources(
             Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 }
         }
     })?;
+    readers.widen(&mut plan, members, slice, is_excluded);
+    let per_key =
+        if readers.is_thorough() { members.replication_factor() } else { replicas_per_key(members, needed, group) };
     Ok(ScanSources {
         sources: sources_of_plan(members, local_shards, &plan, group),
-        replicas_per_key: replicas_per_key(members, needed, group) + u16::from(members.placement.next.is_some()),
+        replicas_per_key: per_key + u16::from(members.placement.next.is_some()),
     })
 }

@@ -33,13 +33,14 @@ use crate::base::bugs::Bug;
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::Item;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::TRANSACTIONS_PER_CORE_MAX;
+use crate::base::limits::{RESERVED_TRANSACTIONS_PER_CORE, RESERVED_TRANSACTIONS_PER_TOKEN, TRANSACTIONS_PER_CORE_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 
 /// The transactions of one core.
 pub(super) struct Transactions {
@@ -48,6 +49,8 @@ pub(super) struct Transactions {
     finisher: Finisher,
     /// The number of running tasks, of clients, of recovery and of history.
     tasks: usize,
+    /// The running transactions of clients.
+    quota: Quota,
     sweep_at: Instant,
 }
 
@@ -60,6 +63,11 @@ impl Transactions {
             records: RecordPool::default(),
             finisher: Finisher::default(),
             tasks: 0,
+            quota: Quota::new(QuotaLimits {
+                shared: TRANSACTIONS_PER_CORE_MAX,
+                reserved: RESERVED_TRANSACTIONS_PER_CORE,
+                per_tenant: RESERVED_TRANSACTIONS_PER_TOKEN,
+            }),
             sweep_at: Instant::default(),
         }
     }
@@ -133,17 +141,20 @@ impl Coordinator {
     pub(crate) fn start_transaction(
         &mut self,
         request_id: RequestId,
+        tenant: Tenant,
         items: Vec<Item>,
         needed: u16,
         lists_rejections: bool,
     ) {
-        if self.transactions.tasks - self.past.reads >= TRANSACTIONS_PER_CORE_MAX {
+        if !self.transactions.quota.admits(tenant) {
             return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
+        self.transactions.quota.acquire(tenant);
         let transaction = Transaction::new(self, items, Needed::AtLeast(needed), lists_rejections);
         self.transactions.spawn(
             async move |registers| transaction.run(registers).await,
             move |coordinator, (outcome, record)| {
+                coordinator.transactions.quota.release(tenant);
                 if let Some(record) = record {
                     coordinator.transactions.records.put_back(record);
                 }

@@ -36,7 +36,7 @@ use crate::base::scan::{Page, ScanRange};
 use crate::cluster::hints::{Event, Handoff, HintDecision, Step, WINDOW_BYTES_MAX};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::peer::membership::Membership;
-use crate::node::shards::{Shards, keep_newest_per_key};
+use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::PromiseCheck;
@@ -439,10 +439,9 @@ impl ReplicaRepair {
         let sent = target.sent;
         if node == members.config.me {
             let shard = shards.first() + shard_index as u16;
-            let mut rows = rows.iter().map(|row| (shard, *row)).collect();
-            keep_newest_per_key(&mut rows);
+            let rows = rows.iter().map(|row| (shard, *row)).collect();
             let reply_to = ReplyTo::LocalHints { at: shard_index, sent };
-            return shards.apply_all(&rows, PromiseCheck::Ignore, reply_to).is_ok();
+            return shards.apply_all(rows, PromiseCheck::Ignore, reply_to).is_ok();
         }
         let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
         let message = Message::Write { rows: rows.into() };

@@ -4,11 +4,12 @@ use serde_json::Value;
 
 use super::*;
 use crate::base::history::read_time::show_ms;
-use crate::base::limits::TRANSACTION_ATTEMPT_MAX;
+use crate::base::limits::{PAST_READS_PER_CORE_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTIONS_PER_CORE_MAX};
 use crate::base::version::Version;
 use crate::node::Credentials;
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::{Right, Tokens};
+use crate::node::tests::client::{Client, post};
 
 /// Starts A with two cores and without a cluster.
 fn standalone(credentials: Option<Latest<Credentials>>) -> TestCluster {
@@ -191,6 +192,55 @@ fn a_token_reads_the_past_only_of_its_prefixes() {
         single.expect(A, &format!("GET {target}b/k | Authorization: Bearer app"), "", "403");
         single.expect(A, &format!("GET {target}a/k"), "", "401");
     }
+}
+
+/// Starts A with one core and without a cluster.
+fn single_core() -> TestCluster {
+    let mut single = TestCluster::new(1);
+    single.nodes[0].cores = 1;
+    single.world.end_stalls();
+    single.adjust = Box::new(|config| {
+        config.cluster = None;
+        config.prefix_rules = Some(Latest::new(rules(HOUR)));
+    });
+    single.boot(A);
+    single
+}
+
+/// Sends `count` requests with the token `greedy`, each on its own connection, and leaves them unanswered.
+fn flood(single: &TestCluster, count: usize, request: impl Fn(usize) -> String) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for number in 0..count {
+        let mut client = Client::connect(&single.client, address(A), 1);
+        let request = request(number).replacen("\r\n", "\r\nAuthorization: Bearer greedy\r\n", 1);
+        single.world.run(&single.client, client.send(request.as_bytes()));
+        clients.push(client);
+    }
+    single.world.run_for(Duration::from_millis(100));
+    clients
+}
+
+#[test]
+fn one_token_cannot_take_all_reads_of_the_past() {
+    let single = single_core();
+    let target = format!("/kv/k?at={}", single.mark_ms() + 5_000);
+    let _waiting = flood(&single, PAST_READS_PER_CORE_MAX, |_| get(&target));
+    single.expect(A, "GET /kv/k?at=now | Authorization: Bearer greedy", "", "503");
+    single.expect(A, "GET /kv/k?at=now | Authorization: Bearer other", "", "404");
+    single.world.run_for(Duration::from_secs(6));
+    single.expect(A, "GET /kv/k?at=now | Authorization: Bearer greedy", "", "404");
+}
+
+#[test]
+#[ignore = "long run"]
+fn one_token_cannot_take_all_transactions() {
+    let single = single_core();
+    single.expect(A, "POST /backup/hold?name=b&step=begin", "", "200");
+    let write = |key| post("/txn", &format!(r#"{{"items":[{{"key":"a{key}","by":1}},{{"key":"b{key}","by":1}}]}}"#));
+    let _waiting = flood(&single, TRANSACTIONS_PER_CORE_MAX, write);
+    let read = r#"{"items":[{"key":"k"}]}"#;
+    single.expect(A, "POST /txn | Authorization: Bearer greedy", read, "503");
+    single.expect(A, "POST /txn | Authorization: Bearer other", read, "200");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod api;
 mod durability;
 mod members;
+mod replicas;
 
 use super::*;
 use crate::base::history::windows::Windows;
@@ -25,6 +26,7 @@ struct Page {
     response: String,
     cursor: Option<String>,
     at: Option<String>,
+    skipped: Option<String>,
 }
 
 impl TestCluster {
@@ -47,7 +49,7 @@ impl TestCluster {
     fn page(&self, node: u16, target: &str) -> Page {
         with_client(&self.world, &self.client, address(node), async |client| {
             let response = client.request(&get(target)).await;
-            Page { response, cursor: client.cursor.take(), at: client.at.take() }
+            Page { response, cursor: client.cursor.take(), at: client.at.take(), skipped: client.skipped.take() }
         })
     }
 
