@@ -75,12 +75,17 @@ impl ConditionalClient {
 
     /// Returns the `X-KV-Cursor` of the last response.
     pub(super) fn cursor(&self) -> Option<&str> {
-        self.connection.cursor.as_deref()
+        self.connection.last_fields.cursor.as_deref()
     }
 
     /// Returns the `X-KV-At` of the last response.
     pub(super) fn read_time(&self) -> Option<ReadTime> {
-        self.connection.read_time
+        self.connection.last_fields.read_time
+    }
+
+    /// True if the last response has `X-KV-Skipped`.
+    pub(super) fn has_skipped_replicas(&self) -> bool {
+        self.connection.last_fields.has_skipped_replicas
     }
 
     /// Waits for the next burst. All clients begin their bursts at the same instants, so that their requests conflict

@@ -23,10 +23,15 @@ pub(super) struct Connection {
     rt: Rt,
     net: Net,
     socket: Option<Socket>,
-    /// The `X-KV-Cursor` of the last response.
-    pub(super) cursor: Option<String>,
-    /// The `X-KV-At` of the last response.
-    pub(super) read_time: Option<ReadTime>,
+    pub(super) last_fields: Fields,
+}
+
+/// The header fields of a response that clients use.
+#[derive(Default)]
+pub(super) struct Fields {
+    pub cursor: Option<String>,
+    pub read_time: Option<ReadTime>,
+    pub has_skipped_replicas: bool,
 }
 
 /// An open socket to a node, with the state of its response parser.
@@ -47,8 +52,7 @@ impl Connection {
             rt: rt.clone(),
             net: rt.net(&[]).expect("a simulated client gets its sockets"),
             socket: None,
-            cursor: None,
-            read_time: None,
+            last_fields: Fields::default(),
         }
     }
 
@@ -178,7 +182,7 @@ impl Connection {
             break;
         }
         while replies.len() < expected {
-            let Some((reply, keep_alive)) = socket.next(&mut self.cursor, &mut self.read_time) else {
+            let Some((reply, keep_alive)) = socket.next(&mut self.last_fields) else {
                 break;
             };
             broken |= !keep_alive;
@@ -230,8 +234,8 @@ enum PollResult {
 }
 
 impl Socket {
-    /// Returns the next reply, and whether the connection stays open after it. Stores its cursor and its time.
-    fn next(&mut self, cursor: &mut Option<String>, read_time: &mut Option<ReadTime>) -> Option<(Reply, bool)> {
+    /// Returns the next reply, and whether the connection stays open after it. Stores its fields.
+    fn next(&mut self, fields: &mut Fields) -> Option<(Reply, bool)> {
         let (next, consumed) = match self.parser.next(&self.input, Method::Get) {
             ParsedResponse::NeedMore { consumed } => (None, consumed),
             ParsedResponse::Interim { consumed } => {
@@ -240,8 +244,9 @@ impl Socket {
             }
             ParsedResponse::Answer { answer, consumed } => {
                 let field = answer.field("X-KV-Cursor");
-                *cursor = field.map(|value| String::from_utf8_lossy(value).into_owned());
-                *read_time = answer.field("X-KV-At").and_then(ReadTime::parse);
+                fields.cursor = field.map(|value| String::from_utf8_lossy(value).into_owned());
+                fields.has_skipped_replicas = answer.field("X-KV-Skipped").is_some();
+                fields.read_time = answer.field("X-KV-At").and_then(ReadTime::parse);
                 (Some((Reply::from(&answer), answer.keep_alive)), consumed)
             }
             ParsedResponse::Bad { text } => (Some((Reply::Nonsense(text.to_owned()), false)), 0),

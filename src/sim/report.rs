@@ -35,12 +35,18 @@ pub struct Report {
     pub excused_late_deletion: u64,
     /// Reads of the past that were answered. All pages of a scan count as one.
     pub past_answered: u64,
+    /// Those that had to have the writes which only one replica had acknowledged.
+    #[serde(default)]
+    pub past_with_weak_writes: u64,
     /// Reads of the past that were refused for missing history or a wrong clock.
     pub past_refused: u64,
     /// Reads of the past that got another error or no response.
     pub past_failed: u64,
     /// Rows of the past that only a preempted attempt of a write explains.
     pub excused_preempted_attempt: u64,
+    /// Rows of the past that lack a plain write which a round has skipped.
+    #[serde(default)]
+    pub excused_skipped_write: u64,
     /// Reads of the past whose keys were checked one by one, because of wrong clocks or older members.
     pub excused_unordered_keys: u64,
     /// Reads that got an error or no response.
@@ -145,9 +151,11 @@ impl Report {
         self.prefix_deletions += other.prefix_deletions;
         self.excused_late_deletion += other.excused_late_deletion;
         self.past_answered += other.past_answered;
+        self.past_with_weak_writes += other.past_with_weak_writes;
         self.past_refused += other.past_refused;
         self.past_failed += other.past_failed;
         self.excused_preempted_attempt += other.excused_preempted_attempt;
+        self.excused_skipped_write += other.excused_skipped_write;
         self.excused_unordered_keys += other.excused_unordered_keys;
         self.unread += other.unread;
         self.healed += other.healed;

@@ -284,6 +284,7 @@ fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1, "{sum:?}");
     assert!(sum.excused_late_deletion <= sum.listings / 10, "{sum:?}");
     assert!(sum.excused_preempted_attempt <= sum.past_answered / 100, "{sum:?}");
+    assert!(sum.excused_skipped_write <= 2 + sum.past_answered / 10_000, "{sum:?}");
     assert!(sum.excused_unordered_keys <= sum.past_answered * 2 / 5, "{sum:?}");
 }
 

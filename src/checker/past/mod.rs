@@ -6,6 +6,8 @@
 //! - each transaction wholly or not at all, and with it the values that it has read;
 //! - nothing of an aborted transaction.
 //!
+//! A write that one replica has acknowledged counts only if the read is sure to have met it.
+//!
 //! All values are unique, so a value identifies its write.
 
 #[cfg(test)]
@@ -14,7 +16,7 @@ pub(crate) mod workload;
 
 use std::fmt;
 
-use self::workload::MIXED_KEY;
+use self::workload::{MIXED_KEY, WEAK_KEY};
 use super::transactions::call::{Action, Call, CallResult, Item, Operation};
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -27,6 +29,8 @@ pub(crate) struct Snapshot {
     pub at: Version,
     /// True if the client has asked for `at=now`.
     pub is_now: bool,
+    /// True if the read has asked all replicas, or all hints had been delivered.
+    pub has_weak_writes: bool,
     /// Each key that the read has covered, with its value.
     pub rows: Vec<(u16, Option<Shown>)>,
 }
@@ -45,6 +49,13 @@ pub(crate) struct PastCalls {
     pub snapshots: Vec<Snapshot>,
 }
 
+/// The numbers of rows that only a documented limit of history explains.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Excused {
+    pub preempted_attempts: u64,
+    pub skipped_writes: u64,
+}
+
 /// Why a key may be as a read has shown it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Explanation {
@@ -52,6 +63,8 @@ enum Explanation {
     Write,
     /// An attempt that was preempted, and may have stayed on a minority.
     PreemptedAttempt,
+    /// A plain write that a round has skipped, and that was replaced before it could be repeated.
+    SkippedWrite,
 }
 
 /// A write, with what all answers have revealed of it.
@@ -74,17 +87,18 @@ struct Checker<'a> {
 }
 
 impl PastCalls {
-    /// Returns the number of rows that only a preempted attempt explains. `orders_keys` is false if wrong clocks or
-    /// older members may leave transactions without a common version. Each key is then checked by itself.
-    pub(crate) fn check(&self, orders_keys: bool) -> Result<u64, String> {
+    /// Checks all snapshots. `orders_keys` is false if wrong clocks or older members may leave transactions without a
+    /// common version. Each key is then checked by itself.
+    pub(crate) fn check(&self, orders_keys: bool) -> Result<Excused, String> {
         let writes = self.writes.iter().map(|call| Write { call, version: self.version_of(call) }).collect();
         let checker = Checker { writes, orders_keys };
-        let mut excused = 0;
+        let mut excused = Excused::default();
         for snapshot in &self.snapshots {
             for &(key, shown) in &snapshot.rows {
                 let explained = checker.explain(snapshot, key, shown);
                 let explanation = explained.map_err(|what| format!("wrong past: key {key} {what}\nin {snapshot}"))?;
-                excused += u64::from(explanation == Explanation::PreemptedAttempt);
+                excused.preempted_attempts += u64::from(explanation == Explanation::PreemptedAttempt);
+                excused.skipped_writes += u64::from(explanation == Explanation::SkippedWrite);
             }
         }
         Ok(excused)
@@ -111,7 +125,43 @@ impl PastCalls {
 impl Checker<'_> {
     fn explain(&self, snapshot: &Snapshot, key: u16, shown: Option<Shown>) -> Result<Explanation, String> {
         let floors = self.writes.iter().filter_map(|write| self.floor(write, snapshot, key));
-        let floor = floors.max_by_key(|floor| floor.version);
+        let highest = floors.clone().max_by_key(|floor| floor.version);
+        self.explain_from(highest, snapshot, key, shown).or_else(|_| {
+            let certain = floors.filter(|floor| !self.may_be_skipped(*floor)).max_by_key(|floor| floor.version);
+            self.explain_from(certain, snapshot, key, shown).map(|_| Explanation::SkippedWrite)
+        })
+    }
+
+    /// True for a plain write during which its key had both a round and a plain write with a higher version.
+    fn may_be_skipped(&self, Floor { version, call }: Floor<'_>) -> bool {
+        let Operation::Single(Item { key, condition: None, .. }) = call.operation else {
+            return false;
+        };
+        let mut has_round = false;
+        let mut is_replaced = false;
+        for other in self.writes.iter().filter(|other| other.item(key).is_some()) {
+            // A request without an outcome may still be under way.
+            let is_unknown = other.call.result == CallResult::Unknown;
+            if other.call.invoke > call.complete || other.call.complete < call.invoke && !is_unknown {
+                continue;
+            }
+            match other.call.operation {
+                Operation::Single(Item { condition: None, .. }) => {
+                    is_replaced |= is_unknown || other.version > Some(version)
+                }
+                _ => has_round = true,
+            }
+        }
+        has_round && is_replaced
+    }
+
+    fn explain_from(
+        &self,
+        floor: Option<Floor<'_>>,
+        snapshot: &Snapshot,
+        key: u16,
+        shown: Option<Shown>,
+    ) -> Result<Explanation, String> {
         let lacks = |floor: Floor<'_>| format!("lacks the version {} of {}", floor.version, floor.call);
         match (shown, floor) {
             (None, None) => Ok(Explanation::Write),
@@ -126,6 +176,9 @@ impl Checker<'_> {
 
     /// Returns what `write` demands of a key, if the snapshot must have that write.
     fn floor<'a>(&self, write: &Write<'a>, snapshot: &Snapshot, key: u16) -> Option<Floor<'a>> {
+        if key == WEAK_KEY && !snapshot.has_weak_writes {
+            return None;
+        }
         let call = write.call;
         let item = write.item(key)?;
         let has_begun = write.version? <= snapshot.at;

@@ -12,12 +12,13 @@ fn done(values: &[i64]) -> CallResult {
 }
 
 /// Checks a later read of the keys 0 and 1. The value 0 stands for an absent key.
-fn check(writes: &[(Operation, CallResult)], at_ms: u64, values: [i64; 2]) -> Result<u64, String> {
+fn check(writes: &[(Operation, CallResult)], at_ms: u64, values: [i64; 2]) -> Result<Excused, String> {
     let call = |(operation, result)| Call { invoke: Instant(0), complete: Instant(1), operation, result };
     let shown = |value: i64| (value > 0).then(|| Shown { value, version: Version::at_ms(value.unsigned_abs()) });
     let rows = (0..).zip(values.map(shown)).collect();
     let at = Version::at_ms(at_ms);
-    let snapshot = Snapshot { invoke: Instant(2), complete: Instant(3), at, is_now: false, rows };
+    let snapshot =
+        Snapshot { invoke: Instant(2), complete: Instant(3), at, is_now: false, has_weak_writes: false, rows };
     PastCalls { writes: writes.iter().cloned().map(call).collect(), snapshots: vec![snapshot] }.check(true)
 }
 
@@ -61,6 +62,18 @@ fn a_transaction_is_not_shown_without_what_it_has_read() {
 fn a_rejected_write_is_excused_only_if_it_is_conditional() {
     for (condition, expected) in [(Some(Condition::Absent), Some(1)), (None, None)] {
         let write = Operation::Single(Item { condition, ..Action::Put(10).on(0) });
-        assert_eq!(check(&[(write, REJECTED)], 15, [10, 0]).ok(), expected);
+        assert_eq!(check(&[(write, REJECTED)], 15, [10, 0]).ok().map(|excused| excused.preempted_attempts), expected);
     }
+}
+
+#[test]
+fn a_plain_write_may_be_missing_only_beside_both_a_round_and_a_later_plain_write() {
+    let plain = |value| (Operation::Single(Action::Put(value).on(0)), done(&[value]));
+    let round = (Operation::Transaction(vec![Action::Put(20).on(0)]), done(&[20]));
+    let all = [plain(10), round.clone(), plain(30)];
+    assert_eq!(check(&all, 15, [0, 0]), Ok(Excused { preempted_attempts: 0, skipped_writes: 1 }));
+    assert_eq!(check(&all, 15, [10, 0]), Ok(Excused::default()));
+    assert!(check(&all, 35, [20, 0]).is_err());
+    assert!(check(&[plain(10), round], 15, [0, 0]).is_err());
+    assert!(check(&[plain(10), plain(30)], 15, [0, 0]).is_err());
 }

@@ -7,9 +7,17 @@ use std::ops::Range;
 use crate::base::condition::Condition;
 use crate::checker::transactions::call::{Action, Item, Operation};
 
-pub(crate) const KEYS: Range<u16> = 800..806;
-/// The keys below this one have only plain writes, and those above have none.
+pub(crate) const KEYS: Range<u16> = 800..807;
+/// The keys below this one have only plain writes, and those between it and [`WEAK_KEY`] have none.
 pub(crate) const MIXED_KEY: u16 = 802;
+/// The only key with *weak* writes, which one replica acknowledges.
+pub(crate) const WEAK_KEY: u16 = 806;
+
+/// Draws a weak write of the unique `value`.
+pub(crate) fn draw_weak(rng: &mut fastrand::Rng, value: i64) -> Operation {
+    let action = if rng.u8(..6) == 0 { Action::Delete } else { Action::Put(value) };
+    Operation::Single(action.on(WEAK_KEY))
+}
 
 /// Draws a write of the unique `value`. With `now_ms`, some values expire soon after that time.
 pub(crate) fn draw(rng: &mut fastrand::Rng, value: i64, now_ms: Option<u64>) -> Operation {
@@ -25,12 +33,12 @@ pub(crate) fn draw(rng: &mut fastrand::Rng, value: i64, now_ms: Option<u64>) -> 
             Operation::Single(write(rng, key))
         }
         3 => {
-            let key = rng.u16(MIXED_KEY..KEYS.end);
+            let key = rng.u16(MIXED_KEY..WEAK_KEY);
             Operation::Single(Item { condition, ..write(rng, key) })
         }
         _ => {
             // Of two written keys, one has no plain writes, so the answer names the commit version.
-            let mut keys: Vec<u16> = (MIXED_KEY..KEYS.end).collect();
+            let mut keys: Vec<u16> = (MIXED_KEY..WEAK_KEY).collect();
             rng.shuffle(&mut keys);
             let mut items = vec![write(rng, keys[0]), write(rng, keys[1])];
             items[0].condition = condition.filter(|_| rng.bool());

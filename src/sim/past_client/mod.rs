@@ -4,6 +4,7 @@ mod reader;
 pub(super) mod retention;
 #[cfg(test)]
 mod tests;
+mod weak_writes;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,13 +16,14 @@ use super::plan::Plan;
 use super::recorder::Recorder;
 use super::transaction_client::clocks;
 use crate::checker::encoding::Keys;
-use crate::checker::past::workload::{self, KEYS};
+use crate::checker::past::workload::{self, KEYS, WEAK_KEY};
 use crate::checker::record::Anomaly;
 use crate::checker::response::Reply;
 use crate::checker::transactions::call::{Call, CallResult, Operation};
 use crate::rt::sim::wall_ms_at;
 
 const WRITER_IDS: [u16; 2] = [940, 941];
+const WEAK_WRITER_ID: u16 = 945;
 const READER_IDS: [u16; 2] = [950, 951];
 const KEY_PREFIX: &str = "h";
 
@@ -37,6 +39,10 @@ pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
     for id in WRITER_IDS {
         let client = ConditionalClient::new(cluster, id, plan, recorder);
         client.rt.clone().spawn(write_bursts(client, id));
+    }
+    if weak_writes::suits(plan) {
+        let client = ConditionalClient::new(cluster, WEAK_WRITER_ID, plan, recorder);
+        client.rt.clone().spawn(weak_writes::write_pairs(client));
     }
     for id in READER_IDS {
         let reader = Reader::new(cluster, id, plan, recorder, retention);
@@ -57,7 +63,8 @@ pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
     let orders_keys = clocks(plan).is_some() && recorder.counts().upgrades == 0;
     let excused = calls.check(orders_keys).map_err(|text| Anomaly { key: KEYS.start, text })?;
     recorder.count(|counts| {
-        counts.excused_preempted_attempt += excused;
+        counts.excused_preempted_attempt += excused.preempted_attempts;
+        counts.excused_skipped_write += excused.skipped_writes;
         counts.excused_unordered_keys += if orders_keys { 0 } else { calls.snapshots.len() as u64 };
     });
     Ok(())
@@ -84,7 +91,8 @@ async fn write(client: &mut ConditionalClient, node: u16, operation: Operation) 
         let result = operation.result(&keys(), reply)?.unwrap_or(CallResult::Rejected { item: 0, version: None });
         Ok((*reply != Reply::Unasked).then(|| Call { invoke, complete, operation: operation.clone(), result }))
     };
-    let request = (&operation, operation.request(&keys(), "quorum").bytes("node"));
+    let level = if operation.items()[0].key == WEAK_KEY { "one" } else { "quorum" };
+    let request = (&operation, operation.request(&keys(), level).bytes("node"));
     let (is_done, call) = client.execute(node, request, false, interpret).await;
     if let Some(call) = call {
         client.recorder.add_step(call.complete, Some(KEYS.start), format!("node {node}, {call}"));

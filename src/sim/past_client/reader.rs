@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::retention::Retention;
-use super::{KEY_PREFIX, keys};
+use super::{KEY_PREFIX, keys, weak_writes};
 use crate::base::history::read_time::{ReadTime, show_read_time};
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::time::millis;
@@ -32,13 +32,14 @@ const WINDOW_MARGIN_MS: u64 = 4_000;
 pub(super) enum Form {
     Get(u16),
     MultiGet,
-    Scan { limit: usize, reverse: bool },
+    Scan { limit: usize, reverse: bool, thorough: bool },
 }
 
 pub(super) struct Reader {
     pub client: ConditionalClient,
     rng: fastrand::Rng,
     window_ms: u64,
+    are_hints_delivered: bool,
 }
 
 impl Reader {
@@ -55,6 +56,7 @@ impl Reader {
             client: ConditionalClient::new(cluster, id, &Rc::new(patient), recorder),
             rng: fastrand::Rng::with_seed(plan.seed ^ cluster.world.now().0 ^ u64::from(id) << 32),
             window_ms: millis(retention.window),
+            are_hints_delivered: false,
         }
     }
 
@@ -76,6 +78,7 @@ impl Reader {
         let is_readable = clocks(&self.client.plan).is_some() && !faults.flip;
         let has_disk_faults = faults.full_disks || faults.failing_disks || faults.rot;
         let has_lasted = is_readable && !has_disk_faults && self.client.recorder.counts().upgrades == 0;
+        self.are_hints_delivered = weak_writes::are_hints_delivered(&mut self.client).await;
         for _ in 0..AUDIT_READS {
             let time = self.draw_earlier_time();
             self.read_any_form(time, has_lasted).await;
@@ -125,7 +128,11 @@ impl Reader {
         let form = match self.rng.u8(..6) {
             0 => Form::Get(self.rng.u16(KEYS)),
             1 | 2 => Form::MultiGet,
-            _ => Form::Scan { limit: [2, 3, 100][self.rng.usize(..3)], reverse: self.rng.bool() },
+            _ => Form::Scan {
+                limit: [2, 3, 100][self.rng.usize(..3)],
+                reverse: self.rng.bool(),
+                thorough: self.rng.bool(),
+            },
         };
         let now_ms = self.now_ms();
         let is_kept = time.fixed(now_ms).is_none_or(|at| at.wall_ms() + self.window_ms > now_ms + WINDOW_MARGIN_MS);
@@ -146,12 +153,17 @@ impl Reader {
         let first_page = form.target(time);
         let mut found = self.page(nodes, form, &first_page, must_succeed).await?;
         let mut times = vec![self.client.read_time()];
+        let mut has_asked_all =
+            matches!(form, Form::Scan { thorough: true, .. }) && !self.client.has_skipped_replicas();
         while let Some(cursor) = self.client.cursor() {
             let target = format!("{first_page}&cursor={cursor}");
             found.extend(self.page(nodes, form, &target, must_succeed).await?);
             times.push(self.client.read_time());
+            has_asked_all &= !self.client.has_skipped_replicas();
         }
-        times.extend(matches!(time, ReadTime::Fixed(_)).then_some(Some(time)));
+        if let ReadTime::Fixed(_) = time {
+            times.push(Some(time));
+        }
         times.dedup();
         let is_reversed = matches!(form, Form::Scan { reverse: true, .. });
         let is_sorted = found.is_sorted_by(|one, next| if is_reversed { one.0 > next.0 } else { one.0 < next.0 });
@@ -161,9 +173,14 @@ impl Reader {
         };
         let covered = if let Form::Get(key) = form { key..key + 1 } else { KEYS };
         let rows = covered.map(|key| (key, found.iter().find(|row| row.0 == key).map(|row| row.1))).collect();
-        let snapshot = Snapshot { invoke, complete: self.client.rt.now(), at, is_now: time == ReadTime::Now, rows };
+        let has_weak_writes = self.are_hints_delivered || has_asked_all && weak_writes::suits(&self.client.plan);
+        let is_now = time == ReadTime::Now;
+        let snapshot = Snapshot { invoke, complete: self.client.rt.now(), at, is_now, has_weak_writes, rows };
         recorder.add_step(snapshot.complete, Some(KEYS.start), format!("{first_page}: {snapshot}"));
-        recorder.count(|counts| counts.past_answered += 1);
+        recorder.count(|counts| {
+            counts.past_answered += 1;
+            counts.past_with_weak_writes += u64::from(has_weak_writes);
+        });
         recorder.past_calls.borrow_mut().snapshots.push(snapshot.clone());
         Some(snapshot)
     }
@@ -205,8 +222,9 @@ impl Form {
                 let names: Vec<String> = KEYS.map(|key| keys().name(key)).collect();
                 format!("/mget?key={}&format=ndjson&at={at}", names.join("&key="))
             }
-            Form::Scan { limit, reverse } => {
-                format!("/scan?prefix={KEY_PREFIX}&limit={limit}&reverse={reverse}&format=ndjson&at={at}")
+            Form::Scan { limit, reverse, thorough } => {
+                let options = format!("limit={limit}&reverse={reverse}&thorough={thorough}");
+                format!("/scan?prefix={KEY_PREFIX}&{options}&format=ndjson&at={at}")
             }
         }
     }

@@ -38,7 +38,7 @@ impl Run {
             repair_every: None,
             bursts: 20,
             think_ms_max: 200,
-            faults: Faults { crashes: true, ..Faults::default() },
+            faults: Faults { cuts: true, ..Faults::default() },
             ..Plan::draw(seed, 1)
         };
         plan.options.memtable_bytes = 1 << 20;
@@ -74,7 +74,7 @@ impl Run {
     /// Starts a transaction through node 1, and cuts that node off at a step that depends on the seed. Returns a
     /// time just after that.
     fn interrupt_transaction(&mut self) -> Version {
-        let put = |value| (MIXED_KEY + 1..KEYS.end).map(|key| Action::Put(value).on(key)).collect();
+        let put = |value| (MIXED_KEY + 1..WEAK_KEY).map(|key| Action::Put(value).on(key)).collect();
         self.start_write(1, Operation::Transaction(put(1)));
         self.wait_for_clients();
         let world = &self.cluster.world;
@@ -138,6 +138,26 @@ fn with_late_write(seed: u64) -> Result<Report, Violation> {
     run.check()
 }
 
+/// Node 1 is cut off while it overwrites a key, and delivers its hints afterwards.
+fn with_hints(seed: u64) -> Result<Report, Violation> {
+    let mut run = Run::new(seed, 3);
+    for peer in [2, 3] {
+        run.cluster.world.partition(1, peer);
+        run.cluster.world.sever(1, peer);
+    }
+    advance(&mut run.cluster, Duration::from_secs(15))?;
+    for value in 1..=4 {
+        run.start_write(1, Operation::Single(Action::Put(value).on(WEAK_KEY)));
+        run.wait_for_clients();
+    }
+    run.cluster.world.heal();
+    advance(&mut run.cluster, Duration::from_secs(15))?;
+    audit(&run.cluster, &run.plan, &run.recorder);
+    let report = run.check()?;
+    assert_eq!(report.past_with_weak_writes, report.past_answered, "the hints are delivered");
+    Ok(report)
+}
+
 /// The coordinator of a transaction is cut off during a read, and then goes on.
 fn with_partition(seed: u64) -> Result<Report, Violation> {
     let mut run = Run::new(seed, 3);
@@ -162,7 +182,7 @@ fn with_crash(seed: u64) -> Result<Report, Violation> {
     run.cluster.keep_down(1, LONG);
     run.read(2, at);
     // A read of the present resolves the intents.
-    run.start_write(2, Operation::snapshot(MIXED_KEY..KEYS.end));
+    run.start_write(2, Operation::snapshot(MIXED_KEY..WEAK_KEY));
     run.wait_for_clients();
     run.read(2, at);
     run.check()
@@ -196,4 +216,10 @@ fn injected_bugs_in_the_past_of_interrupted_transactions_are_caught() {
     assert_caught(Bug::RecordReadAtTime, with_crash);
     assert_caught(Bug::AnyCommitCounts, with_crash);
     assert_caught(Bug::PendingRecordUndecided, with_partition);
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_injected_dropping_of_hinted_versions_is_caught() {
+    assert_caught(Bug::OlderHintsDropped, with_hints);
 }
