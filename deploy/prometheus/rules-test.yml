@@ -222,6 +222,19 @@ tests:
             exp_annotations: { summary: "no backup has succeeded for 1d 13h 0m 0s" }
       - alertname: KvstoreBackupOld
         eval_time: 39h
+  - name: a window of history is removed, and put back
+    interval: 5m
+    input_series:
+      - series: kvstore_history_grace_seconds{instance="a:1"}
+        values: "0 86400-300x3 0x3"
+    alert_rule_test:
+      - alertname: KvstoreHistoryErasing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 erases the history beyond a removed or shortened window in 23h 50m 0s; its node.log names the keys" }
+      - alertname: KvstoreHistoryErasing
+        eval_time: 30m
   - name: history gives way to a filling disk
     interval: 5m
     input_series:

@@ -152,6 +152,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use a file of tokens, secrets, certificates or prefix rules; see its node.log"
 
+      - alert: KvstoreHistoryErasing
+        expr: kvstore_history_grace_seconds > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} erases the history beyond a removed or shortened window in {{ $value | humanizeDuration }}; its node.log names the keys"
+
       - alert: KvstoreHistoryShort
         expr: kvstore_history_shortfall_seconds > 0
         for: 15m

@@ -302,6 +302,12 @@ pub(crate) const HISTORY_WINDOWS: std::ops::RangeInclusive<Duration> =
 pub(crate) const HISTORY_PAGE_ENTRIES_MAX: usize = 100;
 /// History gives way to keep the size of the disk divided by this number free.
 pub(crate) const HISTORY_FREE_DIVISOR: u64 = 5;
+/// History below the size of the disk divided by this number gives way only when writes need its space.
+pub(crate) const HISTORY_SMALL_DIVISOR: u64 = 100;
+/// For this much of a node's running time, history is still kept under a window that has been removed or shortened.
+pub(crate) const HISTORY_GRACE: Duration = Duration::from_secs(24 * 3600);
+/// After a start or a jump of the clock, no history expires for this long, or for its window if that is shorter.
+pub(crate) const HISTORY_EXPIRY_DELAY: Duration = Duration::from_secs(600);
 /// A page of displaced rows for another replica ends with the row that brings it to this size.
 pub(crate) const DISPLACED_PAGE_BYTES: usize = 1 << 20;
 /// Such a page also ends after this many keys or rows have been examined.

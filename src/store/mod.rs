@@ -355,6 +355,7 @@ impl Store {
                 ended && !self.scheduler.has_running_jobs()
             })
             .await;
+        self.history.log_space_loss(self);
         // If this fails, the next start finds a shorter history.
         self.history.save(self).await.ok();
         self.save_repair_state();

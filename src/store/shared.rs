@@ -42,6 +42,8 @@ pub struct Shared {
     blob_threshold: Cell<Option<usize>>,
     /// `None` outside a node, where a shard's history is left as it is.
     history_windows: RefCell<Option<Rc<Windows>>>,
+    /// The number of shards that have history.
+    pub(super) active_histories: Cell<usize>,
     queue_bytes_max: Cell<usize>,
     /// For each lane, a notification that a shard may have work.
     work: [Notify; Lane::ALL.len()],
@@ -86,6 +88,7 @@ impl Shared {
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
             history_windows: RefCell::default(),
+            active_histories: Cell::new(0),
             queue_bytes_max: Cell::new(WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8)),
             work: Default::default(),
             last_served: Default::default(),
@@ -159,12 +162,22 @@ impl Shared {
         self.blob_threshold.get()
     }
 
-    /// Sets the windows of history for all shards. What they no longer cover is deleted.
+    /// Sets the windows of history for all shards. What they no longer cover is deleted after a grace.
     pub(crate) fn keep_history(&self, windows: Windows) {
         self.history_windows.replace(Some(Rc::new(windows)));
         self.stores.borrow().iter().filter_map(Weak::upgrade).for_each(|store| store.history.apply_windows(&store));
     }
 
+    pub(super) fn has_history_settings(&self) -> bool {
+        self.history_windows.borrow().is_some()
+    }
+
+    /// True if a shard has history, by the settings or during a grace.
+    pub(crate) fn has_history(&self) -> bool {
+        self.active_histories.get() > 0
+    }
+
+    /// Returns the windows of the settings.
     pub(crate) fn history_windows(&self) -> Rc<Windows> {
         self.history_windows.borrow().clone().unwrap_or_default()
     }
@@ -295,7 +308,7 @@ impl Shared {
         let queue_bytes_max = self.queue_bytes_max.get();
         store.wal.set_queue_bytes_max(queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));
-        if self.history_windows.borrow().is_some() {
+        if self.has_history_settings() {
             store.history.apply_windows(store);
         }
         self.fit_table_memory();

@@ -4,11 +4,19 @@
 //! key times = count varint, (first key: varint length and bytes, milliseconds varint)*
 //! ```
 
+use super::NEVER;
 use crate::base::codec::{Cursor, Short, put_prefixed, put_varint};
+use crate::base::record::RESERVED_KEY_BYTE;
 
 /// The first key and the milliseconds of each interval, in ascending order. The first begins with the empty key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyTimes(Vec<(Vec<u8>, u64)>);
+
+impl Default for KeyTimes {
+    fn default() -> KeyTimes {
+        KeyTimes::uniform(0)
+    }
+}
 
 impl KeyTimes {
     pub(crate) fn uniform(ms: u64) -> KeyTimes {
@@ -29,12 +37,27 @@ impl KeyTimes {
 
     /// Applies `combine` to the two times of each key.
     pub(crate) fn combined(&self, other: &KeyTimes, combine: impl Fn(u64, u64) -> u64) -> KeyTimes {
-        let starts = self.0.iter().chain(&other.0).map(|(start, _)| start.clone());
+        let starts = self.starts().chain(other.starts());
         KeyTimes::sampled(starts, |key| combine(self.of_key(key), other.of_key(key)))
     }
 
+    /// Returns the first key of each interval.
+    pub(super) fn starts(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.0.iter().map(|(start, _)| start.clone())
+    }
+
+    /// Returns the same times for the keys of clients, and `ms` for those of transaction records.
+    pub(crate) fn with_records(&self, ms: u64) -> KeyTimes {
+        let starts = self.starts().chain([vec![RESERVED_KEY_BYTE]]);
+        KeyTimes::sampled(starts, |key| if key.first() == Some(&RESERVED_KEY_BYTE) { ms } else { self.of_key(key) })
+    }
+
+    pub(crate) fn map(&self, convert: impl Fn(u64) -> u64) -> KeyTimes {
+        KeyTimes::sampled(self.starts(), |key| convert(self.of_key(key)))
+    }
+
     pub(crate) fn at_least(&self, ms: u64) -> KeyTimes {
-        self.combined(&KeyTimes::uniform(ms), u64::max)
+        self.map(|own| own.max(ms))
     }
 
     pub(crate) fn of_key(&self, key: &[u8]) -> u64 {
@@ -54,6 +77,11 @@ impl KeyTimes {
 
     pub(crate) fn max(&self) -> u64 {
         self.0.iter().map(|(_, ms)| *ms).fold(0, u64::max)
+    }
+
+    /// Returns the highest time apart from [`NEVER`], or 0 if there is none.
+    pub(crate) fn max_finite(&self) -> u64 {
+        self.0.iter().map(|(_, ms)| *ms).filter(|ms| *ms != NEVER).fold(0, u64::max)
     }
 
     fn position(&self, key: &[u8]) -> usize {

@@ -2,6 +2,7 @@
 
 pub(crate) mod key_times;
 pub(crate) mod read_time;
+pub(crate) mod retention;
 #[cfg(test)]
 mod tests;
 pub(crate) mod windows;

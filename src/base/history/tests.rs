@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::read_time::{ReadTime, show_read_time};
+use super::retention::Retention;
 use super::windows::Windows;
+use crate::base::codec::Cursor;
 use crate::base::condition::record::record_key;
 use crate::base::limits::{CLOCK_SPREAD_MS, TOMBSTONE_AGE_MIN};
 use crate::base::record::State;
@@ -55,4 +57,50 @@ fn a_round_on_an_absent_key_hides_a_recent_proposal_but_no_purged_tombstone() {
     let absent = Metadata::rewritten(Version::ZERO).wrap(Version::at_ms(ballot_ms), State::Deleted);
     let purged_before_ms = ballot_ms + CLOCK_SPREAD_MS - millis(TOMBSTONE_AGE_MIN);
     assert!((purged_before_ms..ballot_ms - 3000).contains(&absent.as_entry().begin().wall_ms()));
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Parses windows in hours, such as `HISTORY=1 a/=0`.
+fn settings(text: &str) -> Windows {
+    let pairs = text.split(' ').filter_map(|word| word.split_once('='));
+    let hours = |text: &str| Duration::from_millis(HOUR_MS * text.parse::<u64>().unwrap());
+    let mut rules: BTreeMap<_, _> = pairs.map(|(name, window)| (name.to_owned(), hours(window))).collect();
+    let default = rules.remove("HISTORY");
+    Windows::new(default.unwrap_or_default(), &rules).with_default_off(default == Some(Duration::ZERO))
+}
+
+#[test]
+fn only_a_newly_set_off_or_a_whole_day_ends_a_window() {
+    // Each step is new settings, or a number of hours that pass. The result is the window that is kept for `a/b/k`.
+    for (steps, hours) in [
+        ("HISTORY=7;;23", 7),
+        ("HISTORY=7;;23;;1", 0),
+        ("HISTORY=7;HISTORY=2;24", 2),
+        ("HISTORY=7;HISTORY=2;23;;23", 7),
+        ("HISTORY=7;;23;HISTORY=7;;23", 7),
+        ("a/=7 z/=7;a/=7;23;;23", 7),
+        ("HISTORY=7;HISTORY=0", 0),
+        ("HISTORY=7;;HISTORY=0", 0),
+        ("HISTORY=7;HISTORY=7 a/=0", 0),
+        ("HISTORY=7;z/=0", 7),
+        ("HISTORY=0 a/=7;HISTORY=0", 7),
+        ("HISTORY=0 =7;HISTORY=0", 7),
+        ("a/=0 a/b/=7;a/=0", 7),
+        ("a/=0 a/b/=7;;a/=0", 7),
+        ("a/=0 a/b/=7;a/=0;a/=0 a/b/=0", 0),
+        ("HISTORY=7 a/=0;HISTORY=7;HISTORY=2;HISTORY=2 a/=0", 0),
+    ] {
+        let mut retention = Retention::default();
+        for step in steps.split(';') {
+            match step.parse::<u64>() {
+                Ok(hours) => retention.pass(hours * HOUR_MS),
+                Err(_) => retention.change(&settings(step)),
+            };
+            let mut bytes = Vec::new();
+            retention.put(&mut bytes);
+            assert_eq!(Retention::read(&mut Cursor::new(&bytes)).ok().as_ref(), Some(&retention));
+        }
+        assert_eq!(retention.kept().of_key(b"a/b/k"), hours * HOUR_MS, "{steps}");
+    }
 }

@@ -310,6 +310,14 @@ impl NodeReport {
                 "{size} of indexes and filters do not fit in memory: a higher MEMORY_LIMIT would speed up reads"
             ));
         }
+        if let Some(seconds @ 1..) = self.count("history_grace_seconds") {
+            let left = show_duration(Duration::from_secs(seconds));
+            let size = show_bytes(self.count("history_bytes").unwrap_or(0));
+            problems.push(format!(
+                "the history beyond a removed or shortened window (up to {size}) will be erased in {left}, unless the \
+                 setting is put back: its log names the keys"
+            ));
+        }
         if let Some(seconds @ 1..) = self.count("history_shortfall_seconds") {
             let missing = show_duration(Duration::from_secs(seconds));
             problems.push(format!("history lacks {missing} of its window, because of damage or too little free space"));

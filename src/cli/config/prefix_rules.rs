@@ -30,9 +30,10 @@ struct Line {
 
 /// Returns the rules, or `None` if neither the file nor `HISTORY` is set.
 pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, StartError> {
+    let is_off = settings.history.is_zero() && settings.sources.contains_key("HISTORY");
     let Some(path) = &settings.prefix_rules_file else {
-        let history = Windows::uniform(settings.history);
-        return Ok(history.is_on().then(|| PrefixRules::new(&BTreeMap::new()).with_history(history)));
+        let history = Windows::uniform(settings.history).with_default_off(is_off);
+        return Ok((history.is_on() || is_off).then(|| PrefixRules::new(&BTreeMap::new()).with_history(history)));
     };
     let failed = |why: String| StartError::new(format!("PREFIX_RULES_FILE: {why}"), HINT);
     let bytes = match blocking_fs::read_small(Path::new(path)) {
@@ -40,10 +41,10 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
         Ok(None) => return Err(failed(format!("{path} does not exist"))),
         Err(error) => return Err(failed(format!("{path} cannot be used: {error}"))),
     };
-    match parse(&bytes, settings.history) {
-        Ok(rules) => Ok(Some(rules)),
-        Err((line, why)) => Err(failed(format!("{path}:{line} {why}")).caused_by_settings()),
-    }
+    let parsed = parse(&bytes, settings.history);
+    let mut rules = parsed.map_err(|(line, why)| failed(format!("{path}:{line} {why}")).caused_by_settings())?;
+    rules.history = rules.history.with_default_off(is_off);
+    Ok(Some(rules))
 }
 
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.

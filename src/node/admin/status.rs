@@ -156,6 +156,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "history_bytes": sum(&[Metric::HistoryBytes]),
         "history_since": sum(&[Metric::HistorySince]),
         "history_shortfall_seconds": sum(&[Metric::HistoryShortfall]),
+        "history_grace_seconds": sum(&[Metric::HistoryGrace]),
         "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
         "disk_bytes": disk.total_bytes,
         "disk_free_bytes": disk.free_bytes,

@@ -201,7 +201,7 @@ impl Coordinator {
             let limit_ms = cluster.repair.purging.state().limit_ms;
             self.shards.shared.limit_purging(limit_ms);
         }
-        if self.past.upkeep.wake_at().is_some() {
+        if self.past.upkeep.wake_at().is_some() || self.shards.shared.has_history() {
             self.maintain_history(now);
         }
     }

@@ -138,7 +138,7 @@ pub(in crate::node) async fn open_shards(
                 }
                 if is_relisted && opened.max_version > Version::ZERO {
                     // Only current rows move to their new replicas after such a change.
-                    store.history.restart(rt.wall_ms());
+                    store.history.restart(&store, "the member list in the settings has changed");
                     store.history.save(&store).await.ok();
                 }
                 started.tables += opened.tables;

@@ -35,7 +35,7 @@ impl Shards {
     }
 
     pub(super) fn keep_displaced_here(&self, page: Box<DisplacedPage>, reply_to: ReplyTo) {
-        if !self.shared.history_windows().is_on() {
+        if !self.shared.has_history() {
             return self.reply_soon(reply_to, Reply::Applied(Ok(())));
         }
         let own = self.owners.shards_of(self.rt.core());

@@ -473,6 +473,7 @@ impl Shards {
             snapshot.add(Metric::HistoryBytes, history.bytes);
             snapshot.raise(Metric::HistorySince, history.since_ms.div_ceil(1000));
             snapshot.raise(Metric::HistoryShortfall, history.shortfall_ms.div_ceil(1000));
+            snapshot.raise(Metric::HistoryGrace, history.grace_left_ms.unwrap_or(0).div_ceil(1000));
         }
         snapshot.add(Metric::ShardsClosed, self.closed().count() as u64);
         snapshot.add(Metric::UnpinnedIndexBytes, self.shared.unpinned_index_bytes());

@@ -171,7 +171,7 @@ impl Snapshot {
 
     pub(crate) fn merge(&mut self, other: &Snapshot) {
         let mut summed = other.values;
-        for metric in [Metric::HistorySince, Metric::HistoryShortfall] {
+        for metric in [Metric::HistorySince, Metric::HistoryShortfall, Metric::HistoryGrace] {
             self.raise(metric, std::mem::take(&mut summed[metric as usize]));
         }
         for (mine, theirs) in self.values.iter_mut().zip(summed) {

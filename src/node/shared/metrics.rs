@@ -200,6 +200,9 @@ metrics! {
     "kvstore_history_shortfall_seconds": "How much of the longest window is lost to a full disk or to damage." {
         HistoryShortfall = 75, "history_shortfall_seconds";
     }
+    "kvstore_history_grace_seconds": "The time until history beyond a removed or shortened window is erased, or 0." {
+        HistoryGrace = 76, "history_grace_seconds";
+    }
     "kvstore_wal_syncs_total": "Durable writes to the write-ahead log, including marks and headers." {
         WalSyncs = 8, "wal_syncs";
     }

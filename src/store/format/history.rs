@@ -1,4 +1,4 @@
-//! Pure. The keys of history tables, and the file `history/INDEX` that lists those tables.
+//! Pure. The keys of history tables, the file `history/INDEX` that lists those tables, and `history/WINDOWS`.
 //!
 //! A history table is an ordinary table. Its entries are displaced rows as they were, under these keys:
 //!
@@ -9,14 +9,18 @@
 //!
 //! INDEX   = format u8 (1), owner u64, two stamps u64, created_ms, lost_ms, shortened_to_ms, since, run*, crc32 u32
 //! run     = until_ms, shortest window ms, fingerprint u64, count, (id, bytes, props: varint length and bytes)*
+//!
+//! WINDOWS = format u8 (1), last_expiry_ms, retention, crc32 u32
 //! ```
 //!
-//! Other numbers are varints. `since` is described in `base::history::key_times`, and `props` in `format::edit`.
+//! Other numbers are varints. `since` is described in `base::history::key_times`, `retention` in
+//! `base::history::retention`, and `props` in `format::edit`.
 
 use super::Corrupt;
 use super::edit::TableMeta;
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::history::key_times::KeyTimes;
+use crate::base::history::retention::Retention;
 use crate::base::record::{RESERVED_KEY_BYTE, is_reserved_key};
 use crate::base::version::Version;
 
@@ -132,11 +136,7 @@ impl Index {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Index, Corrupt> {
-        let checked = bytes.split_last_chunk().filter(|(body, sum)| crc32fast::hash(body).to_le_bytes() == **sum);
-        let mut cursor = Cursor::new(checked.ok_or(Corrupt("its checksum is wrong"))?.0);
-        if cursor.u8()? != FORMAT {
-            return Err(Corrupt("its format is unknown"));
-        }
+        let mut cursor = checked_content(bytes)?;
         let mut index = Index {
             owner: cursor.u64()?,
             stamps: [cursor.u64()?, cursor.u64()?],
@@ -161,4 +161,37 @@ impl Index {
         }
         Ok(index)
     }
+}
+
+/// The content of `WINDOWS`. It is no part of `INDEX`, so that version 0.11.0 can still read that.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredWindows {
+    /// The latest expiry time of a value that the shard may have dropped.
+    pub last_expiry_ms: u64,
+    pub retention: Retention,
+}
+
+impl StoredWindows {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![FORMAT];
+        put_varint(&mut out, self.last_expiry_ms);
+        self.retention.put(&mut out);
+        out.extend(crc32fast::hash(&out).to_le_bytes());
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<StoredWindows, Corrupt> {
+        let mut cursor = checked_content(bytes)?;
+        Ok(StoredWindows { last_expiry_ms: cursor.varint()?, retention: Retention::read(&mut cursor)? })
+    }
+}
+
+/// Returns what lies between the format and the checksum of a file, if both are right.
+fn checked_content(bytes: &[u8]) -> Result<Cursor<'_>, Corrupt> {
+    let checked = bytes.split_last_chunk().filter(|(body, sum)| crc32fast::hash(body).to_le_bytes() == **sum);
+    let mut cursor = Cursor::new(checked.ok_or(Corrupt("its checksum is wrong"))?.0);
+    if cursor.u8()? != FORMAT {
+        return Err(Corrupt("its format is unknown"));
+    }
+    Ok(cursor)
 }

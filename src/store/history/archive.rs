@@ -36,12 +36,14 @@ pub(in crate::store) struct Archive<'a> {
     writer: RunWriter<'a>,
     /// Its buffer is reused from key to key.
     keeper: Keeper,
+    /// The size of the rows that the run should have.
+    bytes: u64,
     failure: Option<io::Error>,
 }
 
 impl<'a> Archive<'a> {
     pub(in crate::store) fn new(store: &'a Store) -> Archive<'a> {
-        Archive { store, writer: RunWriter::new(store), keeper: Keeper::default(), failure: None }
+        Archive { store, writer: RunWriter::new(store), keeper: Keeper::default(), bytes: 0, failure: None }
     }
 
     /// Returns false if [`Archive::add_dropped`] would have nothing to do.
@@ -93,15 +95,13 @@ impl<'a> Archive<'a> {
         let history = &self.store.history;
         let mut kept = Memtable::default();
         for (entry, blob, until_ms) in dropped {
+            let bytes = blob.as_ref().map_or(0, Blob::value_bytes) as u64;
             match read_if_any(blob).await {
                 Ok(value) => {
                     let row = Row { key, entry: resolved(entry, value.as_ref()) };
                     keeper.keep(&mut kept, &history.windows(), row, until_ms);
                 }
-                Err(error) => {
-                    history.warn(&format!("a part is lost: {error}"));
-                    history.shorten(until_ms);
-                }
+                Err(error) => history.shorten(until_ms, bytes, &format!("a value cannot be read: {error}")),
             }
         }
         for (stored_key, stored) in kept.range(Bound::Unbounded) {
@@ -127,8 +127,11 @@ impl<'a> Archive<'a> {
     }
 
     async fn add(&mut self, stored_key: &[u8], entry: Entry<'_>) {
-        if self.writer.admit(stored_key)
-            && self.failure.is_none()
+        if !self.writer.admit(stored_key) {
+            return;
+        }
+        self.bytes += (stored_key.len() + entry.value().map_or(0, <[u8]>::len)) as u64;
+        if self.failure.is_none()
             && let Err(error) = self.writer.add(stored_key, entry).await
         {
             Box::pin(self.fail(error)).await;
@@ -152,15 +155,12 @@ impl<'a> Archive<'a> {
         match self.failure.take() {
             None if until_ms == 0 => {}
             None => history.failed_writes.set(0),
-            Some(error) if error.kind() == io::ErrorKind::StorageFull => history.shorten(until_ms),
+            Some(error) if error.kind() == io::ErrorKind::StorageFull => history.give_way(until_ms, self.bytes),
             Some(error) if history.failed_writes.get() < FAILED_WRITES_MAX => {
                 history.failed_writes.update(|count| count + 1);
                 return Err(error);
             }
-            Some(error) => {
-                history.warn(&format!("a part is lost, because it cannot be written: {error}"));
-                history.shorten(until_ms);
-            }
+            Some(error) => history.shorten(until_ms, self.bytes, &format!("it cannot be written: {error}")),
         }
         *self = Archive::new(self.store);
         Ok(())

@@ -1,5 +1,6 @@
 //! Pure. Since when the history of a shard is complete.
 
+use super::clock::ExpiryClock;
 use crate::base::history::NEVER;
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::windows::Windows;
@@ -143,17 +144,33 @@ impl Coverage {
         self.since = self.since.combined(&windows.ms, |since, window| if window == 0 { NEVER } else { since });
     }
 
-    /// Begins the history that has been turned on at `start_ms`, which is later than every row. A time far ahead
-    /// of that comes from a wrong clock, and is replaced too.
-    pub(super) fn begin(&mut self, windows: &Windows, start_ms: u64, has_current_rows: bool) {
-        let settled = |ms: u64| if ms > start_ms + READ_AHEAD_MS_MAX { start_ms } else { ms };
+    /// Begins the history that has been turned on at `start_ms`, which is later than every row. Returns true if there
+    /// is any.
+    ///
+    /// A time far ahead of that comes from a clock that has since been set back. It is lowered too, but not below
+    /// `last_expiry_ms`, because a value that was dropped on its expiry has left no later version.
+    pub(super) fn begin(
+        &mut self,
+        windows: &Windows,
+        start_ms: u64,
+        last_expiry_ms: u64,
+        has_current_rows: bool,
+    ) -> bool {
+        let settled = |ms: u64| match ms {
+            NEVER => start_ms,
+            _ if ms > start_ms + READ_AHEAD_MS_MAX => last_expiry_ms.clamp(start_ms, ms),
+            _ => ms,
+        };
+        let is_turned_on =
+            self.since.combined(&windows.ms, |since, window| if window == 0 { 0 } else { since }).max() == NEVER;
         self.since = self.since.combined(&windows.ms, |since, window| if window == 0 { NEVER } else { settled(since) });
         self.unreceived = Missing::before(settled(self.unreceived.end_ms()));
         self.lost = if has_current_rows { Missing::before(settled(self.lost.end_ms())) } else { Missing::Everything };
+        is_turned_on
     }
 
     /// Gives up what has left its window.
-    pub(super) fn expire(&mut self, windows: &Windows, now_ms: u64) {
-        self.since = self.since.combined(&windows.ms, |since, window| since.max(now_ms.saturating_sub(window)));
+    pub(super) fn expire(&mut self, windows: &Windows, clock: ExpiryClock) {
+        self.since = self.since.combined(&windows.ms, |since, window| since.max(clock.expired_before_ms(window)));
     }
 }

@@ -1,4 +1,4 @@
-//! The folder `history` of a shard: opens it, keeps its `INDEX` in step with the manifest, and frees its space.
+//! The folder `history` of a shard: opens it, keeps its `INDEX` in step with the manifest, and unlinks its files.
 //!
 //! `INDEX` is written before each edit of the manifest, and names the manifest's state before and after that edit. If a
 //! shard opens in any other state, rows have been dropped without being kept, by an older version or after a failed
@@ -15,51 +15,103 @@ use super::History;
 use super::coverage::Coverage;
 use super::run::Run;
 use crate::base::hash::KeyHash;
-use crate::base::limits::HISTORY_FREE_DIVISOR;
+use crate::base::history::retention::Retention;
+use crate::base::history::windows::Windows;
 use crate::rt::Rt;
+use crate::rt::file::Mode;
 use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::error::FileError;
 use crate::store::format::edit::{Edit, TableMeta};
-use crate::store::format::history::Index;
+use crate::store::format::history::{Index, StoredWindows};
 use crate::store::format::{Corrupt, Owner, table_id, table_name};
 use crate::store::manifest::{AppendError, RecoveredManifest};
 use crate::store::shared::Shared;
-use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::table::pinned::Pin;
 
 const DIR: &str = "history";
 const INDEX: &str = "INDEX";
+const WINDOWS: &str = "WINDOWS";
 /// A table that does not open is tried again after this time, because the fault may not lie in the file.
 const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 impl History {
-    pub(in crate::store) fn new(
+    /// Returns the history with its windows, which the replay of the WAL needs, but without its runs.
+    pub(in crate::store) async fn load(
         rt: &Rt,
         shared: &Rc<Shared>,
         owner: Owner,
         shard_dir: &Path,
         manifest: &RecoveredManifest,
-    ) -> History {
-        History {
+    ) -> Result<History, FileError> {
+        let history = History {
             rt: rt.clone(),
             shared: Rc::clone(shared),
             owner,
             dir: shard_dir.join(DIR),
+            retention: RefCell::default(),
+            countdown: RefCell::default(),
             windows: RefCell::default(),
             coverage: RefCell::new(Coverage::new(false)),
             runs: RefCell::default(),
             retired: RefCell::default(),
             orphans: RefCell::default(),
             unlinking_bytes: Cell::new(0),
-            expired_at_ms: Cell::new(0),
+            clock: Cell::default(),
+            last_expiry_ms: Cell::new(0),
+            space_loss: RefCell::default(),
+            windows_file: RefCell::default(),
             failed_writes: Cell::new(0),
             is_active: Cell::new(false),
             has_dir: Cell::new(manifest.is_beside(DIR)),
             is_index_outdated: Cell::new(false),
             index_lock: Semaphore::new(1),
+        };
+        history.load_windows().await?;
+        Ok(history)
+    }
+
+    /// Reads the stored windows. The WAL is replayed with both these and the settings, which are compared only later.
+    async fn load_windows(&self) -> Result<(), FileError> {
+        let settings = self.shared.history_windows();
+        if self.has_dir.get() && self.shared.has_history_settings() {
+            let stored = self.read_windows(&settings).await?;
+            self.last_expiry_ms.set(stored.last_expiry_ms);
+            self.retention.replace(stored.retention);
         }
+        let both = self.retention.borrow().kept().combined(&settings.ms, u64::max);
+        self.windows.replace(Rc::new(Windows::of_keys(&both)));
+        Ok(())
+    }
+
+    async fn read_windows(&self, settings: &Windows) -> Result<StoredWindows, FileError> {
+        if let Ok(stored) = StoredWindows::decode(&self.read_or_empty(WINDOWS).await?) {
+            return Ok(stored);
+        }
+        // The file is damaged, or version 0.11.0 has written the folder.
+        let Ok(index) = Index::decode(&self.read_or_empty(INDEX).await?) else {
+            return Ok(StoredWindows::default());
+        };
+        let fingerprint = index.runs.last().map(|(times, _)| times.windows);
+        let retention = Retention::of_unknown_windows(&index.since, fingerprint, settings);
+        Ok(StoredWindows { last_expiry_ms: index.since.max_finite(), retention })
+    }
+
+    async fn read_or_empty(&self, name: &str) -> Result<Vec<u8>, FileError> {
+        let path = self.dir.join(name);
+        match self.rt.read_file(&path).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read.map_err(FileError::io(&path)),
+        }
+    }
+
+    async fn size_of_files(&self, names: &BTreeSet<String>) -> u64 {
+        let mut bytes = 0;
+        for name in names {
+            bytes += self.rt.open(&self.dir.join(name), Mode::Read).await.map_or(0, |file| file.len());
+        }
+        bytes
     }
 
     /// Reads the folder, without changing it. What is damaged or missing there is given up.
@@ -75,13 +127,14 @@ impl History {
         for id in unlisted.iter().filter_map(|name| table_id(name)) {
             store.next_table_id.update(|next| next.max(id.saturating_add(1)));
         }
-        if unlisted.remove(INDEX) && store.state.borrow().windows.is_some() {
-            let path = self.dir.join(INDEX);
-            let bytes = self.rt.read_file(&path).await.map_err(FileError::io(&path))?;
+        unlisted.retain(|name| name == INDEX || table_id(name).is_some());
+        if !unlisted.is_empty() && self.windows().is_on() {
+            let bytes = self.read_or_empty(INDEX).await?;
             match self.validate(store, Index::decode(&bytes)).await {
                 Ok(index) => self.open_runs(store, index).await?,
                 Err(Corrupt(why)) => {
-                    self.warn(&format!("it begins again, because {INDEX} cannot be used: {why}"));
+                    let cause = format!("{INDEX} cannot be used: {why}");
+                    self.log_loss(self.rt.wall_ms(), self.size_of_files(&unlisted).await, &cause);
                     self.update_coverage(|coverage| coverage.on_discarded(self.rt.wall_ms()));
                 }
             }
@@ -124,15 +177,12 @@ impl History {
                 let mut opened = self.open_table(store, meta.clone()).await;
                 if opened.as_ref().is_err_and(|error| error.io != Some(io::ErrorKind::NotFound)) {
                     self.rt.sleep(REREAD_DELAY).await;
-                    opened = self.open_table(store, meta).await;
+                    opened = self.open_table(store, meta.clone()).await;
                 }
                 match opened {
                     Ok(table) => tables.push(table),
                     Err(error) if is_no_damage(&error) => return Err(error),
-                    Err(error) => {
-                        self.warn(&format!("a part is lost: {error}"));
-                        self.shorten(times.until_ms);
-                    }
+                    Err(error) => self.shorten(times.until_ms, meta.bytes, &format!("a table is damaged: {error}")),
                 }
             }
             self.add(Run::new(times, tables));
@@ -184,9 +234,21 @@ impl History {
         self.is_index_outdated.set(false);
         let written = async {
             self.create_dir().await?;
+            self.write_windows().await?;
             self.rt.replace(&self.dir.join(INDEX), &index.encode()).await
         };
         written.await.inspect_err(|_| self.is_index_outdated.set(true))
+    }
+
+    /// Writes `WINDOWS`, unless it is up to date.
+    async fn write_windows(&self) -> io::Result<()> {
+        let retention = self.retention.borrow().clone();
+        let bytes = StoredWindows { last_expiry_ms: self.last_expiry_ms.get(), retention }.encode();
+        if self.windows_file.take() != bytes {
+            self.rt.replace(&self.dir.join(WINDOWS), &bytes).await?;
+        }
+        self.windows_file.replace(bytes);
+        Ok(())
     }
 
     pub(super) async fn create_dir(&self) -> io::Result<()> {
@@ -201,6 +263,7 @@ impl History {
     pub(super) async fn remove_dir(&self) -> io::Result<()> {
         let _lock = self.index_lock.acquire(1).await;
         self.is_index_outdated.set(true);
+        self.windows_file.take();
         for name in self.rt.list(&self.dir).await? {
             self.rt.remove(&self.dir.join(name)).await?;
         }
@@ -227,34 +290,6 @@ impl History {
         if !names.is_empty() {
             store.update_admission();
         }
-    }
-
-    /// Gives up the oldest runs for this shard's share of the space that the disk lacks. The others do the same.
-    pub(super) fn give_up_share(&self, store: &Store) {
-        let retired_bytes = || self.retired.borrow().iter().map(|run| run.bytes).sum::<u64>();
-        let share = self.bytes_over_limit(store).div_ceil(self.shared.shards_on_disk());
-        while retired_bytes() < share && self.give_up_oldest() {}
-    }
-
-    /// Gives up runs at once while puts are about to be refused. Returns true if the disk has room for more history,
-    /// or if older runs can give way to it.
-    pub(super) async fn may_grow(&self, store: &Store) -> bool {
-        while store.admission.space_state() > DiskSpace::Ample {
-            if !self.give_up_oldest() {
-                return false;
-            }
-            self.unlink_unused(store).await;
-        }
-        self.bytes_over_limit(store) == 0 || self.can_free_space()
-    }
-
-    /// As in the percentage that `df` shows, reserved blocks do not count towards the size of the disk.
-    fn bytes_over_limit(&self, store: &Store) -> u64 {
-        let Some(disk) = store.disk_space() else {
-            return 0;
-        };
-        let usable_bytes = disk.total_bytes.saturating_sub(self.rt.reserved_bytes(&store.dir));
-        (usable_bytes / HISTORY_FREE_DIVISOR).saturating_sub(disk.free_bytes)
     }
 }
 

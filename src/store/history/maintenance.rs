@@ -58,27 +58,23 @@ async fn maintain(rt: Rt, store: Weak<Store>) {
 impl History {
     /// Applies the core's windows, and starts the task if it has work.
     pub(in crate::store) fn apply_windows(&self, store: &Rc<Store>) {
-        let windows = self.shared.history_windows();
-        // The WAL has been replayed with the earlier windows, if these have changed while the shard was being opened.
-        let earlier = store.state.borrow().windows.clone().unwrap_or_default();
-        self.update_coverage(|coverage| [&earlier, &windows].into_iter().for_each(|each| coverage.restrict_to(each)));
-        if (windows.is_on() || self.has_dir.get()) && !self.is_active.replace(true) {
+        self.apply_settings(store);
+        if (self.windows().is_on() || self.has_dir.get()) && !self.is_active() {
+            self.set_active(true);
             self.rt.spawn(maintain(self.rt.clone(), Rc::downgrade(store)));
         }
-        store.state.borrow_mut().windows = windows.is_on().then(|| Rc::clone(&windows));
-        self.windows.replace(windows);
-        self.expired_at_ms.set(0);
     }
 
     /// Deletes the runs that nobody can read or that must give way, and the folder once history is off.
     async fn prune(&self, store: &Store) {
-        let since_ms = self.coverage().kept_since().min();
-        self.retire(|run| run.times.until_ms < since_ms);
+        self.count_grace(store).await;
+        self.retire_expired();
         self.give_up_share(store);
         self.unlink_unused(store).await;
         self.may_grow(store).await;
+        self.log_space_loss(store);
         if !self.windows().is_on() && !self.can_free_space() && self.remove_dir().await.is_ok() {
-            self.is_active.set(self.windows().is_on());
+            self.set_active(self.windows().is_on());
         }
     }
 
@@ -87,7 +83,7 @@ impl History {
         let mut runs = self.runs.borrow().clone();
         let is_due = |run: &&Rc<Run>| {
             run.times.windows != self.windows.borrow().fingerprint
-                || run.times.until_ms.saturating_add(run.times.shortest_window_ms) < self.expired_at_ms.get()
+                || run.times.until_ms < self.clock.get().expired_before_ms(run.times.shortest_window_ms)
                 || is_suspect(run)
         };
         if let Some(run) = runs.iter().find(is_due) {
@@ -116,8 +112,7 @@ async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
             if inputs[0].failed_reads.get() < FAILED_READS_MAX {
                 return Err(JobError::Damaged(why));
             }
-            history.warn(&format!("a part is lost: {why}"));
-            history.shorten(inputs[0].times.until_ms);
+            history.shorten(inputs[0].times.until_ms, 0, &format!("a table is damaged: {why}"));
         }
         result => result?,
     }

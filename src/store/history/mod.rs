@@ -12,12 +12,15 @@
 //! - A failure here delays a flush or a compaction only briefly. After that, it shortens history.
 
 pub(super) mod archive;
+mod clock;
 pub(crate) mod coverage;
 pub(super) mod displaced;
 mod files;
+mod grace;
 mod maintenance;
 pub(crate) mod read;
 mod run;
+mod space;
 mod transfer;
 mod writer;
 
@@ -25,16 +28,22 @@ use std::cell::{Cell, Ref, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use self::clock::ExpiryClock;
 use self::coverage::Coverage;
+use self::grace::Countdown;
 use self::run::Run;
+use self::space::SpaceLoss;
 use crate::base::history::NEVER;
+use crate::base::history::retention::Retention;
 use crate::base::history::windows::Windows;
-use crate::base::time::millis;
+use crate::base::time::{millis, show_time};
+use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::format::Owner;
+use crate::store::format::row_format::RowFormat;
 use crate::store::shared::Shared;
 
 /// The runs of one shard, with their coverage and their `INDEX`. A method that needs the tree borrows the store.
@@ -43,6 +52,9 @@ pub(crate) struct History {
     shared: Rc<Shared>,
     owner: Owner,
     dir: PathBuf,
+    retention: RefCell<Retention>,
+    countdown: RefCell<Countdown>,
+    /// The windows under which rows are kept. During a grace they exceed those of the settings, by which reads go.
     windows: RefCell<Rc<Windows>>,
     coverage: RefCell<Coverage>,
     runs: RefCell<Vec<Rc<Run>>>,
@@ -52,8 +64,13 @@ pub(crate) struct History {
     orphans: RefCell<Vec<String>>,
     /// The length of the tables that are being unlinked.
     unlinking_bytes: Cell<u64>,
-    /// The time up to which windows have been applied to the coverage.
-    expired_at_ms: Cell<u64>,
+    /// The time by which windows have been applied to the coverage.
+    clock: Cell<ExpiryClock>,
+    /// The latest expiry time of a value that may have been dropped.
+    last_expiry_ms: Cell<u64>,
+    space_loss: RefCell<SpaceLoss>,
+    /// The content of `WINDOWS`, as last written.
+    windows_file: RefCell<Vec<u8>>,
     /// The number of runs in a row that could not be written, although the disk had room.
     failed_writes: Cell<u32>,
     /// True while the maintenance task runs. `INDEX` is then written before each edit of the manifest.
@@ -67,10 +84,12 @@ pub(crate) struct History {
 /// What a shard's history shows in the metrics.
 pub(crate) struct HistoryStats {
     pub bytes: u64,
-    /// The earliest time at which the keys with the longest history can be read.
+    /// The earliest time at which all keys with the longest window can be read.
     pub since_ms: u64,
     /// How much of the longest window has been lost.
     pub shortfall_ms: u64,
+    /// The time until history is erased that only a grace keeps.
+    pub grace_left_ms: Option<u64>,
 }
 
 impl History {
@@ -80,6 +99,17 @@ impl History {
 
     fn windows(&self) -> Rc<Windows> {
         Rc::clone(&self.windows.borrow())
+    }
+
+    fn set_active(&self, is_active: bool) {
+        if self.is_active.replace(is_active) != is_active {
+            self.shared.active_histories.update(|count| if is_active { count + 1 } else { count - 1 });
+        }
+    }
+
+    /// Returns the windows under which rows are kept, unless no key has one.
+    pub(crate) fn windows_if_on(&self) -> Option<Rc<Windows>> {
+        Some(self.windows()).filter(|windows| windows.is_on())
     }
 
     pub(crate) fn coverage(&self) -> Ref<'_, Coverage> {
@@ -111,21 +141,51 @@ impl History {
 
     /// Begins what has been turned on, and gives up what has left its window. `now_ms` must come from a confirmed
     /// clock, and `start_ms` must be later than every row.
-    pub(crate) fn advance(&self, now_ms: u64, start_ms: u64, has_current_rows: bool) {
+    pub(crate) fn advance(&self, store: &Store, now_ms: u64, start_ms: u64, has_current_rows: bool) {
         let windows = self.windows();
-        self.update_coverage(|coverage| coverage.begin(&windows, start_ms, has_current_rows));
+        let last_expiry_ms = self.last_expiry_ms.get();
+        let has_begun =
+            self.update_coverage(|coverage| coverage.begin(&windows, start_ms, last_expiry_ms, has_current_rows));
+        // Nothing says which values have expired before, but a shard with only plain rows has never had any.
+        if has_begun && store.row_format.get() > RowFormat::Plain {
+            self.on_expired(start_ms);
+        }
+        self.clock.update(|clock| clock.advanced(self.rt.now(), now_ms));
         // This need not be stored until a row is dropped, and `INDEX` is written then.
-        self.coverage.borrow_mut().expire(&windows, now_ms);
-        self.expired_at_ms.set(now_ms);
+        self.coverage.borrow_mut().expire(&windows, self.clock.get());
     }
 
-    /// Records that rows within their window have been lost, which reads may need up to `until_ms`.
-    fn shorten(&self, until_ms: u64) {
+    /// Records that values may have been dropped which expired up to `expiry_ms`.
+    pub(super) fn on_expired(&self, expiry_ms: u64) {
+        self.last_expiry_ms.update(|ms| ms.max(expiry_ms));
+    }
+
+    /// Records and logs that rows within their window have been lost, which reads may need up to `until_ms`.
+    /// `other_bytes` is the size of those that are in no run.
+    fn shorten(&self, until_ms: u64, other_bytes: u64, cause: &str) {
+        self.log_loss(until_ms, self.give_up(until_ms) + other_bytes, cause);
+    }
+
+    /// Gives up the past up to `until_ms`, and returns the size of the runs that this makes useless.
+    fn give_up(&self, until_ms: u64) -> u64 {
         self.update_coverage(|coverage| coverage.shorten(until_ms));
+        let is_useless = |run: &Rc<Run>| run.times.until_ms <= until_ms;
+        let bytes = self.runs.borrow().iter().filter(|run| is_useless(run)).map(|run| run.bytes).sum();
+        self.retire(is_useless);
+        bytes
+    }
+
+    fn log_loss(&self, until_ms: u64, bytes: u64, cause: &str) {
+        let until = show_time(until_ms.min(self.rt.wall_ms()));
+        self.warn(&format!("the past up to {until} is lost ({}), because {cause}", show_bytes(bytes)));
     }
 
     /// Gives up all history, which begins again with the next [`History::advance`].
-    pub(crate) fn restart(&self, now_ms: u64) {
+    pub(crate) fn restart(&self, store: &Store, cause: &str) {
+        let now_ms = self.rt.wall_ms();
+        if self.coverage().kept_since().min() != NEVER && store.newest_version().hlc > 0 {
+            self.log_loss(now_ms, self.bytes(store), cause);
+        }
         if self.can_free_space() {
             self.update_coverage(|coverage| coverage.on_discarded(now_ms));
         }
@@ -134,16 +194,6 @@ impl History {
 
     fn has_runs_before(&self, time_ms: u64) -> bool {
         self.runs.borrow().iter().any(|run| run.times.until_ms < time_ms)
-    }
-
-    /// Returns false if there is no run.
-    fn give_up_oldest(&self) -> bool {
-        let Some(until_ms) = self.runs.borrow().iter().map(|run| run.times.until_ms).min() else {
-            return false;
-        };
-        self.shorten(until_ms);
-        self.retire(|run| run.times.until_ms <= until_ms);
-        true
     }
 
     fn add(&self, run: Rc<Run>) {
@@ -157,6 +207,11 @@ impl History {
             self.retired.borrow_mut().push(run);
             self.is_index_outdated.set(true);
         }
+    }
+
+    fn retire_expired(&self) {
+        let since_ms = self.coverage().kept_since().min();
+        self.retire(|run| run.times.until_ms < since_ms);
     }
 
     /// Returns the length of all tables, including those that await their unlinking.
@@ -179,15 +234,29 @@ impl History {
         self.runs.borrow().iter().chain(&*self.retired.borrow()).any(|run| run.times.windows != fingerprint)
     }
 
-    pub(crate) fn stats(&self, store: &Store, now_ms: u64) -> HistoryStats {
+    /// Returns the size of the displaced rows in tables and in memory.
+    fn bytes(&self, store: &Store) -> u64 {
         let in_memory: u64 = store.state.borrow().memtables().map(|memtable| memtable.borrow().displaced_bytes()).sum();
+        self.disk_bytes() + in_memory
+    }
+
+    pub(crate) fn stats(&self, store: &Store, now_ms: u64) -> HistoryStats {
         let coverage = self.coverage();
-        let longest = self.windows().ms.max();
+        let windows = self.shared.history_windows();
+        let longest = windows.ms.max();
         let wanted_ms = now_ms.saturating_sub(longest);
+        let of_longest =
+            coverage.readable().combined(&windows.ms, |since, window| if window == longest { since } else { 0 });
+        let since_ms = match of_longest.max() {
+            _ if longest == 0 => 0,
+            NEVER => now_ms,
+            since_ms => since_ms.max(wanted_ms),
+        };
         HistoryStats {
-            bytes: self.disk_bytes() + in_memory,
-            since_ms: if longest == 0 { 0 } else { coverage.readable().min().clamp(wanted_ms, now_ms) },
+            bytes: self.bytes(store),
+            since_ms,
             shortfall_ms: coverage.shortfall_end_ms().saturating_sub(wanted_ms).min(longest),
+            grace_left_ms: self.grace_left_ms(),
         }
     }
 }

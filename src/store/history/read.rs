@@ -15,7 +15,7 @@ use super::files::in_history_dir;
 use super::run::Run;
 use crate::base::condition::record::Record;
 use crate::base::hash::KeyHash;
-use crate::base::history::{PastView, Selection};
+use crate::base::history::{NEVER, PastView, Selection};
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::rows::Rows;
@@ -95,7 +95,14 @@ fn check_coverage(store: &Store, range: &ScanRange, view: PastView) -> Result<u6
     if coverage.lacks_current_rows(store.has_gaps()) {
         return Err(PastError::Incomplete);
     }
-    let since_ms = coverage.readable_since(range.from.as_deref(), range.to.as_deref());
+    let (from, to) = (range.from.as_deref(), range.to.as_deref());
+    // The shard may keep more than its settings say, during a grace or while it doubts the clock.
+    let window_start_ms = match store.shared.history_windows().ms.of_range(from, to).map(|(_, ms)| ms).min() {
+        None => 0,
+        Some(0) => NEVER,
+        Some(window_ms) => store.history.clock.get().wall_ms.saturating_sub(window_ms),
+    };
+    let since_ms = coverage.readable_since(from, to).max(window_start_ms);
     if since_ms <= view.at.wall_ms() { Ok(since_ms) } else { Err(PastError::NotCovered { since_ms }) }
 }
 
@@ -361,7 +368,7 @@ fn truncate(rows: &mut Rows, len: usize) {
     }
 }
 
-fn subject_of(key: &[u8]) -> Vec<u8> {
+pub(super) fn subject_of(key: &[u8]) -> Vec<u8> {
     let mut subject = Vec::new();
     put_subject(&mut subject, key);
     subject

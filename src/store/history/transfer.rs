@@ -81,10 +81,12 @@ impl Store {
         let written = Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
         if let PageEnd::Since(theirs) = &page.end {
             let before_ms = history.update_coverage(|coverage| coverage.limit_to_sender(theirs, needed_before_ms));
+            // Expiry is delayed after a start, so the shard may have had more than its window.
+            let before_ms = before_ms.max(self.rt.wall_ms().saturating_sub(windows.ms.max()));
+            history.on_expired(theirs.max_finite().min(self.rt.wall_ms()));
             let after_ms = history.coverage().kept_since().min().min(self.rt.wall_ms());
             if after_ms.saturating_sub(before_ms) > UNREPORTED_LOSS_MS && history.has_runs_before(after_ms) {
-                history.warn("a part is lost, because a member that has sent rows has a shorter history");
-                history.shorten(after_ms);
+                history.shorten(after_ms, 0, "a member that has sent rows has a shorter history");
             }
         }
         let saved = self.history.save(self).await;

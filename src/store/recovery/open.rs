@@ -69,7 +69,8 @@ impl Store {
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let repair_file = RepairFile::new(rt, &dir, owner);
-        let mut state = State::recovered(levels, gaps, &found.contents, repair_file.read(&found).await, shared);
+        let history = History::load(rt, shared, owner, &dir, &found).await.map_err(LoadError::inconclusive)?;
+        let mut state = State::recovered(levels, gaps, &found.contents, repair_file.read(&found).await, &history);
         let mut promises = listed_promises(&found.contents, shared);
         let wal_dir = dir.join("wal");
         let replayed = state.replay(rt, &wal_dir, owner, &found.contents, options.memtable_bytes, &mut promises);
@@ -82,8 +83,7 @@ impl Store {
             torn_tail: replayed.torn_tail,
             max_version: unapplied_wal.iter().map(|wal| wal.max_version).fold(state.max_version(), Version::max),
         };
-        let row_format = found.contents.row_format();
-        if row_format > RowFormat::Plain {
+        if found.contents.row_format() > RowFormat::Plain {
             promises.resume(opened.max_version);
         }
         let wal = Wal::new(rt, wal_dir, owner, options.wal_policy(), &replayed.resume, shared.log(), &reserve);
@@ -92,7 +92,8 @@ impl Store {
             admission: Admission::new(rt, &options, shared, &wal, reserve),
             scheduler: Scheduler::default(),
             wal,
-            history: History::new(rt, shared, owner, &dir, &found),
+            history,
+            row_format: Cell::new(found.contents.row_format()),
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
             partial_record: Cell::default(),
@@ -109,7 +110,6 @@ impl Store {
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             has_unlink_task: Cell::new(false),
-            row_format: Cell::new(row_format),
             queued_row_format: Cell::default(),
             is_writable: Cell::new(false),
             wal_ended: Cell::new(false),
@@ -124,7 +124,7 @@ impl Store {
 }
 
 impl State {
-    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState, shared: &Shared) -> State {
+    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState, history: &History) -> State {
         let in_tables = levels.with_levels().map(|(_, table)| table.meta().max_version).max();
         let mut blobs = LiveBlobs::default();
         levels.with_levels().for_each(|(_, table)| blobs.add(table));
@@ -138,7 +138,7 @@ impl State {
             wal_bytes_before: 0,
             obsolete: Vec::new(),
             repair,
-            windows: Some(shared.history_windows()).filter(|windows| windows.is_on()),
+            windows: history.windows_if_on(),
             keeper: Keeper::default(),
         }
     }

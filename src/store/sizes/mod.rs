@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::sample::{RowSize, Sample};
 use super::Store;
+use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::record::{Row, State};
 use crate::base::slices::Slice;
 use crate::rt::Rt;
@@ -23,6 +24,8 @@ pub(crate) struct SizeSamples {
     /// In ascending order, each with the index of its longest prefix in the list.
     prefixes: RefCell<Vec<(Rc<SampledPrefix>, Option<usize>)>>,
     has_reader: Cell<bool>,
+    /// The time by which expiry was last judged.
+    now_ms: Cell<u64>,
 }
 
 /// The size of a prefix on one core.
@@ -104,6 +107,10 @@ impl SizeSamples {
 
     /// Returns the sizes that may have changed since the last call.
     pub(crate) fn take_changes(&self, now_ms: u64) -> Vec<(String, SliceSizes)> {
+        // If the clock has been set back, the samples lack values that only seemed to have expired.
+        if self.now_ms.replace(now_ms) > now_ms + CLOCK_SPREAD_MS {
+            self.rescan();
+        }
         let prefixes = self.prefixes.borrow();
         let changes = prefixes.iter().filter_map(|(sampled, _)| {
             let bytes = sampled.sample.borrow_mut().changed_sizes(now_ms)?;

@@ -32,7 +32,7 @@ impl Shared {
 async fn run(rt: Rt, shared: Rc<Shared>, startup_ends: Instant) {
     let mut next = shared.sizes.next_with_work("");
     while let Some(sampled) = next.filter(|_| !rt.stop().is_raised()) {
-        let busy = busy_time(&rt, sampled.step(&shared, rt.wall_ms())).await;
+        let busy = busy_time(&rt, sampled.step(&shared, shared.sizes.now_ms.get())).await;
         let pause_per_work = if rt.now() < startup_ends { 1 } else { 100 / SIZE_READ_PERCENT_MAX - 1 };
         rt.sleep(DutyCycle { pause_per_work, pause_min: PAUSE_MIN, pause_max: PAUSE_MAX }.pause_after(busy)).await;
         next = shared.sizes.next_with_work(&sampled.prefix);

@@ -46,7 +46,7 @@ impl TestShard {
     async fn pass(&self, time: Duration) {
         let rt = &self.store.rt;
         rt.sleep(time).await;
-        self.store.history.advance(rt.wall_ms(), rt.wall_ms(), true);
+        self.store.history.advance(&self.store, rt.wall_ms(), rt.wall_ms(), true);
     }
 
     async fn store_row(&mut self, key: impl AsRef<[u8]>, entry: Entry<'_>) {
@@ -252,7 +252,7 @@ fn rows_leave_the_disk_with_their_own_window_and_when_history_is_turned_off() {
         assert_eq!(shard.value_at("long", at).await, Ok(Some("long".into())));
         assert_eq!(shard.value_at("secret", at).await, Err(NEVER));
         assert!(shard.value_at("brief", at).await.is_err(), "a longer window brings nothing back");
-        shard.shared.keep_history(Windows::default());
+        shard.shared.keep_history(Windows::default().with_default_off(true));
         shard.pass(Duration::from_secs(1)).await;
         assert!(world.disk(1).files().iter().all(|(path, _)| !path.to_string_lossy().contains("history")));
     });
@@ -356,4 +356,81 @@ fn one_disk_error_during_a_flush_loses_no_history() {
             assert_eq!(shard.value_at("k", at).await, Ok(Some("1".into())), "operation {failing}");
         });
     }
+}
+
+impl TestShard {
+    /// Leaves a value of this length in a run, and returns its version.
+    async fn displace(&mut self, key: &str, bytes: usize) -> Version {
+        let at = self.put_now(key, &"v".repeat(bytes)).await;
+        self.put_now(key, "new").await;
+        self.compact().await;
+        at
+    }
+
+    /// Lets the maintenance task run, and returns the whole hours of grace that the shard then reports.
+    async fn hours_of_grace(&self) -> Option<u64> {
+        self.pass(Duration::from_secs(2)).await;
+        Some(self.store.history.stats(&self.store, self.store.rt.wall_ms()).grace_left_ms? / 3_600_000)
+    }
+}
+
+#[test]
+fn a_grace_goes_on_after_a_restart_and_then_erases() {
+    let world = world(6);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        shard.displace("k", 1).await;
+        for hours in [23, 11] {
+            shard.store.close().await;
+            shard = open(&rt, options(), Windows::default()).await;
+            assert_eq!((shard.hours_of_grace().await, history_tables(&world).len()), (Some(hours), 1));
+            shard.store.history.pass_grace(&shard.store, 12 * HOUR, "time has passed");
+            shard.pass(Duration::from_secs(61)).await;
+        }
+        assert_eq!(shard.hours_of_grace().await, None);
+        assert!(!shard.shared.has_history() && history_tables(&world).is_empty());
+    });
+}
+
+#[test]
+fn without_stored_windows_everything_is_kept_until_their_fingerprint_returns() {
+    for (seconds, hours) in [(0, Some(23)), (10, Some(23)), (3600, None)] {
+        let world = world(7);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+            let at = shard.displace("k", 1).await;
+            shard.store.close().await;
+            assert!(world.disk(1).remove(&history_tables(&world)[0].with_file_name("WINDOWS")));
+            let shard = open(&rt, options(), Windows::uniform(Duration::from_secs(seconds))).await;
+            shard.pass(Duration::from_secs(20)).await;
+            assert_eq!(shard.hours_of_grace().await, hours);
+            shard.shared.keep_history(Windows::uniform(HOUR));
+            assert_eq!((shard.hours_of_grace().await, shard.value_at("k", at).await), (None, Ok(Some("v".into()))));
+        });
+    }
+}
+
+#[test]
+fn a_filling_disk_takes_what_a_grace_keeps_first_and_leaves_a_small_history() {
+    let world = world(8);
+    world.disk(1).set_capacity(16 << 20);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        let older = shard.displace("a", 1).await;
+        let newer = shard.displace("b", 200_000).await;
+        shard.shared.keep_history(Windows::new(Duration::ZERO, &[("a".to_owned(), HOUR)].into()));
+        assert_eq!(shard.hours_of_grace().await, Some(23));
+        let filling = shard.store.disk_space().unwrap().free_bytes - (2 << 20);
+        world.disk(1).write("/other".as_ref(), &vec![0; filling as usize]);
+        assert_eq!(shard.hours_of_grace().await, None);
+        let latest = shard.displace("a", 2).await;
+        shard.shared.keep_history(Windows::uniform(HOUR));
+        shard.pass(Duration::from_secs(12)).await;
+        assert_eq!(shard.value_at("a", older).await, Ok(Some("v".into())));
+        assert_eq!(shard.value_at("a", latest).await, Ok(Some("vv".into())));
+        assert!(shard.value_at("b", newer).await.is_err());
+    });
 }

@@ -11,7 +11,7 @@ use crate::base::history::key_times::KeyTimes;
 use crate::base::history::read_time::ReadTime;
 use crate::base::history::windows::parse_window;
 use crate::base::record::Row;
-use crate::store::format::history::{HistoryKey, Index, RunTimes, put_subject, put_times};
+use crate::store::format::history::{HistoryKey, Index, RunTimes, StoredWindows, put_subject, put_times};
 use crate::store::format::record::{self, Ops};
 
 pub(super) const TIMES: Case = Case::new(|| TIME_SEEDS.split(' ').map(Vec::from).collect(), times);
@@ -41,13 +41,19 @@ fn index_seeds() -> Vec<Vec<u8>> {
     let runs = vec![(RunTimes { until_ms: 9, shortest_window_ms: 8, windows: 7 }, vec![formats::table()])];
     let since = KeyTimes::uniform(6);
     let index = Index { owner: 1, stamps: [2, 3], created_ms: 4, lost_ms: 0, shortened_to_ms: 5, since, runs };
-    let mut bytes = index.encode();
-    bytes.truncate(bytes.len() - size_of::<u32>());
-    vec![bytes]
+    [index.encode(), StoredWindows::default().encode()]
+        .map(|file| file[..file.len() - size_of::<u32>()].to_vec())
+        .into()
 }
 
+/// Reads the input both as `WINDOWS` and as `INDEX`.
 fn index(input: &[u8]) {
-    if let Ok(index) = Index::decode(&[input, &crc32fast::hash(input).to_le_bytes()].concat()) {
+    let file = [input, &crc32fast::hash(input).to_le_bytes()].concat();
+    if let Ok(windows) = StoredWindows::decode(&file) {
+        black_box(windows.retention.shortened_ranges());
+        assert_eq!(StoredWindows::decode(&windows.encode()), Ok(windows));
+    }
+    if let Ok(index) = Index::decode(&file) {
         black_box(index.since.of_key(input));
         assert_eq!(Index::decode(&index.encode()), Ok(index));
     }

@@ -230,6 +230,7 @@ function* ofMember(member, cluster) {
       ? ["warn", `The certificate of ${name} ends in ${span(seconds)}: replace its files, which needs no restart.`]
       : ["bad", `The certificate of ${name} has ended: replace its files, which needs no restart.`];
   }
+  if (member.history_grace_seconds) yield ["warn", `In ${span(member.history_grace_seconds)}, ${name} erases the history beyond a window that was removed or shortened: its log names the keys.`];
   if (member.history_shortfall_seconds) yield ["warn", `The history of ${name} lacks ${span(member.history_shortfall_seconds)} of its window: keep a fifth of its disk free.`];
   if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, log(), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::time::{Instant, millis};
+use crate::base::time::Instant;
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
@@ -13,8 +13,6 @@ use crate::store::history::coverage::Coverage;
 use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// After the wall clock has stepped forward, windows move this many times as fast as time passes.
-const CATCH_UP_FACTOR: u32 = 10;
 
 #[derive(Default)]
 pub(in crate::node::coordinator) struct Upkeep {
@@ -22,8 +20,6 @@ pub(in crate::node::coordinator) struct Upkeep {
     due: Option<Instant>,
     /// What the shards were last told.
     facts: Facts,
-    /// The time by which windows were last applied, and when.
-    expired: Option<(u64, Instant)>,
 }
 
 /// The state of a member, as far as history depends on it. The default is that of a standalone node.
@@ -41,15 +37,6 @@ impl Upkeep {
     pub(in crate::node::coordinator) fn wake_at(&self) -> Option<Instant> {
         self.due
     }
-
-    /// Returns the time by which windows are applied. It follows a step of the wall clock only gradually, so that a
-    /// brief error deletes little.
-    fn expiry_ms(&mut self, now: Instant, wall_ms: u64) -> u64 {
-        let reachable_ms = self.expired.map_or(wall_ms, |(ms, at)| ms + millis(CATCH_UP_FACTOR * now.since(at)));
-        let expiry_ms = wall_ms.min(reachable_ms);
-        self.expired = Some((self.expired.map_or(expiry_ms, |(ms, _)| ms.max(expiry_ms)), now));
-        expiry_ms
-    }
 }
 
 impl Facts {
@@ -64,10 +51,10 @@ impl Facts {
         }
     }
 
-    fn apply_to(self, store: &Store, shards: &Shards, expiry_ms: u64) {
+    fn apply_to(self, store: &Store, shards: &Shards) {
         let has_current_rows = !self.is_bootstrapping && !store.has_gaps();
         if self.has_older_member {
-            store.history.restart(shards.wall_ms);
+            store.history.restart(store, "a member has version 0.10.0 or an earlier one");
         }
         if !has_current_rows {
             store.history.update_coverage(Coverage::on_current_rows_lost);
@@ -78,7 +65,7 @@ impl Facts {
         if !self.has_older_member && !self.is_clock_doubtful {
             let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
             let newest_ms = store.newest_version().wall_ms().min(horizon_ms);
-            store.history.advance(expiry_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
+            store.history.advance(store, shards.wall_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
         }
     }
 }
@@ -90,7 +77,7 @@ impl Coordinator {
         self.shards.shared.keep_history(windows);
     }
 
-    /// Runs in each iteration of the event loop while history is on.
+    /// Runs in each iteration of the event loop while a shard has history, and once more after that.
     #[inline(never)]
     pub(in crate::node::coordinator) fn maintain_history(&mut self, now: Instant) {
         let facts = self.cluster.as_ref().map(|cluster| Facts::of(&cluster.members)).unwrap_or_default();
@@ -102,8 +89,7 @@ impl Coordinator {
             self.shards.logger.warn("no history is kept while a member has version 0.10.0 or an earlier one");
         }
         upkeep.facts = facts;
-        let expiry_ms = upkeep.expiry_ms(now, self.shards.wall_ms);
-        upkeep.due = Some(now + INTERVAL);
-        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards, expiry_ms));
+        upkeep.due = self.shards.shared.has_history().then(|| now + INTERVAL);
+        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards));
     }
 }

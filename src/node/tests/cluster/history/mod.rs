@@ -4,6 +4,7 @@ mod api;
 mod durability;
 mod members;
 mod replicas;
+mod slips;
 
 use super::*;
 use crate::base::history::windows::Windows;
@@ -18,7 +19,8 @@ const HEALTHY: &str = "\"status\":\"ok\"";
 /// All keys have this window, except those that begin with `off/` or `short/`.
 fn rules(window: Duration) -> PrefixRules {
     let by_prefix = [("off/".to_owned(), Duration::ZERO), ("short/".to_owned(), window.min(Duration::from_secs(10)))];
-    PrefixRules::new(&[].into()).with_history(Windows::new(window, &by_prefix.into()))
+    PrefixRules::new(&[].into())
+        .with_history(Windows::new(window, &by_prefix.into()).with_default_off(window.is_zero()))
 }
 
 /// A response, with the headers of a read of the past.
