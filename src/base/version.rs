@@ -7,11 +7,12 @@
 //!
 //! ```text
 //!  hlc: u64                                   origin: u32
-//! | wall clock, ms since 1970: 48 | counter 16 | metadata 1 | random 11 | node 8 | core 12 |
+//! | wall clock, ms since 1970: 48 | counter 16 | metadata 1 | ahead 1 | random 10 | node 8 | core 12 |
 //! ```
 //!
 //! The metadata bit is set if the stored value begins with row metadata (`base::row_meta`). The random bits are zero
-//! unless the version was assigned ahead of the clock by [`Clock::version_above`].
+//! unless the version was assigned ahead of the clock by [`Clock::version_above`]. The ahead bit marks a ballot that
+//! was known to lie in the future. Up to version 0.11.0 it was one more random bit.
 //!
 //! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
 //! does, and it stays within the skew of the wall clocks involved.
@@ -43,6 +44,8 @@ const COUNTER_BITS: u32 = 16;
 const ORIGIN_ID_BITS: u32 = 20;
 /// The bit of an origin that is set if the stored value begins with row metadata.
 const ORIGIN_HAS_META: u32 = 1 << 31;
+/// The bit of an origin that is set if a ballot was ahead of every correct clock.
+const ORIGIN_IS_AHEAD: u32 = 1 << 30;
 const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_ID_BITS);
 
 impl Version {
@@ -74,6 +77,15 @@ impl Version {
     pub fn with_meta(self, has_meta: bool) -> Version {
         let origin = self.origin & !ORIGIN_HAS_META | if has_meta { ORIGIN_HAS_META } else { 0 };
         Version { origin, ..self }
+    }
+
+    /// True for a ballot that was ahead of every correct clock when it was assigned.
+    pub(crate) fn is_marked_ahead(self) -> bool {
+        self.origin & ORIGIN_IS_AHEAD != 0
+    }
+
+    pub(crate) fn marked_ahead(self) -> Version {
+        Version { origin: self.origin | ORIGIN_IS_AHEAD, ..self }
     }
 
     /// The smallest version of the given millisecond.
@@ -132,11 +144,11 @@ impl Clock {
     }
 
     /// Returns a version just above `seen`, for the case that `seen` is too far ahead for the clock to advance to it.
-    /// The clock does not move and so cannot remember the result. Instead, 20 bits of `random` make two such versions
+    /// The clock does not move and so cannot remember the result. Instead, 19 bits of `random` make two such versions
     /// differ.
     #[must_use]
     pub fn version_above(&self, seen: Version, random: u64) -> Version {
-        let origin_random = 1 + (random >> 9) as u32 % ((ORIGIN_HAS_META >> ORIGIN_ID_BITS) - 1);
+        let origin_random = 1 + (random >> 9) as u32 % ((ORIGIN_IS_AHEAD >> ORIGIN_ID_BITS) - 1);
         Version { hlc: seen.hlc + 1 + random % (1 << 9), origin: self.origin | origin_random << ORIGIN_ID_BITS }
     }
 

@@ -90,6 +90,19 @@ impl Entry<'_> {
         first.max(Version::at_ms(meta.expired_ms.unwrap_or(0)))
     }
 
+    /// Returns the earliest time for which a replica chooses the row, which is normally its begin.
+    ///
+    /// The lock on a value from the future counts from the start of its transaction. That may have written other keys
+    /// long before the value begins, so a read of a time in between must meet the lock, and fail.
+    pub(crate) fn chosen_from(&self) -> Version {
+        if self.version.is_marked_ahead()
+            && let Some(id) = self.intent()
+        {
+            return self.begin().min(Version::at_ms(id.started_ms));
+        }
+        self.begin()
+    }
+
     /// True if the row that replicas have returned for `at` is not yet the answer: its transaction may have committed
     /// by then, or its version is from the future.
     pub(crate) fn is_undecided_at(&self, at: Version) -> bool {

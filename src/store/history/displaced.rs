@@ -2,7 +2,7 @@
 //!
 //! A row is *dominated* by one of its key that has a higher version and begins no later. No read ever chooses it, and
 //! no run holds both. Within a run, the versions of a key therefore descend with its begins, so one seek finds the row
-//! for any time.
+//! for any time. The begin of a row is here its [`Entry::chosen_from`].
 
 use std::ops::Bound;
 
@@ -29,7 +29,7 @@ pub(crate) struct Successor {
 
 impl Successor {
     pub(crate) fn of(entry: Entry<'_>) -> Successor {
-        Successor { version: entry.version, begin: entry.begin() }
+        Successor { version: entry.version, begin: entry.chosen_from() }
     }
 
     /// Returns the last millisecond for which a read may need a row that this one displaces, if there is any.
@@ -38,7 +38,7 @@ impl Successor {
             // A record is replaced only after all its intents are.
             return Some(self.version.wall_ms() + CLOCK_MARGIN_MS);
         }
-        (self.begin > displaced.entry.begin()).then_some(self.begin.wall_ms())
+        (self.begin > displaced.entry.chosen_from()).then_some(self.begin.wall_ms())
     }
 }
 
@@ -54,7 +54,7 @@ impl Keeper {
         debug_assert!(has_subject(row.key), "only such a key can be restored from its subject");
         self.key.clear();
         put_subject(&mut self.key, row.key);
-        put_times(&mut self.key, row.entry.begin(), until_ms);
+        put_times(&mut self.key, row.entry.chosen_from(), until_ms);
         &self.key
     }
 

@@ -198,10 +198,10 @@ impl Reader<'_> {
 
     async fn add_from_tree(&self, rows: &mut Rows, merge: &Merge, newest: Row<'_>) -> Result<(), FileError> {
         let key = newest.key;
-        let chosen = if newest.entry.begin() <= self.view.at || self.is_from_future(newest.entry) {
+        let chosen = if newest.entry.chosen_from() <= self.view.at || self.is_from_future(newest.entry) {
             Some((newest.entry, merge.blob()))
         } else {
-            let begun = merge.entries().filter(|(entry, _)| entry.begin() <= self.view.at);
+            let begun = merge.entries().filter(|(entry, _)| entry.chosen_from() <= self.view.at);
             begun.max_by(|(one, _), (other, _)| one.order(other))
         };
         match (chosen, self.range.projection) {

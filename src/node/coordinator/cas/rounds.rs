@@ -10,6 +10,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Command, TransactionStep};
 use crate::base::hash::partitioner::PlacementHash;
+use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::time::Instant;
@@ -207,7 +208,8 @@ impl Cas {
                         // Plain writes go by this clock alone, so it must follow a commit version of another core.
                         shards.clock.observe(above);
                     }
-                    Event::Reserved(shards.reserve_versions_above(above, count))
+                    let ballot = shards.reserve_versions_above(above, count);
+                    Event::Reserved(if is_ahead(core, ballot) { ballot.marked_ahead() } else { ballot })
                 }
                 Action::Prepare { ballot, only_adds_data } => {
                     return Some(ReplicaRequest::Prepare { ballot, only_adds_data });
@@ -298,6 +300,14 @@ impl Cas {
             })
             .collect()
     }
+}
+
+/// True if the clocks of other members show that a ballot lies in the future. Reads of the past need to know that.
+fn is_ahead(core: &RequestContext<'_>, ballot: Version) -> bool {
+    let shards = &core.shards;
+    ballot.wall_ms() > shards.now_ms() + CLOCK_SPREAD_MS
+        && core.replicas().replication_factor() > 1
+        && (shards.shared.clock_is_trusted() || shards.skew_ms.is_some())
 }
 
 /// Logs the row of a standalone node. The result is delivered later, even if the log refuses it.

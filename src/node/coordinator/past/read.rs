@@ -59,7 +59,7 @@ impl PastReader<'_> {
         let mut bytes = 0;
         let mut was_found_absent = false;
         for reads in 0.. {
-            let row = match self.state(key, time, Selection::LastChange).await {
+            let row = match self.change_at(key, time).await {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
                 // History that begins later ends the list. Replicas that keep none would leave it incomplete.
@@ -74,7 +74,7 @@ impl PastReader<'_> {
             }
             let entry = row.as_entry();
             // Just before this row began, the key had its previous one.
-            time = entry.begin().predecessor();
+            time = entry.chosen_from().predecessor();
             // If a round has found the key absent, the proposals right before it were never chosen: it would have found
             // a chosen value, or else its tombstone.
             let is_unchosen = was_found_absent && entry.metadata().0.lineage.is_some() && !entry.is_deletion();
@@ -86,6 +86,19 @@ impl PastReader<'_> {
             }
         }
         Ok(page)
+    }
+
+    /// Like [`PastReader::state`], but a lock with a ballot from the future yields the value that it has locked. The
+    /// order of a key's changes is known even where their times are not.
+    async fn change_at(&self, key: &[u8], at: Version) -> Result<Option<OwnedEntry>, Failure> {
+        let selection = Selection::LastChange;
+        match self.state(key, at, selection).await {
+            Err(Failure::FutureVersion) => match highest(self.rows(key, PastView { at, selection }).await?) {
+                Some(row) if row.as_entry().chosen_from() > at => Err(Failure::FutureVersion),
+                row => Ok(row),
+            },
+            state => state,
+        }
     }
 
     /// Refuses a time before the window of `key`. Its replicas name a later start if they have not filled the window.
@@ -123,8 +136,11 @@ impl PastReader<'_> {
         };
         // The rules of every replica of the record give this key no history.
         let lock = record.locks.iter().find(|lock| lock.key == key).ok_or(Failure::NoHistory { since_ms: NEVER })?;
+        let has_written = record.locks.iter().filter_map(|lock| lock.new_row).any(|row| row.visible_version() <= at);
         match lock.new_row {
             Some(new_row) if new_row.visible_version() <= at => Ok(Some(new_row.to_owned())),
+            // This key has kept a ballot from the future, so its older value would show half of the transaction.
+            Some(_) if has_written && !bugs::is_active(Bug::LockBallotAsVersion) => Err(Failure::FutureVersion),
             // The transaction has only read the key, or has committed later.
             _ => Ok(row),
         }

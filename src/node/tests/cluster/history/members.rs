@@ -84,6 +84,42 @@ fn a_read_that_meets_a_version_from_the_future_names_its_key() {
 }
 
 #[test]
+fn a_transaction_on_a_value_from_the_future_never_shows_in_half() {
+    // The keys have different proposers, of which A still has a clock that gives ballots from the future.
+    const PAIRS: std::ops::Range<u16> = 0..6;
+    let mut cluster = with_majorities(1);
+    cluster.keep_history(HOUR);
+    let cluster = cluster.started();
+    cluster.nodes().for_each(|node| cluster.stop(node));
+    cluster.world.set_skew_ms(ip_of(A), 30_000);
+    cluster.boot(A);
+    cluster.world.run_for(Duration::from_secs(3));
+    for pair in PAIRS {
+        cluster.expect(A, &format!("PUT /kv/p{pair}a?w=1"), "100", "200");
+    }
+    cluster.world.set_skew_ms(ip_of(A), 0);
+    (B..=C).for_each(|node| cluster.boot(node));
+    cluster.world.run_for(Duration::from_secs(5));
+    for pair in PAIRS {
+        cluster.expect(B, &format!("GET /kv/p{pair}a?r=3"), "", "200 100");
+        let items = format!(r#"{{"items":[{{"key":"p{pair}a","by":-30}},{{"key":"p{pair}b","by":30}}]}}"#);
+        cluster.expect(B, "POST /txn", &items, "200");
+    }
+    let at_ms = cluster.mark_ms() + 2000;
+    cluster.world.run_for(Duration::from_secs(35));
+    for pair in PAIRS {
+        for target in [format!("/mget?key=p{pair}a&key=p{pair}b"), format!("/scan?prefix=p{pair}")] {
+            cluster.expect_error(B, &format!("{target}&at={at_ms}"), 409, "future_version");
+            let both = format!("200 {{\"p{pair}a\":\"70\",\"p{pair}b\":\"30\"}}\n");
+            cluster.expect(B, &format!("GET {target}&at=-2s"), "", &both);
+        }
+        let changes = cluster.page(B, &format!("/history?key=p{pair}a")).response;
+        assert!(changes.contains("\"70\"") && changes.contains("\"100\""), "{changes}");
+        cluster.expect(pair % 3, "POST /compact", "", "20");
+    }
+}
+
+#[test]
 fn history_moves_at_the_move_rate_even_if_one_core_has_all_of_it() {
     const RATE: u64 = 4_000;
     const SECONDS: u64 = 8;
