@@ -5,6 +5,7 @@
 //! minute.
 
 mod alerts;
+mod applications;
 mod backup;
 mod browser;
 mod cluster_status;
@@ -29,7 +30,7 @@ mod relisted;
 mod repair;
 mod reshard;
 mod retries;
-mod sharing;
+pub(crate) mod sharing;
 mod six_nodes;
 mod startup;
 mod tls;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use kvstore::cli::config::settings::SETTINGS;
 
+use crate::cluster::sharing::write_private;
 use crate::process::{Node, free_port, scratch};
 
 fn file(name: &str) -> String {
@@ -18,6 +19,14 @@ fn file(name: &str) -> String {
 /// Returns the words of a text that may be names.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+}
+
+fn metrics_with_a_named_token() -> String {
+    const TOKEN: &str = "a-token-with-a-name";
+    let dir = scratch();
+    let tokens = write_private(dir.path(), "tokens", &format!("{TOKEN} name=reports"));
+    let node = Node::start(dir.path(), &[("CLIENT_TOKEN_FILE", &tokens)], &[]);
+    node.request("GET /metrics?format=prometheus", &format!("Authorization: Bearer {TOKEN}"), "").text()
 }
 
 /// A panel or an alert on a metric that is gone stays silent for ever.
@@ -43,6 +52,7 @@ fn rules_and_dashboard_name_metrics_that_exist() {
         assert!(since.elapsed().as_secs() < 60, "a metric is missing: {page}");
         std::thread::sleep(Duration::from_millis(20));
     };
+    let page = page + &metrics_with_a_named_token();
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let there: BTreeSet<&str> = samples.filter_map(|line| words(line).next()).collect();
     assert!(there.len() > 30, "{page}");

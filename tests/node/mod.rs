@@ -25,7 +25,7 @@ mod ops;
 mod power_cuts;
 mod proxy;
 mod readme;
-mod real_clients;
+pub(crate) mod real_clients;
 mod reshard;
 mod resource_limits;
 mod salvage;

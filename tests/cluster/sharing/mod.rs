@@ -19,7 +19,7 @@ use crate::process::Node;
 const WRITER: &str = "the-token-that-writes";
 
 /// Replaces a file that only its owner may read, and returns its path.
-fn write_private(dir: &Path, name: &str, text: &str) -> String {
+pub(crate) fn write_private(dir: &Path, name: &str, text: &str) -> String {
     let new = dir.join("new");
     fs::write(&new, text).expect("scratch is writable");
     fs::set_permissions(&new, Permissions::from_mode(0o600)).expect("it is ours");

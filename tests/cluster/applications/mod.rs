@@ -1,0 +1,63 @@
+//! The Python client and the recipes of `docs/recipes.md`, on three nodes with default settings.
+//!
+//! `scenarios.py` has the workloads and their invariants. It prints a line such as `kill 2` or `start 2`, and goes on
+//! when it gets a line back.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+
+use crate::node::real_clients::{is_installed, runs};
+use crate::process::finish;
+use crate::three_nodes::{ThreeNodes, peer_list};
+
+const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/scenarios.py");
+
+fn run_scenario(name: &str) {
+    if !is_installed("Python 3.10", runs("python3", &["-c", "import sys; assert sys.version_info >= (3, 10)"])) {
+        return;
+    }
+    let mut nodes = ThreeNodes::start(&[]);
+    let mut python = Command::new("python3");
+    python.args(["-B", SCENARIOS, name, &peer_list(&nodes.ports)]);
+    let mut script = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it was found before");
+    let mut replies = script.stdin.take().expect("a pipe");
+    for line in BufReader::new(script.stdout.take().expect("a pipe")).lines() {
+        let line = line.expect("text");
+        match line.split_once(' ') {
+            Some(("kill", at)) => nodes.kill(at.parse().expect("a number")),
+            Some(("start", at)) => nodes.start_node(at.parse().expect("a number")),
+            _ => panic!("unknown request: {line}"),
+        }
+        writeln!(replies).expect("the script waits for this");
+    }
+    finish(script).exits(0);
+}
+
+#[test]
+fn the_client_pages_retries_and_resumes_a_watch() {
+    run_scenario("client");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_receipt_makes_an_update_apply_once() {
+    run_scenario("updates");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_guard_key_and_quorum_reads_prevent_overlaps() {
+    run_scenario("bookings");
+}
+
+#[test]
+#[ignore = "long run"]
+fn an_outbox_that_is_scanned_from_its_start_loses_no_event() {
+    run_scenario("outbox");
+}
+
+#[test]
+#[ignore = "long run"]
+fn leases_let_each_job_finish_once() {
+    run_scenario("queue");
+}
