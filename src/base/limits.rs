@@ -111,6 +111,8 @@ pub const CLIENT_TOKEN_BYTES_MIN: usize = 16;
 pub const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
 /// The interval at which token and certificate files are polled. A change takes effect at the second poll that sees it.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node must run without a setting or a prefix rule before it discards the data that this has protected.
+pub(crate) const RETAINED_SETTINGS_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How long before a certificate expires the node starts to warn about it.
 pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The maximum number of tokens of one kind, because each request is compared with all of them. With more, the node

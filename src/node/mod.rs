@@ -246,6 +246,9 @@ async fn serve(
     config: NodeConfig,
     announce: Announce,
 ) -> Result<(), NodeError> {
+    if config.cluster.is_none() {
+        event_loop::start::hold_tombstones_of_former_member(rt, &coordinator.shards, &config.store.dir).await;
+    }
     let clock_floor = load_cluster_state(rt, coordinator).await?;
     let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;
     if rt.core() == 0 {

@@ -5,4 +5,5 @@ pub mod identity;
 pub mod log;
 mod monitoring;
 mod reload;
+mod retained;
 pub mod serve;

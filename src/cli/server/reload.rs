@@ -6,7 +6,9 @@
 //! of files are reloaded independently.
 
 use super::log::Log;
+use super::retained::Retained;
 use crate::base::limits::RELOAD_INTERVAL;
+use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
 use crate::cli::config::{prefix_rules, secrets, tls, tokens};
@@ -34,6 +36,8 @@ pub(in crate::cli) struct Reloader {
     certificates: FileGroup,
     rules: FileGroup,
     secrets: FileGroup,
+    /// The prefix rules as they were last read, without the retained ones.
+    loaded_rules: Option<PrefixRules>,
     latest: Reloaded,
     latest_secrets: Option<Latest<Secrets>>,
     /// The warnings about the tokens in use that have not been logged yet.
@@ -68,6 +72,7 @@ impl Reloader {
         let rules = FileGroup::new(&[&settings.prefix_rules_file]);
         let (first_tokens, token_warnings) = tokens::load_for_node(settings)?;
         let first = Credentials { tokens: first_tokens, tls: tls::load_for_node(tls, member)?, is_stale: false };
+        let loaded_rules = prefix_rules::load(settings)?;
         Ok(Reloader {
             settings: settings.clone(),
             member: member.map(str::to_owned),
@@ -76,25 +81,24 @@ impl Reloader {
             rules,
             secrets,
             latest_secrets,
-            latest: Reloaded {
-                credentials: Latest::new(first),
-                prefix_rules: prefix_rules::load(settings)?.map(Latest::new),
-            },
+            latest: Reloaded { credentials: Latest::new(first), prefix_rules: loaded_rules.clone().map(Latest::new) },
+            loaded_rules,
             token_warnings,
             expiry_warning: None,
         })
     }
 
-    /// Starts polling the files, if there are any.
-    pub(super) fn start(mut self, log: &Log) -> Result<Reloaded, StartError> {
+    /// Starts polling the files and expiring the retained values, if there are any.
+    pub(super) fn start(mut self, mut retained: Retained, log: &Log) -> Result<Reloaded, StartError> {
         if let Some(warning) = tls::unused_certificate_warning(&self.settings) {
             log.warn(warning);
         }
         self.log_token_warnings(log);
+        self.publish_rules(&mut retained, log);
         let latest = self.latest.clone();
         let log = log.clone();
-        if self.groups().iter().any(|group| !group.paths.is_empty()) {
-            reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
+        if !retained.is_empty() || self.groups().iter().any(|group| !group.paths.is_empty()) {
+            reload::start(RELOAD_INTERVAL, move || self.poll(&mut retained, &log)).map_err(|error| {
                 StartError::new(
                     format!("cannot start to watch tokens, certificates and rules: {error}"),
                     "check the limit of threads (ulimit -u)",
@@ -114,16 +118,39 @@ impl Reloader {
         }
     }
 
+    /// Passes the loaded prefix rules to the cores, together with the retained ones.
+    fn publish_rules(&self, retained: &mut Retained, log: &Log) {
+        let (Some(new), Some(latest)) = (retained.complete(self.loaded_rules.clone()), &self.latest.prefix_rules)
+        else {
+            return;
+        };
+        let remaining = new.by_prefix();
+        let mut lost = latest.get().by_prefix();
+        lost.retain(|prefix, _| !remaining.contains_key(prefix));
+        latest.set(new);
+        if let Some(first) = lost.keys().next() {
+            log.warn(&format!(
+                "prefixes whose ttl= and consistency= no longer apply to new requests: {}, beginning with {}",
+                lost.len(),
+                quoted(first.as_bytes())
+            ));
+        }
+    }
+
     /// Reloads the files that have changed, and warns if the certificate expires soon.
-    fn poll(&mut self, log: &Log) {
+    fn poll(&mut self, retained: &mut Retained, log: &Log) {
         let mut next = self.latest.credentials.get();
         let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
         let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
         let tokens = tokens.map(|read| read.map(|loaded| (next.tokens, self.token_warnings) = loaded));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
+        let rules = rules.map(|read| read.map(|loaded| self.loaded_rules = loaded));
+        if retained.expire(&self.settings) || rules == Some(Ok(())) {
+            self.publish_rules(retained, log);
+        }
         let secrets = self.secrets.poll(|| secrets::load(&self.settings));
         let outcomes = [
-            ("prefix rules", rules.map(|read| publish(read, self.latest.prefix_rules.as_ref()))),
+            ("prefix rules", rules),
             ("cluster secrets", secrets.map(|read| publish(read, self.latest_secrets.as_ref()))),
             ("tokens", tokens),
             ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded))),

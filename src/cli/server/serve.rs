@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::log::Log;
 use super::reload::{Reloaded, Reloader};
+use super::retained::Retained;
 use super::{banner, identity, monitoring};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
@@ -101,9 +102,14 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     if let Some(taken) = waited_for {
         log.info(&format!("{taken}: waited until it was free"));
     }
-    let result = monitoring::start(settings, &log).and_then(|(monitor, thread)| {
+    let mut settings = settings.clone();
+    let retained = Retained::open(&mut settings, &log);
+    if let Some(cluster) = &mut setup.cluster {
+        cluster.gc_grace = settings.gc_grace;
+    }
+    let result = monitoring::start(&settings, &log).and_then(|(monitor, thread)| {
         let listen = port.addrs();
-        let result = run(settings, setup, reloader, monitor, &cpus, listen, &log);
+        let result = run(&settings, setup, (reloader, retained), monitor, &cpus, listen, &log);
         if let Some(thread) = thread {
             thread.finish();
         }
@@ -189,7 +195,7 @@ fn low_space_warning(dir: &Path, shards: u16, free: u64) -> Option<String> {
 fn run(
     settings: &Settings,
     setup: MemberSetup,
-    reloader: Reloader,
+    (reloader, retained): (Reloader, Retained),
     monitor: MonitorConfig,
     cpus: &[usize],
     listen: &[SocketAddr],
@@ -218,7 +224,8 @@ fn run(
     for note in [identity::describe_origin(dir), identity.describe_groups(dir)].iter().flatten() {
         log.notice(note);
     }
-    let config = config(settings, identity, memory.storage, listen, reloader.start(log)?, setup.cluster, monitor);
+    let reloaded = reloader.start(retained, log)?;
+    let config = config(settings, identity, memory.storage, listen, reloaded, setup.cluster, monitor);
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
     log.plain(banner::starting_on(
         Some(cores.backend),

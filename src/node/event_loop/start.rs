@@ -11,10 +11,12 @@
 //! At shutdown, each core tells the others that it will send them no more requests.
 
 use std::future::poll_fn;
+use std::path::Path;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::base::limits::RETAINED_SETTINGS_TIME;
 use crate::base::member::NodeId;
 use crate::base::version::Version;
 use crate::node::NodeError;
@@ -70,6 +72,38 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     let epoch_file = members.restore(stored_members, EpochFile::open(rt, &members.dir).await?);
     cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
+}
+
+/// Purges no tombstone for a day if a standalone node runs in a member's directory. `-peers` may be missing by mistake,
+/// and members that lack a tombstone would then bring its key back.
+pub(in crate::node) async fn hold_tombstones_of_former_member(rt: &Rt, shards: &Shards, dir: &Path) {
+    let last_start = MembersFile::open(rt, dir).await.ok().and_then(|file| file.last_start);
+    let Some((topology, _)) = last_start.filter(|(topology, _)| topology.members().len() > 1) else {
+        return;
+    };
+    if rt.core() == 0 {
+        let names: Vec<&str> = topology.members().iter().map(|member| member.name.as_str()).collect();
+        shards.logger.warn(&format!(
+            "this node runs alone, although its directory is that of a member, and so purges no tombstone for a day; \
+             restart it with -peers {}, or remove the file MEMBERS if it is to stay alone",
+            names.join(",")
+        ));
+        if topology.replication_factor() < names.len() {
+            shards.logger.warn(
+                "the cluster will not get the writes that this node takes for keys of which it is no replica; \
+                 kvstore export -dir reads them once it has stopped",
+            );
+        }
+    }
+    shards.shared.limit_purging(0);
+    let shared = Rc::downgrade(&shards.shared);
+    let task_rt = rt.clone();
+    rt.spawn(async move {
+        task_rt.sleep(RETAINED_SETTINGS_TIME).await;
+        if let Some(shared) = shared.upgrade() {
+            shared.limit_purging(u64::MAX);
+        }
+    });
 }
 
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have

@@ -68,6 +68,16 @@ impl PrefixRules {
         }
     }
 
+    /// Returns the rules that [`PrefixRules::new`] was given.
+    pub(crate) fn by_prefix(&self) -> BTreeMap<String, Rule> {
+        let with_rule = self.intervals.iter().filter(|interval| !interval.prefix.is_empty());
+        with_rule.map(|interval| (interval.prefix.clone(), interval.rule)).collect()
+    }
+
+    pub(crate) fn with_rules(self, rules: &BTreeMap<String, Rule>) -> PrefixRules {
+        PrefixRules { intervals: PrefixRules::new(rules).intervals, ..self }
+    }
+
     pub(crate) fn with_size_limits(self, size_limits: BTreeMap<String, u64>) -> PrefixRules {
         PrefixRules { size_limits, ..self }
     }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::membership::{ADD_C, Files};
 use super::replication::{read_local, wait_for_peer_state, write};
+use super::watch::boot_standalone;
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -107,6 +108,24 @@ fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
             assert_eq!(keys_found(&cluster, node), 0, "SEED={seed}");
             assert_eq!(warning(&cluster, node), Value::Null, "SEED={seed}");
         }
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn one_start_without_peers_resurrects_no_key() {
+    let cluster = start_purging_cluster(0);
+    boot_standalone(&cluster, 64 << 20);
+    for at in 0..DELETED_KEYS {
+        write(&cluster, A, (&format!("gone{at}"), None), 1);
+    }
+    cluster.world.run_for(GRACE + SETTLE_TIME);
+    cluster.request(A, &post("/compact", ""));
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.boot(A);
+    cluster.world.run_for(2 * SETTLE_TIME);
+    for node in A..=C {
+        assert_eq!(keys_found(&cluster, node), 0);
     }
 }
 
