@@ -14,8 +14,7 @@ x-node: &node
 x-settings: &settings
   KVSTORE_PEERS: kv1:8081,kv2:8081,kv3:8081
   CLUSTER_SECRET: ${CLUSTER_SECRET:?set at least 16 bytes, as made by openssl rand -hex 32}
-  CLUSTER_WRITE_QUORUM: 2
-  CLUSTER_READ_QUORUM: 2
+  CLUSTER_CONSISTENCY: quorum
   # The ports below can be reached from this machine only. To open them to others, set CLIENT_TOKEN instead.
   KVSTORE_INSECURE_NO_AUTH: "true"
 

@@ -12,6 +12,8 @@
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |
 //! | `top` | `client` | shows the busiest keys and clients |
+//! | `config` | `client` | shows the settings in force |
+//! | `dev` | `commands` | runs a cluster on this machine |
 //! | `bench` | `bench` | generates load |
 //! | `status` | `commands` | shows the state of running nodes |
 //! | `verify` | `commands` | checks the consistency guarantees of a live cluster |
@@ -136,6 +138,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
             };
         }
         Some(("bench", rest)) => return bench::bench(rest),
+        Some(("dev", rest)) => return commands::dev::dev(rest, out),
         Some(("verify", rest)) => return commands::verify::verify(rest, out),
         Some(("status", rest)) => return commands::status::status(rest, out),
         Some(("completion", rest)) => return commands::completion::completion(rest, out),

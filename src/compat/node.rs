@@ -10,6 +10,7 @@ use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
 use crate::node::shared::mesh::Msg;
+use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{Announce, Credentials, LogHandler, NodeConfig, NodeError, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -49,6 +50,7 @@ pub async fn run(
         listen: config.listen,
         access_policy: config.door,
         credentials: config.credentials,
+        settings: SettingsReport::default(),
         prefix_rules: None,
         tunables: Tunables::default(),
         cluster: config.cluster.map(Into::into),

@@ -97,6 +97,7 @@ use self::shards::Shards;
 use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
+use self::shared::settings_report::SettingsReport;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::TOMBSTONE_AGE_MIN;
@@ -150,6 +151,8 @@ pub(crate) struct NodeConfig {
     pub credentials: Option<Latest<Credentials>>,
     /// The rules of `PREFIX_RULES_FILE`, which can be reloaded, together with `HISTORY`.
     pub prefix_rules: Option<Latest<PrefixRules>>,
+    /// The settings of this start, for `/config`.
+    pub settings: SettingsReport,
     /// The cluster of which this node is a member, or `None` for a standalone node.
     pub cluster: Option<ClusterSettings>,
 }
@@ -216,6 +219,7 @@ pub(crate) async fn run_core(
     });
     let mut coordinator = Coordinator::new(shards, cluster, dir);
     coordinator.keep_history(config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
+    coordinator.with_admin(|admin, _| admin.settings.clone_from(&config.settings));
     let served = serve(&rt, &mut coordinator, config, announce).await;
     if served.is_err() {
         rt.stop().raise();

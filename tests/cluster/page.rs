@@ -172,6 +172,8 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
     (r#"{"history_shortfall_seconds":7200}"#, "The history of c:1 lacks 2"),
     (r#"{"prefix_rules_hash":7}"#, "The prefix rules of c:1 differ from those of a:1"),
+    (r#"{"history":"1h","prefix_rules_hash":7}"#, "c:1 (1h) differs from that of a:1 (off): give all members the same HISTORY."),
+    (r#"{"consistency":"W=3 R=3"}"#, "The consistency of c:1 (W=3 R=3) differs"),
     (r#"{"l0_files":99}"#, "c:1 writes faster than it compacts"),
     (r#"{"dirty_slices":5}"#, "c:1 is sending writes that others have missed"),
     (r#"{"version":"9.0.0"}"#, "and 9.0.0: finish the upgrade"),

@@ -83,6 +83,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("DELETE /backup", "", 400),
     ("DELETE /backup?name=n", "", 200),
     ("DELETE /backup?name=n", "", 404),
+    ("GET /config", "", 200),
     ("GET /top?cluster=true", "", 200),
     ("GET /top?cluster=all", "", 400),
     ("POST /tfstate/s", "{}", 200),

@@ -64,6 +64,11 @@ impl Flag {
         self
     }
 
+    /// Returns the flag as the help text shows it.
+    pub(super) fn usage(&self) -> String {
+        if self.is_switch() { format!("-{}", self.name) } else { format!("-{} <{}>", self.name, self.value) }
+    }
+
     pub(super) fn is_switch(&self) -> bool {
         self.value.is_empty()
     }

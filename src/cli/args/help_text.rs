@@ -14,11 +14,7 @@ impl Syntax {
         });
         let operands = self.operand_help.iter();
         let operands = operands.map(|(name, help)| entry(name, help, ""));
-        let flags = self.listed_flags().map(|flag| {
-            let name =
-                if flag.is_switch() { format!("-{}", flag.name) } else { format!("-{} <{}>", flag.name, flag.value) };
-            entry(&name, flag.help, flag.default)
-        });
+        let flags = self.listed_flags().map(|flag| entry(&flag.usage(), flag.help, flag.default));
         let mut sections =
             vec![wrap(self.title, 0), two_columns(forms), wrap(self.about, 0), two_columns(operands.chain(flags))];
         sections.extend(self.notes.iter().map(|note| wrap(note, 0)));

@@ -3,7 +3,9 @@
 
 pub(super) mod flag;
 mod help_text;
+mod overview;
 pub(super) mod parser;
+pub(super) mod shell;
 pub(super) mod subcommand;
 pub(super) mod suggest;
 pub mod url;
@@ -11,11 +13,11 @@ pub mod url;
 use std::ops::Range;
 
 use self::flag::{Flag, HELP, Operands, Syntax, flag, switch};
-use self::help_text::{entry, two_columns};
 use self::parser::ArgError;
-use self::subcommand::{COMMANDS, nearest_command};
-use self::suggest::nearest_setting;
+use self::subcommand::nearest_command;
+use self::suggest::{flag_for_synonym, nearest_setting};
 use super::StartError;
+use super::config::join::join_hint;
 use super::config::settings::{SETTINGS, Setting};
 
 pub(super) use self::parser::{describe_error, normalize_flags};
@@ -34,7 +36,7 @@ pub struct Args {
 
 /// Parses `argv` (without the program name).
 pub fn parse(argv: &[String]) -> Result<Args, StartError> {
-    let line = node_syntax().try_parse(argv, ALL_FLAGS).map_err(usage_error)?;
+    let line = node_syntax().try_parse(argv, ALL_FLAGS).map_err(|error| usage_error(error, argv))?;
     // Defaults are left out, because a flag overrides the environment and a default does not.
     let given = |name: &str| line.texts(name).pop().map(str::to_owned);
     let names = SETTINGS.iter().filter_map(|row| row.flag);
@@ -59,24 +61,13 @@ pub(super) fn node_syntax() -> Syntax {
         switch("version", "print the version and exit"),
         HELP,
     ]);
-    let mut usage = vec![("kvstore [flags]", "run a node")];
-    usage.extend(COMMANDS.iter().map(|command| (command.usage, command.purpose)));
-    Syntax {
-        title: "kvstore: a key-value store, one shard per core",
-        usage,
-        about: "Flags of a node (one dash or two; -name value or -name=value):",
-        flags,
-        notes: vec!["Environment (flag > environment > .env > default in brackets):"],
-        operands: Operands::None,
-        ..Syntax::default()
-    }
+    Syntax { flags, operands: Operands::None, ..Syntax::default() }
 }
 
 /// Returns the text of `-help`, which is generated from the settings table.
 #[must_use]
 pub fn help() -> String {
-    let variables = SETTINGS.iter().map(|row| entry(row.env, row.help, row.default));
-    format!("{}\n{}", node_syntax().help(), two_columns(variables))
+    overview::overview(&node_syntax())
 }
 
 /// The arguments of `kvstore sim`.
@@ -144,8 +135,13 @@ pub(crate) fn parse_sim_args(argv: &[String]) -> Result<SimArgs, StartError> {
 const JOBS_MAX: u64 = 1024;
 
 /// Converts a parser error into a usage error whose hint suggests the intended flag, setting or command.
-fn usage_error(error: ArgError) -> StartError {
+fn usage_error(error: ArgError, argv: &[String]) -> StartError {
     let ArgError { message, argument, suggested } = error;
+    let follows_join = argv.windows(2).any(|pair| ["-join", "--join"].contains(&&*pair[0]) && pair[1] == argument);
+    if follows_join && !argument.starts_with('-') {
+        return StartError::usage(message, join_hint(&argument));
+    }
+    let suggested = flag_for_synonym(&argument).or(suggested);
     let env = nearest_setting(&argument.trim_start_matches('-').replace('-', "_"));
     let hint = match (suggested, env) {
         (Some(flag), _) => format!("did you mean {flag}? {ALL_FLAGS}"),
@@ -229,6 +225,10 @@ mod tests {
             ("-", "unknown flag -", "-help"),
             ("-insecure-no-auth false", "\"false\" is not a flag", "-help"),
             ("-memtable-size 3", "unknown flag -memtable-size", "set MEMTABLE_SIZE in the environment or in .env"),
+            ("--data-dir d", "unknown flag -data-dir", "did you mean -dir?"),
+            ("--seeds=a:1", "unknown flag -seeds", "did you mean -peers?"),
+            ("-join a:1", "\"a:1\" is not a flag", "-join=auto -peers a:1"),
+            ("-join auto", "\"auto\" is not a flag", "write -join=auto"),
             ("-net-port 1", "unknown flag -net-port", "did you mean -port?"),
         ] {
             let found = parsed(line).unwrap_err();
@@ -272,13 +272,16 @@ mod tests {
     }
 
     #[test]
-    fn help_names_every_setting() {
+    fn help_begins_with_examples_and_lists_each_setting_once() {
         let help = help();
+        assert_eq!(help.lines().nth(2), Some("Examples:"));
+        assert!(help.lines().all(|line| line.len() <= 120), "{help}");
+        let entries: Vec<&str> = help.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).collect();
         for row in SETTINGS {
-            assert!(help.contains(row.env), "{}", row.env);
-            if let Some(flag) = row.flag {
-                assert!(help.contains(&format!("  -{flag}")), "{flag}");
-            }
+            let own: Vec<_> = entries.iter().filter(|entry| entry.rsplit(' ').next() == Some(row.env)).collect();
+            assert_eq!(own.len(), 1, "{}", row.env);
+            assert!(row.flag.is_none_or(|flag| own[0].starts_with(&format!("-{flag}"))), "{own:?}");
         }
+        assert!(subcommand::HEADINGS.iter().all(|(_, heading)| help.contains(heading)), "{help}");
     }
 }

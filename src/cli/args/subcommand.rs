@@ -22,15 +22,13 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 31] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 33] = [
     command("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
     command("put", "kvstore put KEY [VALUE]", "store a value", &["set", "write", "store", "add", "insert"]),
     command("del", "kvstore del KEY..", "delete keys", &["delete", "remove", "rm", "unset", "erase"]),
     command("scan", "kvstore scan [PREFIX]", "list keys and values", &["list", "keys", "range", "find"]),
     command("ls", "kvstore ls [PREFIX]", "list one level of keys", &["dir"]),
     command("du", "kvstore du [PREFIX]", "show which keys take the space", &["size", "bigkeys"]),
-    command("history", "kvstore history KEY", "list the earlier values of a key", &["log", "revisions"]),
-    command("revert", "kvstore revert -to TIME KEY", "undo the writes to a key or a prefix", &["undo", "rollback"]),
     command("watch", "kvstore watch [PREFIX]", "print changes as they happen", &["follow", "subscribe", "tail"]),
     command("incr", "kvstore incr KEY", "add to a counter", &["increment", "incrby", "decr", "decrement"]),
     command("expire", "kvstore expire KEY TTL", "set or remove the expiry of a key", &["ttl", "touch", "persist"]),
@@ -46,10 +44,16 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 31] = [
         "run a command while holding a lock",
         &["flock", "mutex", "lease"],
     ),
+    command("history", "kvstore history KEY", "list the earlier values of a key", &["log", "revisions"]),
+    command("revert", "kvstore revert -to TIME KEY", "undo the writes to a key or a prefix", &["undo", "rollback"]),
     command("export", "kvstore export > FILE", "print all rows", &["dump"]),
     command("import", "kvstore import < FILE", "store rows from a file", &[]),
     command("backup", "kvstore backup -to DIR [URL]", "back up a running cluster", &["snapshot"]),
     command("restore", "kvstore restore DIR DATA_DIR", "restore one member from a backup", &["recover"]),
+    command("cluster", "kvstore cluster [add ..]", "show and change the members", &["members", "nodes", "ring"]),
+    command("status", "kvstore status [URL..]", "show the state of nodes", &["state", "health", "ping"]),
+    command("top", "kvstore top [URL..]", "show the busiest keys and clients", &["hot", "hotkeys", "monitor"]),
+    command("config", "kvstore config [URL..]", "show the settings in force", &["settings", "configuration", "env"]),
     command(
         "compact",
         "kvstore compact [URL..]",
@@ -57,11 +61,10 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 31] = [
         &["vacuum", "defrag", "gc", "reclaim"],
     ),
     command("repair", "kvstore repair [URL..]", "compare all rows with the other replicas", &["scrub", "sync"]),
-    command("cluster", "kvstore cluster [add ..]", "show and change the members", &["members", "nodes", "ring"]),
-    command("status", "kvstore status [URL..]", "show the state of nodes", &["state", "health", "ping"]),
-    command("top", "kvstore top [URL..]", "show the busiest keys and clients", &["hot", "hotkeys", "monitor"]),
+    command("dev", "kvstore dev", "run a cluster on this machine", &["demo", "playground", "local"]),
     command("bench", "kvstore bench [flags] URL..", "run a benchmark", &["benchmark", "load"]),
     command("verify", "kvstore verify URL..", "check the consistency guarantees of a running cluster", &[]),
+    command("sim", "kvstore sim -seed N", "run a simulated cluster", &["simulate"]),
     command("check", "kvstore check DIR", "check the files of a stopped node for damage", &["fsck"]),
     command("salvage", "kvstore salvage DIR OUT", "copy the readable data to a new directory", &["rescue"]),
     command(
@@ -70,10 +73,20 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 31] = [
         "copy a stopped node to a directory with N shards",
         &["resize", "repartition", "split"],
     ),
-    command("sim", "kvstore sim -seed N", "run a simulated cluster", &["simulate"]),
     command("completion", "kvstore completion SHELL", "print a completion script for bash, zsh or fish", &["complete"]),
     command("help", "kvstore help COMMAND", "print the usage and the flags of a command", &["usage", "commands"]),
     command("version", "kvstore version", "print the version", &[]),
+];
+
+/// The first command of each group in the help text, and the heading of the group.
+pub(super) const HEADINGS: [(&str, &str); 7] = [
+    ("get", "Read and write"),
+    ("history", "Undo a mistake"),
+    ("export", "Move and back up data"),
+    ("cluster", "Operate a cluster"),
+    ("dev", "Try and measure"),
+    ("check", "Work on a stopped node"),
+    ("completion", "Get help"),
 ];
 
 /// Replaces the subcommands `help` and `version` with the equivalent flags. For example, `help get` becomes

@@ -14,7 +14,7 @@ use crate::node::peer::membership::members_file::{self, MembersFile};
 use crate::rt::blocking_fs;
 
 /// The cluster configuration in `MEMBERS`, and the place of the directory's own member in it.
-pub(super) struct MemberList {
+pub(in crate::cli) struct MemberList {
     /// The configuration of the last start or, in a backup, the one in force when the backup was made.
     pub topology: Topology,
     /// The name of the member that owns the directory.
@@ -49,7 +49,7 @@ pub(super) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<Optio
 impl MemberList {
     /// Reads `MEMBERS`. Returns `None` if the directory belongs to a standalone node, or is too old to record a member
     /// list.
-    pub(super) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
+    pub(in crate::cli) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
         let fields: MembersRecord = read_checksummed(&dir.join(members_file::FILE))?.unwrap_or_default();
         Ok(Topology::of_fields(&fields.topology).map(|topology| MemberList {
             topology,
@@ -76,7 +76,7 @@ impl MemberList {
     }
 
     /// Returns the sorted names of all members.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(in crate::cli) fn names(&self) -> Vec<String> {
         let members = self.topology.members().iter();
         members.map(|member| member.name.clone()).collect()
     }

@@ -5,7 +5,7 @@
 
 pub(super) mod coverage;
 pub(super) mod label;
-mod member_list;
+pub(super) mod member_list;
 pub(super) mod restore;
 pub(super) mod reuse;
 pub(super) mod rotation;

@@ -2,6 +2,7 @@
 
 use super::member_list::MemberList;
 use crate::base::hash::partitioner::Partitioner;
+use crate::cli::args::shell::quoted_line;
 use crate::node::shared::backup_files::Replication;
 
 /// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
@@ -55,19 +56,6 @@ pub(super) fn for_member(
         words.push("-join");
     }
     quoted_line(words)
-}
-
-/// Joins `words` into a command line, quoted so that a POSIX shell splits it into the same words.
-fn quoted_line<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=+@".contains(c);
-    let quoted = |word: &str| {
-        if !word.is_empty() && word.chars().all(is_plain) {
-            word.to_owned()
-        } else {
-            format!("'{}'", word.replace('\'', r"'\''"))
-        }
-    };
-    words.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

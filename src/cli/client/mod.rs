@@ -32,6 +32,7 @@ mod per_node;
 pub(super) mod progress;
 mod repair;
 mod revert;
+mod settings;
 pub(super) mod syntax;
 mod top;
 mod txn;
@@ -78,12 +79,13 @@ pub(super) enum Command {
     Backup,
     Compact,
     Repair,
+    Config,
     Top,
     Cluster,
 }
 
 impl Command {
-    const ALL: [Command; 20] = [
+    const ALL: [Command; 21] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -103,6 +105,7 @@ impl Command {
         Command::Backup,
         Command::Compact,
         Command::Repair,
+        Command::Config,
         Command::Top,
     ];
 
@@ -126,6 +129,7 @@ impl Command {
             Command::Backup => "backup",
             Command::Compact => "compact",
             Command::Repair => "repair",
+            Command::Config => "config",
             Command::Top => "top",
             Command::Cluster => "cluster",
         }
@@ -199,6 +203,7 @@ fn perform(action: Action, options: Options) -> Result<u8, StartError> {
         Action::Members(action) => members::members(action, options)?,
         Action::Compact => compact::compact(options)?,
         Action::Repair => repair::repair(options)?,
+        Action::Config { json } => settings::show(options, json)?,
         Action::Top(top) => top::top(&mut connect()?, top)?,
         Action::Backup(backup) => backup::backup(&backup, options)?,
     }

@@ -24,6 +24,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Backup => bulk_command(backup()),
         Command::Compact => compact(),
         Command::Repair => repair(),
+        Command::Config => config(),
         Command::Top => top(),
         Command::Cluster => cluster(),
     };
@@ -464,6 +465,21 @@ fn repair() -> Syntax {
             ADMIN_TOKEN_NOTE,
             "Exit codes: 0 done, 2 usage, 3 not done or only partly done",
         ],
+        ..Syntax::default()
+    }
+}
+
+fn config() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore config [flags] [URL..]", "")],
+        about: "Shows each setting in force and its source, but no secret. With several nodes, * marks what differs.",
+        flags: vec![
+            switch("json", "print JSON"),
+            URLS,
+            flag("timeout", "duration", "10s", "how long to wait for each answer"),
+            NO_PROGRESS,
+        ],
+        notes: vec![ADMIN_TOKEN_NOTE, "Exit codes: 0 all nodes have answered, 2 usage, 3 some have not"],
         ..Syntax::default()
     }
 }

@@ -6,7 +6,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use super::{status, verify};
+use super::{dev, status, verify};
 use crate::cli::args::flag::Syntax;
 use crate::cli::args::subcommand::COMMANDS;
 use crate::cli::{StartError, args, backups, bench, client, help_if_requested, offline, write_output};
@@ -107,6 +107,7 @@ fn syntax_of(words: &[&str]) -> Option<Syntax> {
         ["bench", ..] => bench::flags::syntax(),
         ["check", ..] => offline::check::syntax(),
         ["completion", ..] => syntax(),
+        ["dev", ..] => dev::syntax(),
         ["reshard", ..] => offline::reshard::syntax(),
         ["restore", ..] => backups::restore::syntax(),
         ["salvage", ..] => offline::salvage::syntax(),

@@ -1,7 +1,8 @@
-//! The commands that fit in one file each: `status` reports on running nodes, `verify` checks
+//! The commands that stand alone: `dev` runs a local cluster, `status` reports on running nodes, `verify` checks
 //! a live cluster, `sim` runs simulated ones, and `completion` supports shells.
 
 pub(super) mod completion;
+pub(super) mod dev;
 pub mod sim;
 pub mod status;
 pub mod verify;

@@ -5,6 +5,9 @@
 //!
 //! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
 
+mod members;
+
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::base::time::show_time;
 use crate::base::units::{show_bytes, show_duration, show_size};
-use crate::cli::args::flag::{Syntax, switch};
+use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url;
 use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
@@ -46,6 +49,8 @@ struct NodeReport {
     metrics: Value,
     /// The warning of `/cluster` about members from different backups.
     restore_warning: Option<String>,
+    /// The members that differ or are slow, according to `/cluster`.
+    member_findings: Vec<String>,
     /// The backups on the node. They are requested only if its disk is full, or nearly so.
     backups: Vec<BackupInfo>,
     /// The reason why some or all of the requests failed.
@@ -100,6 +105,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
         usage: vec![("kvstore status [flags] [URL..]", "")],
         about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured here.",
         flags: vec![
+            flag("url", "urls", "", "nodes to ask, separated by commas").repeatable(),
             switch("json", "print the nodes' full responses as JSON"),
             switch("ready", "check only that these nodes serve requests, and ignore the state of their peers"),
             switch("q", "print nothing; report only through the exit code"),
@@ -115,17 +121,18 @@ pub(in crate::cli) fn syntax() -> Syntax {
 fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     let hint = "kvstore status -help";
     let line = syntax().parse(argv, hint)?;
-    let urls = line.text_operands().into_iter();
-    Ok(StatusOptions {
-        quiet: line.is_on("q")?,
-        json: line.is_on("json")?,
-        ready: line.is_on("ready")?,
-        authorities: urls.map(|text| url::authority(text, hint)).collect::<Result<_, _>>()?,
-    })
+    let mut authorities = Vec::new();
+    for list in line.texts("url") {
+        authorities.extend(url::parse_node_list(list)?);
+    }
+    for text in line.text_operands() {
+        authorities.push(url::authority(text, hint)?);
+    }
+    Ok(StatusOptions { quiet: line.is_on("q")?, json: line.is_on("json")?, ready: line.is_on("ready")?, authorities })
 }
 
 /// Requests `/health`, `/ready` and `/metrics` from one node. Unless only its readiness counts, a member that
-/// reaches all others is also asked for `/cluster`.
+/// serves is also asked for `/cluster`.
 fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeReport {
     let mut report = NodeReport {
         node: node.to_owned(),
@@ -133,6 +140,7 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         ready: Value::Null,
         metrics: Value::Null,
         restore_warning: None,
+        member_findings: Vec::new(),
         backups: Vec::new(),
         error: None,
     };
@@ -166,11 +174,12 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
     }
     if !ready
         && report.error.is_none()
-        && report.status() == "ok"
+        && ["ok", "degraded"].contains(&report.status())
         && report.health["peers"][0].is_object()
         && let Ok((200, answer)) = once::get(&server, "/cluster", authorization, REQUEST_TIMEOUT)
     {
         let cluster: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        report.member_findings = members::findings(&cluster);
         report.restore_warning = cluster["restore_warning"].as_str().map(str::to_owned);
     }
     if report.lacks_space()
@@ -349,6 +358,13 @@ fn format_table(reports: &[NodeReport]) -> String {
         let problems = node.problems().into_iter();
         lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
     }
+    // The members of a cluster have the same findings, apart from the figures in parentheses.
+    let mut subjects = BTreeSet::new();
+    for finding in reports.iter().flat_map(|node| &node.member_findings) {
+        if subjects.insert(finding.split('(').next()) {
+            lines.push(finding.clone());
+        }
+    }
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
 
@@ -360,6 +376,7 @@ fn as_json(reports: &[NodeReport]) -> Value {
             "health": node.health,
             "ready": node.ready,
             "metrics": node.metrics,
+            "member_findings": node.member_findings,
             "restore_warning": node.restore_warning,
         })
     });
@@ -378,6 +395,7 @@ mod tests {
             ready: json!({"status": "ready", "reasons": []}),
             metrics: json!({"dirty_slices": 0, "unpinned_index_bytes": 5_000_000}),
             restore_warning: None,
+            member_findings: Vec::new(),
             backups: Vec::new(),
             error: None,
         };
@@ -394,6 +412,7 @@ mod tests {
             ready: json!({"status": "ready", "reasons": []}),
             metrics: json!({"dirty_slices": 0}),
             restore_warning: None,
+            member_findings: Vec::new(),
             backups: Vec::new(),
             error: None,
         };
@@ -413,6 +432,7 @@ mod tests {
                 ready: Value::Null,
                 metrics,
                 restore_warning: None,
+                member_findings: Vec::new(),
                 backups: Vec::new(),
                 error: None,
             };

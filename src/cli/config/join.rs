@@ -20,6 +20,16 @@ pub(super) fn join(value: &str) -> Result<Join, String> {
         Ok(true) => Ok(Join::Waits),
         Ok(false) => Ok(Join::No),
         Err(_) if value.trim().eq_ignore_ascii_case("auto") => Ok(Join::Asks),
+        Err(_) if value.contains(':') => Err(format!("true, false or auto; {}", address_hint(value))),
         Err(_) => Err("true, false or auto".to_owned()),
     }
+}
+
+/// Returns the hint for a word that follows `-join` as an argument of its own.
+pub(in crate::cli) fn join_hint(word: &str) -> String {
+    if join(word).is_ok() { format!("write -join={word}") } else { address_hint(word) }
+}
+
+fn address_hint(address: &str) -> String {
+    format!("-join takes no address: to ask that member to add this node, use -join=auto -peers {address}")
 }

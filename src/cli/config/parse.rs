@@ -17,7 +17,7 @@ pub(super) const GENERATE_TOKEN_HINT: &str = "openssl rand -hex 32 makes one";
 /// The length of the longest path that the kernel accepts.
 const PATH_BYTES_MAX: usize = 4095;
 
-pub(super) fn path(value: &str) -> Result<String, String> {
+pub(in crate::cli) fn path(value: &str) -> Result<String, String> {
     if value.is_empty() || value.len() > PATH_BYTES_MAX {
         return Err(format!("a path of 1 to {PATH_BYTES_MAX} bytes"));
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Settings;
-use super::tokens::parse_prefix;
+use super::tokens::{WILDCARD_WARNING, has_wildcard, parse_prefix};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::history::windows::{WINDOW_FORMS, Windows, parse_window};
 use crate::base::limits::{PREFIX_RULES_MAX, SIZE_LIMITS_MAX};
@@ -47,6 +47,22 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
     Ok(Some(rules))
 }
 
+/// Returns a warning for each line of the file whose prefix was probably meant as a pattern.
+pub(in crate::cli) fn wildcard_warnings(path: &str) -> Vec<String> {
+    let bytes = blocking_fs::read_small(Path::new(path)).ok().flatten().unwrap_or_default();
+    let mut warnings = Vec::new();
+    for (number, line) in (1..).zip(text::decode(&bytes).text.lines()) {
+        if words_of(line).any(has_wildcard) {
+            warnings.push(format!("PREFIX_RULES_FILE: {path}:{number} {WILDCARD_WARNING}"));
+        }
+    }
+    warnings
+}
+
+fn words_of(line: &str) -> impl Iterator<Item = &str> + Clone {
+    line.split_whitespace().take_while(|word| !word.starts_with('#'))
+}
+
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.
 fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize, String)> {
     let mut prefixes = BTreeSet::new();
@@ -54,7 +70,7 @@ fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize,
     let mut size_limits = BTreeMap::new();
     let mut windows = BTreeMap::new();
     for (number, line) in (1..).zip(text::decode(bytes).text.lines()) {
-        let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+        let words = words_of(line);
         if words.clone().next().is_none() {
             continue;
         }

@@ -35,6 +35,10 @@ use crate::rt::rate_limit::RateLimit;
 /// The characters of a name besides letters and digits. Without `=`, a name cannot swallow a `prefix=`.
 const NAME_PUNCTUATION: &str = "-_.:/@+";
 
+/// Completes a sentence about a line for which [`has_wildcard`] holds.
+pub(super) const WILDCARD_WARNING: &str = "has a prefix with *, which is no wildcard and matches only a * in the key; \
+    prefix=shop/ covers all keys below shop/, and %2A is a * without this warning";
+
 /// One token of a setting or a file.
 #[derive(Debug)]
 struct ListedToken {
@@ -45,6 +49,7 @@ struct ListedToken {
     rate: Option<RateLimit>,
     /// True if the line has the word `backup`.
     may_back_up: bool,
+    has_wildcard: bool,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
 }
@@ -94,6 +99,11 @@ fn mentions_prefix(word: &str) -> bool {
     spellings.iter().any(|spelling| word.contains(spelling))
 }
 
+/// True if `word` is a prefix that was probably meant as a pattern.
+pub(super) fn has_wildcard(word: &str) -> bool {
+    word.starts_with("prefix=") && word.contains('*')
+}
+
 fn mentions_name(word: &str) -> bool {
     let word = word.to_ascii_lowercase();
     word.contains("name=") || word.contains("name:")
@@ -133,7 +143,10 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
         }
     }
     name_tokens(&mut tokens, &earlier)?;
-    let warnings = earlier.iter().filter_map(ListedToken::warning).collect();
+    let mut warnings: Vec<String> = earlier.iter().filter_map(ListedToken::warning).collect();
+    for listed in earlier.iter().filter(|listed| listed.has_wildcard) {
+        warnings.push(format!("{} {WILDCARD_WARNING}", listed.place));
+    }
     Ok((tokens, warnings))
 }
 
@@ -227,6 +240,7 @@ fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<
                 name: None,
                 rate: None,
                 may_back_up: false,
+                has_wildcard: false,
                 place: name.to_owned(),
             }]);
         }
@@ -304,6 +318,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         name,
         rate,
         may_back_up,
+        has_wildcard: line.split_whitespace().any(has_wildcard),
         place,
     }))
 }

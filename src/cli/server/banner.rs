@@ -6,9 +6,9 @@
 use super::log::escape;
 use crate::base::units::{show_duration, show_size};
 use crate::cli::VERSION;
-use crate::cli::config::Settings;
 use crate::cli::config::cluster::{Replication, requires_auth};
 use crate::cli::config::settings::Join;
+use crate::cli::config::{Settings, local_node};
 use crate::node::Started;
 use crate::rt::linux::Backend;
 use crate::rt::tls::Mode;
@@ -68,6 +68,9 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
     }
     if let Some(level) = settings.default_level.name() {
         text.push_str(&format!("{:<18}{level}, instead of W and R\n", "Consistency:"));
+    } else if may_read_stale_by_default(settings, has_voted, replication) {
+        let advice = "W = R = 1 by default, so reads may be stale; -consistency quorum on all members prevents that";
+        text.push_str(&format!("{:<18}{advice}\n", "Consistency:"));
     }
     // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
@@ -89,12 +92,27 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
         Mode::Offer => text.push_str(&format!("{:<18}offered\n", "TLS:")),
         Mode::Require => text.push_str(&format!("{:<18}required\n", "TLS:")),
     }
+    text.push_str(&format!("{:<18}{}\n", "Status Page:", status_page(settings)));
     let is_open = settings.listen.iter().any(|address| !address.is_loopback());
     if is_open && !requires_auth(settings, members as usize) {
         text.push_str("WARNING: no access control: everybody who can reach these addresses may read and write\n");
     }
     text.push_str(&format!("{RULE}\n"));
     text
+}
+
+/// True if keys have several replicas, or may have by a vote, and nobody has chosen W or R.
+fn may_read_stale_by_default(settings: &Settings, has_voted: bool, replication: &Replication) -> bool {
+    let may_follow_vote = has_voted || settings.join != Join::No;
+    let is_replicated = replication.copies > 1 || (may_follow_vote && settings.replication_factor > 1);
+    // A restored backup brings its own quorums.
+    is_replicated && !settings.has_chosen_quorums() && (settings.write_quorum, settings.read_quorum) == (1, 1)
+}
+
+fn status_page(settings: &Settings) -> String {
+    let address = local_node::address(settings);
+    let scheme = if settings.tls.mode == Mode::Require { "" } else { "http://" };
+    format!("{scheme}{address}/ui")
 }
 
 /// Returns the second part of the banner, which is printed once all shards are open and every core accepts connections.
@@ -158,6 +176,7 @@ Memory Limit:     3072 MB (3/4 of the machine's)
 Listen:           127.0.0.1:8081,[::1]:8081
 Version:          {VERSION}
 I/O Backend:      io_uring
+Status Page:      http://127.0.0.1:8081/ui
 ===============================================
 ✓ Loaded 0 SSTables in 123µs
 ✓ Replayed 0 WAL entries in 45µs

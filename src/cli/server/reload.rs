@@ -124,6 +124,9 @@ impl Reloader {
         else {
             return;
         };
+        for warning in self.rules.paths.iter().flat_map(|path| prefix_rules::wildcard_warnings(path)) {
+            log.warn(&warning);
+        }
         let remaining = new.by_prefix();
         let mut lost = latest.get().by_prefix();
         lost.retain(|prefix, _| !remaining.contains_key(prefix));

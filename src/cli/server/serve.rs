@@ -26,13 +26,14 @@ use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster::MemberSetup;
 use crate::cli::config::settings::Source;
-use crate::cli::config::{cluster, cpus, env_file, memory};
+use crate::cli::config::{cluster, cpus, env_file, memory, report};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::membership::{epoch_file, members_file};
+use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{NodeConfig, NodeError};
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
@@ -225,7 +226,8 @@ fn run(
         log.notice(note);
     }
     let reloaded = reloader.start(retained, log)?;
-    let config = config(settings, identity, memory.storage, listen, reloaded, setup.cluster, monitor);
+    let mut config = config(settings, identity, memory.storage, listen, reloaded, setup.cluster, monitor);
+    config.settings = report::at_start(settings, &config, memory.budget, cores.backend);
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
     log.plain(banner::starting_on(
         Some(cores.backend),
@@ -412,6 +414,7 @@ fn config(
             tokens: reloaded.credentials.get().tokens,
         },
         credentials: Some(reloaded.credentials),
+        settings: SettingsReport::default(),
         prefix_rules: reloaded.prefix_rules,
         tunables: Tunables::default(),
         monitor,

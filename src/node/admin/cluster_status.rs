@@ -28,6 +28,7 @@ use crate::node::peer::membership::member_table::{MemberTable, Role};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Reply;
+use crate::node::shared::settings_report::SettingsReport;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
 
@@ -50,9 +51,15 @@ pub(crate) struct ClusterStatusQuery {
 
 impl ClusterStatusQuery {
     /// Continues a cluster status query once this node's own status has been collected.
-    pub(super) fn query_members(&mut self, core: &mut AdminContext<'_>, client: ReplyTo, local: &NodeStatus) {
+    pub(super) fn query_members(
+        &mut self,
+        core: &mut AdminContext<'_>,
+        client: ReplyTo,
+        local: &NodeStatus,
+        settings: &SettingsReport,
+    ) {
         let now = core.shards.rt.now();
-        self.local = status_report(local);
+        self.local = status_report(local, settings);
         self.latencies.clone_from(&local.sum.peers);
         self.clients.push(client);
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)

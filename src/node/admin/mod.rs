@@ -10,6 +10,7 @@ mod downloads;
 pub(super) mod holds;
 mod mixed_restore;
 mod node_status;
+mod settings;
 mod sizes;
 pub(super) mod status;
 pub(super) mod top;
@@ -24,6 +25,7 @@ use self::top::TopQueries;
 use super::shared::counters::Snapshot;
 use super::shared::mailbox::{PeerRequestId, ReplyTo, RequestId};
 use super::shared::mesh::{CoreRequest, Failure, Reply};
+use super::shared::settings_report::SettingsReport;
 use crate::base::time::Instant;
 use crate::cluster::change::{ChangeError, ChangeRequest};
 
@@ -34,6 +36,8 @@ pub(crate) struct Admin {
     pub cluster_status: ClusterStatusQuery,
     pub top: TopQueries,
     pub sizes: SizeLimits,
+    /// The settings with which the node has started.
+    pub settings: SettingsReport,
 }
 
 impl Admin {
@@ -44,6 +48,7 @@ impl Admin {
             cluster_status: ClusterStatusQuery::default(),
             top: TopQueries::new(started),
             sizes: SizeLimits::new(),
+            settings: SettingsReport::default(),
         }
     }
 
@@ -77,6 +82,12 @@ impl Admin {
         }
         self.collect_status(core, StatusRecipient::Client(request_id, purpose));
         Ok(())
+    }
+
+    /// Answers a request for the settings in force.
+    pub(super) fn report_settings(&self, core: &mut AdminContext<'_>, reply_to: ReplyTo) {
+        let report = settings::in_force(&self.settings, core.cluster.as_ref().map(|cluster| &*cluster.members));
+        core.reply(reply_to, Reply::Json(format!("{}\n", serde_json::json!(report))));
     }
 
     /// Answers another member's request for the status of this node.
@@ -114,9 +125,11 @@ impl Admin {
             StatusRecipient::Client(request_id, purpose) => {
                 core.answers.push(Answer::Status(request_id, purpose, Box::new(status)));
             }
-            StatusRecipient::ClusterStatus(client) => self.cluster_status.query_members(core, client, &status),
+            StatusRecipient::ClusterStatus(client) => {
+                self.cluster_status.query_members(core, client, &status, &self.settings)
+            }
             StatusRecipient::Member(peer_request) => {
-                let report = status_report(&status).to_string();
+                let report = status_report(&status, &self.settings).to_string();
                 core.reply(ReplyTo::Peer(peer_request), Reply::Json(report));
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::context::AdminContext;
 use super::mixed_restore::RestoreReport;
+use super::settings::describe_consistency;
 use super::status::{MembersStatus, NodeStatus, StatusPurpose};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -127,6 +128,7 @@ impl StatusCollector {
                     .origin
                     .clone()
                     .map(|backup| RestoreReport { backup, accepted: members.known_members.replaced.clone() }),
+                consistency: describe_consistency(members),
                 view: members.view(),
                 purge_report: cluster.repair.purging.report(members),
                 purge_warning: cluster.repair.purging.state().warning.clone(),

@@ -9,6 +9,7 @@ use crate::base::member::NodeId;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::node::shared::purge_status::{PurgeReport, PurgeWarning};
+use crate::node::shared::settings_report::SettingsReport;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
@@ -58,6 +59,8 @@ pub(crate) struct MembersStatus {
     pub view: ClusterView,
     /// The replication factor N.
     pub replication_factor: u16,
+    /// Describes the consistency of requests that name none.
+    pub consistency: String,
     /// The name of each other member.
     pub names: Vec<(NodeId, String)>,
     /// `None` unless this node was restored from a backup.
@@ -111,7 +114,7 @@ pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> V
 }
 
 /// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
-pub(super) fn status_report(status: &NodeStatus) -> Value {
+pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> Value {
     let sum = |metrics: &[Metric]| metrics.iter().map(|metric| status.sum.get(*metric)).sum::<u64>();
     let disk = status.usage.unwrap_or_default().disk;
     let [mut writes, others @ ..] = status.sum.writes;
@@ -152,6 +155,8 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "shards_closed": sum(&[Metric::ShardsClosed]),
         "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
         "certificate_seconds": expiry.map(|expiry| expiry as i64 - (status.wall_ms / 1000) as i64),
+        "consistency": status.members.as_ref().map(|members| &members.consistency),
+        "history": settings.value("HISTORY"),
         "prefix_rules_hash": sum(&[Metric::PrefixRulesHash]),
         "history_bytes": sum(&[Metric::HistoryBytes]),
         "history_since": sum(&[Metric::HistorySince]),

@@ -15,6 +15,7 @@ pub(super) mod purge_status;
 pub(super) mod quota;
 pub(crate) mod repair_status;
 pub(super) mod send_buffer;
+pub(crate) mod settings_report;
 pub(crate) mod tar;
 pub(super) mod task;
 pub(super) mod token_counters;

@@ -12,6 +12,7 @@ use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::limits::tunables::Tunables;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
+use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{NodeConfig, NodeError, Started, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::mesh;
@@ -68,6 +69,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         monitor: MonitorConfig::default(),
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
         credentials: None,
+        settings: SettingsReport::default(),
         prefix_rules: None,
         tunables: Tunables::default(),
         access_policy: AccessPolicy::default(),

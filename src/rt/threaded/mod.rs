@@ -5,6 +5,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 
+pub(crate) mod child;
 pub(crate) mod inbox;
 pub mod net;
 pub(crate) mod pool;

@@ -113,6 +113,15 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
     if group != OUTER_GROUP {
         command.process_group(group);
     }
+    end_with_parent(&mut command);
+    let child = command.spawn()?;
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::setpgid(0, 0) };
+    Ok(child.id())
+}
+
+/// Makes the kernel kill the process when the thread that has started it ends.
+pub(super) fn end_with_parent(command: &mut Command) {
     let parent = std::process::id();
     // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
     unsafe {
@@ -121,10 +130,6 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
             if parent_id() == parent { Ok(()) } else { Err(ErrorKind::BrokenPipe.into()) }
         });
     }
-    let child = command.spawn()?;
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::setpgid(0, 0) };
-    Ok(child.id())
 }
 
 /// How a process has ended.

@@ -22,6 +22,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::base::time::Instant;
+use crate::node::shared::settings_report::SettingsReport;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -345,6 +346,7 @@ impl SimCluster {
             monitor: MonitorConfig::default(),
             listen: vec![address(node)],
             credentials: None,
+            settings: SettingsReport::default(),
             prefix_rules: None,
             tunables: Tunables::default(),
             access_policy: AccessPolicy::default(),

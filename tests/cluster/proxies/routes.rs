@@ -69,6 +69,7 @@ pub(super) const CASES: &[Case] = &[
     get("GET /backup?name=everywhere", "NODE"),
     case("POST /backup?name=somewhere", "", &[200, 409], ""),
     case("DELETE /backup?name=somewhere", "", &[200, 404, 409], ""),
+    get("GET /config", r#""settings""#),
     get("GET /top?cluster=true", r#""clients""#),
     case("POST /backup/hold?name=nowhere&step=renew", "", &[409], "not held"),
     case("POST /backup/download?name=nowhere&state=failed", "", &[200], "OK"),

@@ -80,10 +80,7 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { edits: &[("p99>+10%", "p99>+1000000%")], ..recipe("bench compare", Procedure) },
     ]),
     page("docs/cluster.md", 0, &[
-        Recipe {
-            edits: &[("tests/scripts", "KVSTORE_BIN=~/program/kvstore DIR=trial tests/scripts")],
-            ..recipe("start_cluster.sh", Serves("Three nodes are running"))
-        },
+        recipe("kvstore dev", Serves("The cluster is running")),
         recipe("cargo build", Stubbed("is a release build, which .ci/run makes")),
         recipe("-dir ./data/node1", NODE),
         recipe("-dir ./data/node2", NODE),
@@ -132,6 +129,7 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { uses: Some("write() {"), ..recipe("stand() {", Procedure).prints(&["ada", "Deleted"]).repaired_by("kvstore del leader") },
     ]),
     page("docs/configuration.md", 0, &[recipe("NET_PORT=8082", Serves("running on port 8082"))]),
+    page("docs/configuration.md", 3, &[recipe("kvstore config", Procedure).prints(&["HISTORY"])]),
     page("docs/deletions.md", 1, &[recipe("kvstore status", Procedure)]),
     page("docs/development.md", 0, &[
         recipe(".ci/run", NotRun("runs these tests")),

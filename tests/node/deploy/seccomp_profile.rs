@@ -13,7 +13,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, command, free_port, output, scratch};
 
 /// The command lines that need a running node, whose address replaces `URL`.
 const ONLINE: &[&str] = &[
@@ -34,6 +34,7 @@ const ONLINE: &[&str] = &[
     "compact",
     "top -once",
     "cluster",
+    "config",
     "status URL",
     "bench -n 2 -c 1 URL/kv/k",
     "verify -duration 1s -c 1 -keys 2 URL",
@@ -110,6 +111,12 @@ fn run_all_commands(dir: &Path) {
     watch.wait().expect("it is our child");
     assert!(first.expect("a line").expect("text").contains("begin"));
     assert!(node.stop().success());
+    let mut dev =
+        program(&format!("dev -nodes 1 -port {}", free_port())).stdout(Stdio::piped()).spawn().expect("it starts");
+    let first = BufReader::new(dev.stdout.take().expect("a pipe")).lines().next();
+    dev.kill().expect("it is our child");
+    dev.wait().expect("it is our child");
+    assert!(first.expect("a line").expect("text").contains("is running"));
     OFFLINE.iter().for_each(run);
 }
 
@@ -138,6 +145,6 @@ fn no_command_is_left_out() {
     let help = String::from_utf8_lossy(&help);
     let usages = help.lines().filter_map(|line| line.strip_prefix("       kvstore "));
     let listed: BTreeSet<_> = usages.map(|line| line.split(' ').next()).collect();
-    let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch", "repair"]);
+    let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch", "repair", "dev"]);
     assert_eq!(listed, tried.map(|line| line.split(' ').next()).collect());
 }

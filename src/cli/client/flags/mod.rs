@@ -94,6 +94,9 @@ pub(super) enum Action {
     Backup(Backup),
     Compact,
     Repair,
+    Config {
+        json: bool,
+    },
     Top(TopOptions),
     Members(ClusterAction),
 }
@@ -113,6 +116,7 @@ pub(super) fn parse(
         | Command::Backup
         | Command::Compact
         | Command::Repair
+        | Command::Config
         | Command::Top
         | Command::Txn
         | Command::Cluster => "",
@@ -246,6 +250,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
         (Command::Compact, _) => Ok(Action::Compact),
         (Command::Repair, _) => Ok(Action::Repair),
+        (Command::Config, _) => Ok(Action::Config { json: raw.is_on("json")? }),
         (Command::Top, _) => top(raw).map(Action::Top),
         (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
         (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
@@ -365,6 +370,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<Options, Star
         | Action::Import(_)
         | Action::Compact
         | Action::Repair
+        | Action::Config { .. }
         | Action::Top(_)
         | Action::Backup(Backup::List | Backup::Download { .. }) => 0,
         Action::Backup(_) => 1,
@@ -385,7 +391,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<Options, Star
         consistency: parse_consistency(raw)?,
         as_of: history_args::as_of(action, raw)?,
         timeout: raw.value("timeout", timeout)?.expect("the flag has a default"),
-        is_admin: matches!(action, Action::Members(_) | Action::Compact | Action::Repair),
+        is_admin: matches!(action, Action::Members(_) | Action::Compact | Action::Repair | Action::Config { .. }),
         quiet: raw.is_on("q")?,
     })
 }

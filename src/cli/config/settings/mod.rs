@@ -20,6 +20,7 @@ use crate::base::history::windows::{WINDOW_FORMS, parse_window};
 use crate::base::limits::SHARDS_MAX;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 
+pub(in crate::cli) mod groups;
 pub(super) mod values;
 
 pub use super::join::Join;
@@ -77,7 +78,7 @@ pub struct BadValue {
     pub allowed: String,
 }
 
-/// All settings, in the order in which the help text lists them.
+/// All settings. A new one must also be named in a group of the help text.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         env: "NET_PORT",
@@ -393,7 +394,7 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         env: "CLUSTER_CONSISTENCY",
-        flag: None,
+        flag: Some("consistency"),
         default: "",
         help: "level of requests that name none, instead of W and R: one, quorum, all, or local_quorum for a majority in this node's zone",
         set: |settings, text| store_valid(&mut settings.default_level, consistency(text)),
@@ -502,7 +503,7 @@ pub const SETTINGS: &[Setting] = &[
 
 impl Setting {
     /// Returns the setting with this environment variable name.
-    pub(super) fn named(env: &str) -> Option<&'static Setting> {
+    pub(in crate::cli) fn named(env: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|row| row.env == env)
     }
 }

@@ -99,6 +99,8 @@ pub(crate) struct Settings {
     pub zone_replicas: Option<ZoneReplicas>,
     /// The source of each setting, by the name of its environment variable. A setting without an entry has its default.
     pub sources: BTreeMap<&'static str, Source>,
+    /// The value of each setting that was given, as it was written.
+    pub texts: BTreeMap<&'static str, String>,
 }
 
 impl Settings {
@@ -116,10 +118,16 @@ impl Settings {
         match (row.set)(self, value) {
             Ok(()) => {
                 self.sources.insert(row.env, source);
+                self.texts.insert(row.env, value.to_owned());
                 Ok(())
             }
             Err(allowed) => Err(BadValue { setting: row.env, source, value: value.to_string(), allowed }),
         }
+    }
+
+    /// True if W or R was given.
+    pub(crate) fn has_chosen_quorums(&self) -> bool {
+        self.texts.contains_key("CLUSTER_WRITE_QUORUM") || self.texts.contains_key("CLUSTER_READ_QUORUM")
     }
 
     /// Returns the source of the setting named `env`.

@@ -118,6 +118,7 @@ impl Responder {
             }
             NodeOp::Compaction { starts } => compaction(context, request_id, starts),
             NodeOp::Repair { starts } => repair(context, request_id, starts),
+            NodeOp::Config => Ok(settings(context, request_id)),
             NodeOp::Cluster => cluster_status(context, request_id),
             NodeOp::Reconfigure(request) => reconfigure(context, request_id, request),
             NodeOp::Top { of_cluster } => top(context, request_id, of_cluster),
@@ -307,6 +308,11 @@ fn cluster_status(context: &mut Context<'_>, request_id: RequestId) -> Result<St
     context.coordinator.shards.check_capacity(0)?;
     context.coordinator.with_admin(|admin, core| admin.query_cluster_status(core, ReplyTo::Client(request_id)));
     Ok(State::Admin(None))
+}
+
+fn settings(context: &mut Context<'_>, request_id: RequestId) -> State {
+    context.coordinator.with_admin(|admin, core| admin.report_settings(core, ReplyTo::Client(request_id)));
+    State::Admin(None)
 }
 
 /// Starts a membership change or, without a request, cancels the one in progress.

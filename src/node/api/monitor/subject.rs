@@ -142,7 +142,7 @@ fn audited_order(op: &NodeOp) -> Option<String> {
         },
         NodeOp::Compaction { .. } | NodeOp::Repair { .. } | NodeOp::Reconfigure(_) => return None,
         NodeOp::Metrics { .. } | NodeOp::Cluster | NodeOp::Top { .. } | NodeOp::Health | NodeOp::Ready => return None,
-        NodeOp::OpenApi | NodeOp::Page(_) | NodeOp::Root { .. } => return None,
+        NodeOp::Config | NodeOp::OpenApi | NodeOp::Page(_) | NodeOp::Root { .. } => return None,
         NodeOp::Collection(_) | NodeOp::Options { .. } | NodeOp::Peer => return None,
     })
 }

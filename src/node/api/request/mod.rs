@@ -367,6 +367,7 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
             Op::Node(NodeOp::Metrics { prometheus: wants_prometheus(request)?, scope: None })
         }
         (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
+        (Target::Config, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Config))?,
         (Target::Cluster, Method::Get | Method::Head) => Op::Node(NodeOp::Cluster),
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);

@@ -94,6 +94,8 @@ pub(crate) enum NodeOp {
     },
     /// The list of members, with the status of each.
     Cluster,
+    /// The settings in force on this node.
+    Config,
     /// The busiest keys and clients of this node, or of all members.
     Top {
         of_cluster: bool,

@@ -46,6 +46,7 @@ pub(in crate::node::api) enum Target {
     Repair,
     Metrics,
     Cluster,
+    Config,
     Top,
     Health,
     Ready,
@@ -94,6 +95,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/repair", Target::Repair, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/top", Target::Top, READS, READER),
+    route(b"/config", Target::Config, READS, Some(Right::Admin)),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
     // A browser has no token until the status page has prompted for one.
     route(b"/ui", Target::Page, READS, None),
@@ -165,6 +167,7 @@ pub(in crate::node::api) const ENDPOINTS: &str = "  POST /put             {\"key
   GET  /metrics
   GET  /top[?cluster=true]
   GET, POST, DELETE /cluster
+  GET  /config
   GET  /health
   GET  /ready";
 
@@ -207,6 +210,7 @@ impl Route {
                 | Target::Repair
                 | Target::TerraformState
                 | Target::Cluster
+                | Target::Config
                 | Target::Health
                 | Target::Ready
                 | Target::OpenApi

@@ -21,6 +21,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         | NodeOp::Compaction { .. }
         | NodeOp::Repair { .. }
         | NodeOp::Reconfigure(_)
+        | NodeOp::Config
         | NodeOp::Top { .. } => Err(BadToken::Scoped.into()),
         // These responses contain neither keys nor values. A peer authenticates in its handshake.
         NodeOp::Metrics { .. }

@@ -247,6 +247,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST", "/backup/download", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
     ("POST", "/compact", Some(Right::Admin)),
+    ("GET", "/config", Some(Right::Admin)),
     ("POST", "/repair", Some(Right::Admin)),
 ];
 

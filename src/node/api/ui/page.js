@@ -254,6 +254,24 @@ function* ofPurging(cluster) {
   yield [["member_down", "older_version"].includes(warning.reason) ? "note" : "warn", sentence];
 }
 
+/** Reports the members whose consistency, history or prefix rules differ from those of the first. */
+function* ofDifferences(members) {
+  const compare = (field) => {
+    const [first, ...rest] = members.filter((it) => (it[field] ?? null) !== null);
+    const others = rest.filter((it) => it[field] !== first[field]);
+    const describe = (it) => `${nameOf(it)} (${it[field]})`;
+    return others.length ? `The ${field} of ${listed(others.map(describe))} differs from that of ${describe(first)}: give all members the same` : null;
+  };
+  const [consistency, history] = ["consistency", "history"].map(compare);
+  if (consistency) yield ["warn", `${consistency} CLUSTER_CONSISTENCY, or CLUSTER_WRITE_QUORUM and CLUSTER_READ_QUORUM.`];
+  if (history) yield ["warn", `${history} HISTORY.`];
+  // The hash of the rules includes HISTORY, which older members do not report by itself.
+  const otherRules = members.filter((it) => (it.prefix_rules_hash ?? 0) !== (members[0].prefix_rules_hash ?? 0)).map(nameOf);
+  if (history || !otherRules.length) return;
+  const setting = members.every((it) => it.history) ? "PREFIX_RULES_FILE" : "HISTORY and PREFIX_RULES_FILE";
+  yield ["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(members[0])}: give all members the same ${setting}.`];
+}
+
 const progress = (change) => (change.slices ? Math.floor((100 * (change.slices - change.slices_left)) / change.slices) / 100 : 1);
 
 function findings(cluster) {
@@ -265,8 +283,7 @@ function findings(cluster) {
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
-  const otherRules = fresh.filter((it) => (it.prefix_rules_hash ?? 0) !== (fresh[0].prefix_rules_hash ?? 0)).map(nameOf);
-  if (otherRules.length) all.push(["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(fresh[0])}: give all members the same PREFIX_RULES_FILE.`]);
+  all.push(...ofDifferences(fresh));
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();

@@ -32,6 +32,7 @@ fn status() -> NodeStatus {
         wall_ms: 100_000,
         stopping: false,
         members: Some(MembersStatus {
+            consistency: String::new(),
             replication_factor: 3,
             restored: None,
             purge_report: PurgeReport::default(),

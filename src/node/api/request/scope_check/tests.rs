@@ -52,6 +52,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/watch?prefix=KEY", "", Rule::Keys),
     ("GET HEAD", "/watch?key=KEY&after=1", "", Rule::Keys),
     ("GET HEAD", "/watch", "", Rule::Never),
+    ("GET HEAD", "/config", "", Rule::Never),
     ("GET HEAD", "/top", "", Rule::Never),
     ("GET HEAD", "/top?cluster=true", "", Rule::Never),
     ("GET HEAD POST", "/compact", "", Rule::Never),

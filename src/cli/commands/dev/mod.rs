@@ -1,0 +1,138 @@
+//! `kvstore dev`: runs a cluster on this machine, for trying things out. Each node is a process of its own, so that a
+//! user can kill it.
+
+mod layout;
+mod supervisor;
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use self::layout::Layout;
+use crate::base::budget::Budget;
+use crate::cli::args::flag::{Operands, Syntax, flag};
+use crate::cli::backups::member_list::MemberList;
+use crate::cli::config::Settings;
+use crate::cli::config::parse::{integer, path};
+use crate::cli::config::settings::groups;
+use crate::cli::{StartError, help_if_requested, invalid_setting};
+use crate::rt::linux;
+
+const NODES_MAX: u64 = 16;
+/// The most cores that a node gets by default. Each has a shard, whose log takes disk space.
+const CORES_MAX: usize = 2;
+/// How long to wait for a port, which a node of the previous run may still hold.
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The command line of `kvstore dev`.
+pub(super) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore dev [flags]", "")],
+        about: "Runs a cluster on this machine, with quorum consistency and an hour of history. If you kill a node, the \
+                others go on. Ctrl-C stops all of them, and keeps their data.",
+        flags: vec![
+            flag("nodes", "number", "3", "number of nodes"),
+            flag("port", "port", "8081", "port of the first node; the others take the next ones"),
+            flag("dir", "path", "./data/dev", "directory for the data directories of the nodes"),
+        ],
+        notes: vec![
+            "The nodes take settings from the environment, except addresses, members, tokens and TLS. They ignore .env.",
+            "Exit codes: 0 stopped as asked, 1 a node did not start or stop properly, or none is left, 2 usage",
+        ],
+        operands: Operands::None,
+        ..Syntax::default()
+    }
+}
+
+/// Runs `kvstore dev` with the arguments that follow the subcommand.
+pub(in crate::cli) fn dev(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
+        return Ok(code);
+    }
+    let layout = parse(argv)?;
+    check_members(&layout)?;
+    check_ports(&layout)?;
+    supervisor::run(&layout, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parse(argv: &[String]) -> Result<Layout, StartError> {
+    let line = syntax().parse(argv, "kvstore dev -help")?;
+    let text = |name: &str| line.text(name).unwrap_or_default();
+    let invalid = |name: &str, allowed: String| {
+        StartError::usage(format!("-{name} {:?} is not allowed", text(name)), format!("allowed: {allowed}"))
+    };
+    let nodes: u16 = integer(text("nodes"), 1..=NODES_MAX).map_err(|allowed| invalid("nodes", allowed))?;
+    let others = nodes - 1;
+    let port: u16 =
+        integer(text("port"), 1..=u64::from(u16::MAX - others)).map_err(|allowed| invalid("port", allowed))?;
+    Ok(Layout {
+        program: std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned(),
+        ports: port..=port + others,
+        dir: path(text("dir")).map_err(|allowed| invalid("dir", allowed))?,
+        variables: node_variables(nodes)?,
+        ignored: ignored_variables(),
+    })
+}
+
+/// Returns the variables of the environment that describe some other cluster.
+fn ignored_variables() -> Vec<&'static str> {
+    let mut names =
+        [groups::MEMBERS, groups::SECURITY, &["NET_LISTEN", "NET_PORT", "KVSTORE_DIR", "KVSTORE_URL"]].concat();
+    names.retain(|name| std::env::var_os(name).is_some());
+    names
+}
+
+/// Returns the settings of the environment, and the defaults of this command for those that it lacks.
+fn node_variables(nodes: u16) -> Result<Vec<(&'static str, String)>, StartError> {
+    let ignored = ignored_variables();
+    let inherited = std::env::vars_os().filter(|(name, _)| ignored.iter().all(|other| name != other));
+    let mut settings = Settings::defaults();
+    settings.apply_environment(inherited).map_err(invalid_setting)?;
+    let cpus_per_node = linux::available_cpus()?.len() / usize::from(nodes);
+    let cores = settings.cores.unwrap_or(cpus_per_node.clamp(1, CORES_MAX));
+    // The nodes together take as much memory as a single node would.
+    let share = linux::memory().bytes / 4 * 3 / u64::from(nodes);
+    let memory = share.max(Budget::min_limit(cores, settings.shards.unwrap_or(cores as u16)));
+    let has_quorums = settings.has_chosen_quorums();
+
+    let mut variables = settings.texts;
+    if !has_quorums {
+        variables.entry("CLUSTER_CONSISTENCY").or_insert("quorum".to_owned());
+    }
+    variables.entry("HISTORY").or_insert("1h".to_owned());
+    variables.entry("KVSTORE_CORES").or_insert(cores.to_string());
+    variables.entry("MEMORY_LIMIT").or_insert(format!("{}MB", memory.div_ceil(1 << 20)));
+    Ok(variables.into_iter().collect())
+}
+
+/// Refuses the directory of a cluster with other members, because the keys of those left out would be missing.
+fn check_members(layout: &Layout) -> Result<(), StartError> {
+    // The node itself reports a damaged file.
+    let Ok(Some(list)) = MemberList::read(Path::new(&layout.dir_of(*layout.ports.start()))) else {
+        return Ok(());
+    };
+    let stored = list.names();
+    let mut wanted = layout.addresses();
+    wanted.sort();
+    if stored == wanted {
+        return Ok(());
+    }
+    let port = list.me.rsplit(':').next().unwrap_or_default();
+    Err(StartError::new(
+        format!("{} has the data of a cluster of {}", layout.dir, stored.join(", ")),
+        format!("run it with -nodes {} -port {port}, or name another -dir", stored.len()),
+    ))
+}
+
+/// Fails if a port is taken. No node must start then, because it would record these ports in its directory.
+fn check_ports(layout: &Layout) -> Result<(), StartError> {
+    let loopback = Settings::defaults().listen;
+    for port in layout.ports.clone() {
+        let addresses: Vec<_> = loopback.iter().map(|address| SocketAddr::new(*address, port)).collect();
+        linux::await_port(&addresses, PORT_TIMEOUT)?;
+    }
+    Ok(())
+}

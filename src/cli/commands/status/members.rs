@@ -1,0 +1,111 @@
+//! Pure. Finds the members that differ from the others or are slow, in a response of `GET /cluster`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::base::units::show_duration;
+
+/// Returns one sentence for each finding. None of them makes a node unhealthy: members differ during a rolling update.
+pub(super) fn findings(cluster: &Value) -> Vec<String> {
+    let members = cluster["members"].as_array().into_iter().flatten();
+    let members: Vec<&Value> = members.filter(|member| member["state"] == "up").collect();
+    let mut findings = Vec::new();
+    let mut report = |what: &str, groups: String, setting: &str| {
+        findings.push(format!("members differ in {what} ({groups}): give all the same {setting}"));
+    };
+    if let Some(groups) = differences(&members, "consistency") {
+        report("consistency", groups, "CLUSTER_CONSISTENCY, or CLUSTER_WRITE_QUORUM and CLUSTER_READ_QUORUM");
+    }
+    // The hash of the rules includes `HISTORY`, which older members do not report by itself.
+    if let Some(groups) = differences(&members, "history") {
+        report("history", groups, "HISTORY");
+    } else if let Some(groups) = differences(&members, "prefix_rules_hash") {
+        let is_history_known = members.iter().all(|member| member["history"].is_string());
+        let setting = if is_history_known { "PREFIX_RULES_FILE" } else { "HISTORY and PREFIX_RULES_FILE" };
+        report("the hash of their prefix rules", groups, setting);
+    }
+    findings.extend(members.iter().filter_map(|member| slowness(&members, member)));
+    findings
+}
+
+fn name_of(member: &Value) -> &str {
+    member["name"].as_str().unwrap_or_default()
+}
+
+/// Lists the members by their value of `field`, if there are several values.
+fn differences(members: &[&Value], field: &str) -> Option<String> {
+    let mut names_by_value = BTreeMap::<String, Vec<&str>>::new();
+    for member in members {
+        let value = match &member[field] {
+            Value::Null => continue,
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        names_by_value.entry(value).or_default().push(name_of(member));
+    }
+    let groups: Vec<_> =
+        names_by_value.iter().map(|(value, names)| format!("{value} on {}", names.join(", "))).collect();
+    (groups.len() > 1).then(|| groups.join("; "))
+}
+
+/// Describes a member that others avoid, unless its whole zone is merely far from them.
+fn slowness(members: &[&Value], member: &Value) -> Option<String> {
+    const ADVICE: &str = "check its disk, CPU and network";
+    let name = name_of(member);
+    let zone: Vec<&Value> = members.iter().copied().filter(|other| other["zone"] == member["zone"]).collect();
+    if let Some(latency) = slow_latency(&zone, member) {
+        return Some(format!("{name} is slow ({}), so the others avoid it: {ADVICE}", show_duration(latency)));
+    }
+    if zone.len() > 1 && zone.iter().all(|other| slow_latency(members, other).is_some()) {
+        return None;
+    }
+    let latency = show_duration(slow_latency(members, member)?);
+    Some(format!("{name} is slow ({latency}) for other zones: unless that is the distance, {ADVICE}"))
+}
+
+/// Returns the highest latency for which any of `observers` avoids `member`.
+fn slow_latency(observers: &[&Value], member: &Value) -> Option<Duration> {
+    let slow = observers.iter().filter_map(|observer| observer["slow_peers"].as_array()).flatten();
+    let latencies = slow.filter(|peer| peer["name"] == member["name"]).filter_map(|peer| peer["latency_us"].as_u64());
+    latencies.max().map(Duration::from_micros)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_difference_names_its_members_and_its_setting() {
+        let slow = |name: &str| json!({"name": name, "latency_us": 40_000});
+        for (fields, expected) in [
+            (json!({}), None),
+            (json!({"consistency": null, "history": null}), None),
+            (json!({"consistency": "W=1 R=1", "state": "down"}), None),
+            (
+                json!({"consistency": "W=1 R=1"}),
+                Some("(W=1 R=1 on c; W=2 R=2 on a, b): give all the same CLUSTER_CONS"),
+            ),
+            (
+                json!({"history": "1h", "prefix_rules_hash": 7}),
+                Some("(1h on c; off on a, b): give all the same HISTORY"),
+            ),
+            (json!({"prefix_rules_hash": 7}), Some("the same PREFIX_RULES_FILE")),
+            (json!({"history": null, "prefix_rules_hash": 7}), Some("the same HISTORY and PREFIX_RULES_FILE")),
+            (json!({"slow_peers": [slow("b")]}), Some("b is slow (40ms), so")),
+            (json!({"zone": "west", "slow_peers": [slow("b")]}), Some("b is slow (40ms) for other zones")),
+            (json!({"zone": "west", "slow_peers": [slow("a"), slow("b")]}), None),
+        ] {
+            let mut members = ["a", "b", "c"].map(|name| {
+                json!({"name": name, "state": "up", "consistency": "W=2 R=2", "history": "off", "prefix_rules_hash": 0})
+            });
+            members[2].as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            let found = findings(&json!({"members": members}));
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{fields}: {found:?}");
+            assert!(expected.is_none_or(|part| found[0].contains(part)), "{fields}: {found:?}");
+        }
+    }
+}
