@@ -458,10 +458,12 @@ pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
 pub const IMPORT_BATCHES: usize = 4;
 /// The number of conditional writes that `kvstore revert` has in flight at once.
 pub(crate) const REVERT_CONNECTIONS: usize = 64;
-/// The number of keys that `kvstore revert` compares before it writes those that differ.
+/// The number of keys that `kvstore revert` takes from its plan in one round.
 pub(crate) const REVERT_ROUND_KEYS: usize = 4096;
 /// Such a round also ends when the values to write have this size.
 pub(crate) const REVERT_ROUND_BYTES: usize = 8 << 20;
+/// A plan of `kvstore revert` that grows beyond this size moves from memory to a temporary file.
+pub(crate) const REVERT_PLAN_MEMORY_BYTES: usize = 1 << 20;
 /// The maximum length of a line that `kvstore import` reads: one row, encoded as in the body of a put. The import stops
 /// at a longer line.
 pub const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;

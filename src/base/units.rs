@@ -1,12 +1,15 @@
 //! Pure. Parses and formats durations and sizes.
 //!
-//! Durations use Go's syntax (`5ms`, `1m30s`, `1.5s`), because the settings of the original Go program do. A size is a
-//! number of bytes, or a number with a unit such as K, M, G, KB, MB, GB, KiB, MiB or GiB. All units are powers of 1024,
-//! because the original program calls 67108864 bytes "64 MB", and a settings file must mean the same to both.
+//! Durations use Go's syntax (`5ms`, `1m30s`, `1.5s`), because the settings of the original Go program do. They
+//! may also have days of 24 hours (`1d12h`).
+//!
+//! A size is a number of bytes, or a number with a unit such as K, M, G, KB, MB, GB, KiB, MiB or GiB. All units are
+//! powers of 1024, because the original program calls 67108864 bytes "64 MB", and a settings file must mean the same to
+//! both.
 
 use std::time::Duration;
 
-const DURATION_UNITS: [(&str, u128); 8] = [
+const DURATION_UNITS: [(&str, u128); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000), // U+00B5, which keyboards produce
@@ -15,12 +18,14 @@ const DURATION_UNITS: [(&str, u128); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
 /// Parses a sequence of `<decimal><unit>` terms, or a bare `0`. Returns `None` for anything else, including negative
 /// durations.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
+    let text = text.strip_prefix('+').unwrap_or(text);
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -154,6 +159,8 @@ mod tests {
             (".5s", 500_000_000),
             ("1.s", 1_000_000_000),
             ("240h", 864_000_000_000_000),
+            ("1d12h", 129_600_000_000_000),
+            ("+1.5d", 129_600_000_000_000),
             ("10us", 10_000),
             ("10µs", 10_000),
             ("1h0m0.000000001s", 3_600_000_000_001),
@@ -162,7 +169,7 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Some(Duration::from_nanos(nanos)), "{text}");
         }
-        for text in ["", "5", "ms", "-5ms", "5 ms", "5d", "1..5s", ".s", "5msx", "99999999999h", "1e3s"] {
+        for text in ["", "5", "ms", "-5ms", "5 ms", "5w", "+", "1..5s", ".s", "5msx", "99999999999h", "1e3s"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }

@@ -7,6 +7,7 @@ use super::{RESPONSE_BYTES_MAX, Request, Server};
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
+use crate::http::query::decode_path;
 use crate::http::request::Method;
 use crate::rt::threaded::Clock;
 use crate::rt::threaded::net::Sockets;
@@ -46,6 +47,10 @@ pub(crate) struct LastFields {
     pub read_time: Option<Version>,
     /// The value of `X-KV-Cursor`.
     pub cursor: Option<Vec<u8>>,
+    /// The key in `X-KV-Next-Window`.
+    pub next_window: Option<Vec<u8>>,
+    /// The members in `X-KV-Skipped`, each with the reason why a scan has not read it.
+    pub skipped: Vec<(String, String)>,
 }
 
 /// A response, with the headers that clients of kvstore use.
@@ -291,7 +296,14 @@ impl LastFields {
             _ => None,
         };
         let version = answer.field("x-kv-version").and_then(Version::parse);
-        LastFields { version, read_time, cursor: answer.field("x-kv-cursor").map(Vec::from) }
+        let decode = |text: &[u8]| decode_path(text).map_or_else(|_| text.to_vec(), Vec::from);
+        let mut skipped = Vec::new();
+        let list = String::from_utf8_lossy(answer.field("x-kv-skipped").unwrap_or_default());
+        for (name, reason) in list.split(',').filter_map(|member| member.trim().split_once('=')) {
+            skipped.push((String::from_utf8_lossy(&decode(name.as_bytes())).into_owned(), reason.to_owned()));
+        }
+        let next_window = answer.field("x-kv-next-window").map(decode);
+        LastFields { version, read_time, cursor: answer.field("x-kv-cursor").map(Vec::from), next_window, skipped }
     }
 }
 

@@ -33,12 +33,14 @@ pub mod reload;
 pub mod resolve;
 pub(crate) mod semaphore;
 pub mod sim;
+pub(crate) mod spool;
 pub mod stop;
 mod tcp;
 pub mod threaded;
 pub mod tls;
 pub(crate) mod tree;
 pub mod usage;
+pub(crate) mod xattr;
 
 use std::future::Future;
 use std::task::{Context, Waker};

@@ -1,5 +1,7 @@
 //! `-as-of`, `kvstore history` and `kvstore revert`, and the other commands on nodes with history.
 
+mod undo;
+
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};

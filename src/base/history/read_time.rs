@@ -31,7 +31,7 @@ impl ReadTime {
             return Some(ReadTime::Now);
         }
         if let Some(age) = text.strip_prefix('-') {
-            return parse_age(age).map(ReadTime::Ago);
+            return parse_duration(age).map(ReadTime::Ago);
         }
         let wall_ms = if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { parse_date(text) };
         Some(ReadTime::Fixed(Version::end_of_ms(wall_ms?.min(WALL_MS_MAX))))
@@ -60,14 +60,6 @@ impl fmt::Display for ReadTime {
             ReadTime::Ago(age) => write!(out, "-{}ms", millis(age)),
             ReadTime::Fixed(at) => out.write_str(&show_read_time(at)),
         }
-    }
-}
-
-/// Parses a duration with a unit, which may be days.
-pub(crate) fn parse_age(text: &str) -> Option<Duration> {
-    match text.strip_suffix('d') {
-        Some(days) => Some(Duration::from_secs(24 * 3600) * days.parse::<u16>().ok()?.into()),
-        None => parse_duration(text),
     }
 }
 

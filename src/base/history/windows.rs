@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::key_times::KeyTimes;
-use super::read_time::parse_age;
 use crate::base::hash::KeyHash;
 use crate::base::limits::HISTORY_WINDOWS;
 use crate::base::time::millis;
+use crate::base::units::parse_duration;
 
 /// A setting that says `off`: the prefix of a rule, or `None` for `HISTORY`.
 pub(super) type OffSetting = Option<String>;
@@ -111,5 +111,5 @@ pub(crate) fn parse_window(text: &str) -> Option<Duration> {
     if text.eq_ignore_ascii_case("off") {
         return Some(Duration::ZERO);
     }
-    parse_age(text).filter(|window| window.is_zero() || HISTORY_WINDOWS.contains(window))
+    parse_duration(text).filter(|window| window.is_zero() || HISTORY_WINDOWS.contains(window))
 }

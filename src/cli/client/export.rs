@@ -2,19 +2,21 @@
 //!
 //! The line with the row count is written last, and only after success, so a file without it is known to be truncated.
 
+mod resume;
+
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::io::BufReader;
-use std::path::{Path, PathBuf};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
 
+use self::resume::{Beginning, Moment};
 use super::failure::prepend_hint;
-use super::ndjson::ExportLine;
 use super::pages::{Pages, Range, fix_time};
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
 use crate::base::condition::record::{Record, RecordState};
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::history::read_time::show_read_time;
+use crate::base::history::read_time::{ReadTime, show_read_time};
 use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved_key};
 use crate::base::row_meta::TransactionId;
@@ -50,8 +52,8 @@ pub(super) struct Export {
 /// The destination of an export: standard output, or the file of `-continue`.
 struct Output {
     file: Option<(PathBuf, AppendFile)>,
-    /// The number of rows that the file already had.
-    rows_before: u64,
+    /// What the file already had.
+    beginning: Beginning,
     progress: Progress,
 }
 
@@ -63,11 +65,21 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
     if !export.dirs.is_empty() {
         return from_dirs(export, quiet).map_err(not_done);
     }
-    let mut nodes = Client::from_settings(options)?.for_bulk();
+    let whole_range = export.range.clone();
     let mut output = Output::open(&mut export, quiet)?;
-    if nodes.options().as_of.is_some() {
-        let at = fix_time(&mut nodes, &export.range)?;
+    let as_of = options.as_of.or(output.beginning.snapshot_time().map(ReadTime::Fixed));
+    let mut nodes = Client::from_settings(Options { as_of, ..options.clone() })?.for_bulk();
+    if as_of.is_some() {
+        let at = fix_time(&mut nodes, &whole_range)?;
         output.progress.note(&format!("exporting with -as-of {}", show_read_time(at)));
+        // The file's own time is no proof alone, because it remains when another program overwrites the file.
+        if options.as_of.is_none() || output.beginning.snapshot_time() != Some(at) {
+            output.beginning.check_is_snapshot(&mut nodes, whole_range)?;
+        }
+        output.record(Moment::Snapshot(at));
+    } else {
+        output.beginning.warn_if_moment_is_unknown(&options);
+        output.record(Moment::Present);
     }
     let mut pages = Pages::new(&export.range, None, false);
     loop {
@@ -225,6 +237,10 @@ async fn from_trees(
 ) -> Result<(), StartError> {
     let committed = Committed::read(rt, trees).await?;
     let mut output = Output::open(&mut export, quiet)?;
+    if output.beginning.snapshot_time().is_some() {
+        return Err(StartError::new("the file was begun with -as-of", "continue it from the nodes, without -dir"));
+    }
+    output.record(Moment::Present);
     let Range { prefix, start, end, .. } = &export.range;
     let mut text = Vec::new();
     let mut rows = 0;
@@ -253,15 +269,23 @@ impl Output {
     /// Opens the output. With `-continue`, moves the start of the range past the rows that the file already has.
     fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
         let mut file = None;
-        let mut rows_before = 0;
+        let mut beginning = Beginning::default();
         if let Some(path) = export.file.take() {
             let hint = "-continue takes the file of an interrupted export; this one is left as it is";
             let refused = |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
-            let (opened, rows) = reopen(&path, &mut export.range.start).map_err(refused)?;
+            let opened = AppendFile::open(&path).map_err(refused)?;
+            beginning = Beginning::read(&opened).map_err(refused)?;
+            export.range.start = beginning.next_key().max(std::mem::take(&mut export.range.start));
             file = Some((path, opened));
-            rows_before = rows;
         }
-        Ok(Output { file, rows_before, progress: Progress::start(quiet) })
+        Ok(Output { file, beginning, progress: Progress::start(quiet) })
+    }
+
+    fn record(&self, moment: Moment) {
+        match &self.file {
+            Some((_, file)) => moment.record(file.descriptor()),
+            None => moment.record(std::io::stdout().as_fd()),
+        }
     }
 
     /// Writes complete lines. Returns false if the reader has closed standard output.
@@ -280,42 +304,12 @@ impl Output {
 
     fn end(mut self) -> Result<(), StartError> {
         let mut line = Vec::new();
-        put_last_line(&mut line, self.rows_before + self.progress.rows, false);
+        put_last_line(&mut line, self.beginning.rows + self.progress.rows, false);
         if self.add(&line, 0)? {
             self.progress.end("exported", "");
         }
         Ok(())
     }
-}
-
-/// Opens an interrupted export, truncates an incomplete last line, and returns the number of rows. `start` is raised to
-/// the first key that the file lacks.
-fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)> {
-    let file = AppendFile::open(path)?;
-    let mut input = BufReader::new(file.content());
-    let mut line = Vec::new();
-    let mut last = String::new();
-    let mut rows = 0;
-    let mut bytes = 0;
-    while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
-        let why = match ndjson::parse(&line) {
-            Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
-            Ok(ExportLine::Row(row)) if row.key > last => {
-                last = row.key;
-                rows += 1;
-                bytes += line.len() as u64;
-                continue;
-            }
-            Ok(ExportLine::End(_)) => "this export is complete".into(),
-            Ok(_) => "an export has a row in each line, in the order of their keys".into(),
-            Err(why) => why,
-        };
-        return Err(std::io::Error::other(format!("line {}: {why}", rows + 1)));
-    }
-    drop(input);
-    file.truncate(bytes)?;
-    *start = std::mem::take(start).max((last + "\0").into_bytes());
-    Ok((file, rows))
 }
 
 #[cfg(test)]

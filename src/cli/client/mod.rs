@@ -216,6 +216,13 @@ fn warn(quiet: bool, text: &str) {
     }
 }
 
+/// Tells the user what may be meant by a command that is no error.
+fn print_hint(quiet: bool, text: &str) {
+    if !quiet {
+        print_to(&mut std::io::stderr(), &format!("hint: {}\n", super::server::log::escape(text)));
+    }
+}
+
 /// Gives a failure the exit code `NOT_DONE`. The default exit code, 1, would mean that the key has no value.
 fn not_done(failure: StartError) -> StartError {
     StartError { exit: NOT_DONE, ..failure }
@@ -254,9 +261,8 @@ fn version_line(version: Option<Version>) -> String {
 fn read_standard_input(what: &str, bytes_max: usize, quiet: bool) -> Result<Vec<u8>, StartError> {
     let mut value = Vec::new();
     let input = std::io::stdin().lock();
-    if !quiet && input.is_terminal() {
-        let hint = format!("hint: type the {what}; Ctrl-D at the beginning of a line ends it\n");
-        print_to(&mut std::io::stderr(), &hint);
+    if input.is_terminal() {
+        print_hint(quiet, &format!("type the {what}; Ctrl-D at the beginning of a line ends it"));
     }
     let read = input.take(bytes_max as u64 + 1).read_to_end(&mut value);
     let refused = |error: String| not_done(StartError::new(error, "nothing was stored"));

@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use super::ndjson;
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
-use crate::remote::client::{Client, Error, put_parameter};
+use crate::remote::client::{Client, Error, key_target, put_parameter};
+use crate::remote::connection::Response;
 
 /// The maximum number of rows in one request. The node ends a page earlier if the page grows large.
 const PAGE_ROWS_MAX: u64 = 10_000;
@@ -19,6 +20,13 @@ pub(super) struct Range {
     pub(super) end: Vec<u8>,
     /// Scan in descending order.
     pub(super) reverse: bool,
+}
+
+impl Range {
+    /// Returns the key of a range that has only one.
+    pub(super) fn only_key(&self) -> Option<&[u8]> {
+        (!self.start.is_empty() && self.start == self.end).then_some(&self.start)
+    }
 }
 
 /// The position of a paginated scan.
@@ -87,25 +95,39 @@ impl Pages {
 
     /// Returns the next page, or `None` at the end of the scan.
     pub(super) fn next(&mut self, nodes: &mut Client) -> Result<Option<Page>, Error> {
-        let Some(next) = self.next.take().filter(|_| self.rows_left > 0) else {
+        self.next_with(nodes, "")
+    }
+
+    /// Like [`Pages::next`], with more query parameters. After an error, the same page can be requested again.
+    pub(super) fn next_with(&mut self, nodes: &mut Client, parameters: &str) -> Result<Option<Page>, Error> {
+        let Some(next) = self.next.as_ref().filter(|_| self.rows_left > 0) else {
             return Ok(None);
         };
         let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
-        let response = nodes.read(format!("{}{next}&limit={rows_max}", self.target), None)?;
-        let body = ndjson::escape_separators(&response.body).into_owned();
-        let mut text = String::from_utf8(body).map_err(|_| malformed_page())?;
+        let response = nodes.read(format!("{}{next}&limit={rows_max}{parameters}", self.target), None)?;
+        let page = Page::of_response(&response)?;
         self.next = response.next;
-        if self.next.is_none() {
-            // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.
-            text.truncate(text.rfind("{\"end\":true,").ok_or_else(malformed_page)?);
-        }
-        let rows = text.lines().count() as u64;
-        self.rows_left -= rows.min(self.rows_left);
-        Ok(Some(Page { text, rows }))
+        self.rows_left -= page.rows.min(self.rows_left);
+        Ok(Some(page))
     }
 }
 
 impl Page {
+    /// Reads the row of one key. The page is empty if the key has no value.
+    pub(super) fn of_key(nodes: &mut Client, key: &[u8]) -> Result<Page, Error> {
+        Page::of_response(&nodes.read(key_target("/mget?format=ndjson", key), None)?)
+    }
+
+    fn of_response(response: &Response) -> Result<Page, Error> {
+        let body = ndjson::escape_separators(&response.body).into_owned();
+        let mut text = String::from_utf8(body).map_err(|_| malformed_page())?;
+        if response.next.is_none() {
+            // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.
+            text.truncate(text.rfind("{\"end\":true,").ok_or_else(malformed_page)?);
+        }
+        Ok(Page { rows: text.lines().count() as u64, text })
+    }
+
     /// Returns the keys, and among them the common prefixes of a scan with a delimiter.
     pub(super) fn keys(&self) -> Result<Vec<String>, Error> {
         let name = |line: &[u8]| ndjson::key(line).or_else(|| ndjson::prefix(line));

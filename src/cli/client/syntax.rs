@@ -238,6 +238,7 @@ fn revert() -> Syntax {
             flag("to", "time", "", "the time to go back to: 2026-03-01T09:30:00Z, -15m, or a version").single_valued(),
             flag("until", "time", "", "spare and list the keys that were written after this time").single_valued(),
             flag("prefix", "prefix", "", "revert all keys with this prefix").single_valued(),
+            switch("partial", "skip and list the parts of the prefix that have no history at that time"),
             switch("dry-run", "list what would change, and write nothing"),
             URLS_IN_TURN,
             flag("timeout", "duration", "60s", "how long to wait for an answer, and to retry a request"),

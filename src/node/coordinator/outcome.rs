@@ -48,7 +48,14 @@ pub(crate) enum PastFailure {
     /// The keys from this one on have no window on this node.
     NoWindow(Box<[u8]>),
     FutureVersion(Box<[u8]>),
-    TooFarAhead,
+    /// History is complete only since a time after `at_ms`.
+    TooEarly {
+        at_ms: u64,
+        since_ms: u64,
+    },
+    TooFarAhead {
+        at_ms: u64,
+    },
 }
 
 impl PastFailure {

@@ -141,8 +141,12 @@ pub(super) const PAGES: &[Page] = &[
             prepare: "HISTORY=24h start_node 1; kvstore put shop/1 book",
             ..recipe("kvstore history shop/price", Procedure).prints(&["10", "book", "\"value\":\"12\""])
         },
+        Recipe { edits: &[("808{1,2,3}", "8081")], ..recipe("kvstore compact", Procedure) },
+    ]),
+    page("docs/undo.md", 0, &[
         Recipe {
-            prepare: "kvstore put -version mark 1 >good; kvstore del -prefix shop/; kvstore put -version mark 2 >bad
+            prepare: "HISTORY=24h start_node 1; kvstore put shop/1 book
+                      kvstore put -version mark 1 >good; kvstore del -prefix shop/; kvstore put -version mark 2 >bad
                       kvstore put shop/2 pen",
             edits: &[("-15m", "$(<good)"), ("2026-03-01T09:30:00Z", "$(<good)"), ("2026-03-01T09:35:00Z", "$(<bad)")],
             ..recipe("revert -prefix", Procedure).prints(&["delete shop/2", "spare shop/2"])
@@ -152,7 +156,6 @@ pub(super) const PAGES: &[Page] = &[
             edits: &[("2026-03-01T09:30:00.123Z", "$(<good)"), ("terraform state push -force", "kvstore put pushed <")],
             ..recipe("old.tfstate", Procedure).prints(&["bad"])
         },
-        Recipe { edits: &[("808{1,2,3}", "8081")], ..recipe("kvstore compact", Procedure) },
     ]),
     page("docs/install.md", 0, &[
         recipe("systemctl enable", Stubbed(ROOT)),

@@ -45,5 +45,11 @@ pub(super) fn revert(words: &[Vec<u8>], raw: &RawFlags) -> Result<Revert, StartE
         _ => return Err(raw.usage_error("revert needs either one KEY or -prefix")),
     };
     let to = time("to", raw)?.ok_or_else(|| raw.usage_error("revert needs -to, such as -to -15m"))?;
-    Ok(Revert { range, to, until: time("until", raw)?, is_dry_run: raw.is_on("dry-run")? })
+    Ok(Revert {
+        range,
+        to,
+        until: time("until", raw)?,
+        is_dry_run: raw.is_on("dry-run")?,
+        is_partial: raw.is_on("partial")?,
+    })
 }

@@ -1,20 +1,50 @@
 //! Reverts one key, with a write that requires the version from the snapshot of the present.
 
+use serde::{Deserialize, Serialize};
+
 use super::snapshot::{Row, Value};
 use crate::base::condition::Condition;
 use crate::base::version::Version;
-use crate::remote::client::{Client, Error, Kind, Ttl, WriteOptions, key_target};
+use crate::http::request::Method;
+use crate::remote::client::{Client, Error, Kind, RequestKind, Ttl, WriteOptions, key_target};
 
 /// A key that differs between the two snapshots.
 pub(super) struct Change {
     pub key: String,
     /// `None` if the key is to be deleted.
     pub wanted: Option<Value>,
-    /// The version of the present value, if there is one.
-    version: Option<Version>,
+    pub present: Present,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The state of a key in the snapshot of the present.
+#[derive(Clone, Copy, Deserialize, PartialEq, Eq, Serialize)]
+pub(super) enum Present {
+    /// A value with this version.
+    Value {
+        hlc: u64,
+        origin: u32,
+        expires: bool,
+    },
+    Absent,
+    /// The key has no value, and its last write was after `-until`.
+    Spared,
+}
+
+/// What all changes of a revert have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// The time of the snapshot of the present.
+    pub present_at: Version,
+    pub until: Option<Version>,
+    pub is_dry_run: bool,
+}
+
+impl Terms {
+    fn spares(self, version: Option<Version>) -> bool {
+        self.until.is_some() && version > self.until
+    }
+}
+
 pub(super) enum Outcome {
     Restore,
     Delete,
@@ -22,6 +52,8 @@ pub(super) enum Outcome {
     Spare,
     /// The key has a write that the snapshot of the present lacks.
     Conflict,
+    /// A size limit has refused the write, which other changes may make room for.
+    NoRoom(Error),
 }
 
 impl Change {
@@ -29,32 +61,72 @@ impl Change {
     pub(super) fn between(key: String, past: Option<Row>, present: Option<&Row>, now_ms: u64) -> Option<Change> {
         let wanted = past.map(|row| row.value).filter(|value| value.ends_ms.is_none_or(|ends_ms| ends_ms > now_ms));
         let differs = wanted.as_ref() != present.map(|row| &row.value);
-        differs.then(|| Change { key, wanted, version: present.map(|row| row.version) })
+        let present = present.map_or(Present::Absent, |Row { version, value, .. }| Present::Value {
+            hlc: version.hlc,
+            origin: version.origin,
+            expires: value.ends_ms.is_some(),
+        });
+        differs.then_some(Change { key, wanted, present })
     }
 
-    /// The reads of `nodes` must show the snapshot of the present.
-    pub(super) fn apply(&self, nodes: &mut Client, until: Option<Version>, is_dry_run: bool) -> Result<Outcome, Error> {
-        let is_spared = |version: Option<Version>| until.is_some() && version > until;
-        let done = if self.wanted.is_some() { Outcome::Restore } else { Outcome::Delete };
-        let mut seen = self.version;
-        if seen.is_none() {
-            // A scan shows no deletions, but they are writes too.
-            if is_found(nodes.read(key_target("/get", self.key.as_bytes()), None))? {
-                return Ok(Outcome::Conflict);
-            }
-            seen = nodes.last_fields().version;
+    /// True if the key has no value, and was written or deleted after `-until`. Once its tombstone has been purged,
+    /// only history knows that.
+    pub(super) fn is_deleted_later(&self, nodes: &mut Client, terms: Terms) -> Result<bool, Error> {
+        #[derive(Deserialize)]
+        struct Listed {
+            version: String,
         }
-        if is_spared(seen) {
+        if self.present != Present::Absent {
+            return Ok(false);
+        }
+        let target = key_target("/history?limit=1", self.key.as_bytes());
+        let writes: Vec<Listed> = nodes.json(Method::Get, &target, RequestKind::Read)?;
+        Ok(writes.iter().any(|write| terms.spares(Version::parse(write.version.as_bytes()))))
+    }
+
+    /// Makes the change. This needs no history, so it works after both snapshots have left the window.
+    pub(super) fn apply(&self, nodes: &mut Client, terms: Terms) -> Result<Outcome, Error> {
+        let left_alone = |version| if terms.spares(version) { Outcome::Spare } else { Outcome::Conflict };
+        let seen = match self.present {
+            Present::Spared => return Ok(Outcome::Spare),
+            Present::Value { hlc, origin, .. } => Some(Version { hlc, origin }),
+            Present::Absent => {
+                // A scan shows no deletions, but they are writes too.
+                let has_value = is_found(nodes.read(key_target("/get", self.key.as_bytes()), None))?;
+                let version = nodes.last_fields().version;
+                if has_value || version > Some(terms.present_at) {
+                    return Ok(left_alone(version));
+                }
+                version
+            }
+        };
+        if terms.spares(seen) {
             return Ok(Outcome::Spare);
         }
-        if is_dry_run || self.write(nodes, seen.map_or(Condition::Absent, Condition::Is))? {
-            return Ok(done);
+        let written = if terms.is_dry_run { Ok(true) } else { self.replace(nodes, seen) };
+        match written {
+            Ok(true) if self.wanted.is_some() => Ok(Outcome::Restore),
+            Ok(true) => Ok(Outcome::Delete),
+            Ok(false) => Ok(left_alone(nodes.last_fields().version)),
+            Err(error) if error.kind == Kind::NotDone && error.code() == "quota_exceeded" => Ok(Outcome::NoRoom(error)),
+            Err(error) => Err(error),
         }
-        // A version only decreases when its tombstone is purged.
-        if nodes.last_fields().version < seen && self.write(nodes, Condition::Absent)? {
-            return Ok(done);
+    }
+
+    /// Writes the key, unless it has been written after the version `seen`. Returns false in that case.
+    fn replace(&self, nodes: &mut Client, seen: Option<Version>) -> Result<bool, Error> {
+        if self.write(nodes, seen.map_or(Condition::Absent, Condition::Is))? {
+            return Ok(true);
         }
-        Ok(if is_spared(nodes.last_fields().version) { Outcome::Spare } else { Outcome::Conflict })
+        let would_undo_deletion =
+            self.wanted.is_some() && matches!(self.present, Present::Value { expires: false, .. });
+        match nodes.last_fields().version.filter(|version| *version != Version::ZERO) {
+            // The snapshot has found its version on a minority of the replicas.
+            Some(older) if Some(older) < seen => self.write(nodes, Condition::Is(older)),
+            // A tombstone has been purged. If the key had a permanent value, somebody has deleted that meanwhile.
+            None if !would_undo_deletion => self.write(nodes, Condition::Absent),
+            _ => Ok(false),
+        }
     }
 
     /// Returns false if the condition is false.

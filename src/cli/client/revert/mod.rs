@@ -1,23 +1,33 @@
 //! `kvstore revert`: merges a snapshot of the past with one of the present, and writes the differences in parallel.
 //!
-//! Keys are compared by value and expiry, so a repeated run skips what an earlier one has written.
+//! All that needs history is read into a plan before the first write, so a time that leaves the window cannot stop a
+//! revert halfway. Keys are compared by value and expiry, so a repeated run skips what an earlier one has written.
 
 mod change;
+mod parts;
+mod plan;
 mod snapshot;
+mod writers;
 
-use self::change::{Change, Outcome};
+use std::time::Duration;
+
+use self::change::{Change, Outcome, Present, Terms};
+use self::parts::Parts;
+use self::plan::Plan;
 use self::snapshot::{Snapshot, client_at};
+use self::writers::Writers;
 use super::failure::prepend_hint;
-use super::pages::Range;
+use super::pages::{Range, fix_time};
 use super::progress::Progress;
-use super::{NOT_FOUND, print};
+use super::{NOT_FOUND, print, print_hint, warn};
 use crate::base::history::read_time::{ReadTime, show_read_time};
-use crate::base::limits::{REVERT_CONNECTIONS, REVERT_ROUND_BYTES, REVERT_ROUND_KEYS};
-use crate::base::quote::escape_invisible;
-use crate::base::version::Version;
+use crate::base::quote::{escape_invisible, quoted};
 use crate::cli::StartError;
 use crate::remote::client::{Client, Options};
-use crate::rt::threaded::threads;
+use crate::rt::threaded::Clock;
+
+/// The pause before the writes that a size limit has refused are tried again.
+const NO_ROOM_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Revert {
@@ -25,15 +35,14 @@ pub(super) struct Revert {
     pub(super) to: ReadTime,
     pub(super) until: Option<ReadTime>,
     pub(super) is_dry_run: bool,
+    /// Skip the parts of the prefix that have no history.
+    pub(super) is_partial: bool,
 }
 
 struct Run<'a> {
     options: &'a Options,
-    past: Snapshot,
-    present: Snapshot,
-    until: Option<Version>,
-    is_dry_run: bool,
-    writers: Vec<Client>,
+    terms: Terms,
+    writers: Writers,
     counts: Counts,
     progress: Progress,
 }
@@ -48,113 +57,191 @@ struct Counts {
 }
 
 pub(super) fn revert(revert: &Revert, options: &Options) -> Result<(), StartError> {
-    let open = |time| Snapshot::open(&revert.range, time, options);
-    let past = open(revert.to)?;
+    let (parts, to) = revert.parts(options)?;
+    let open = |time| Snapshot::open(&parts.covered, time, options);
+    let past = open(to)?;
     let until = revert.until.map(open).transpose()?.map(|snapshot| snapshot.at);
     let mut times = format!("-to {}", show_read_time(past.at));
-    times.extend(until.map(|until| format!(" -until {}", show_read_time(until))));
-    if until.is_some_and(|until| until < past.at) {
-        return Err(StartError::usage(format!("{times}: -until is before -to"), "-until is when the mistake ended"));
+    if let Some(until) = until {
+        times += &format!(" -until {}", show_read_time(until));
+        if until < past.at {
+            return Err(StartError::usage(
+                format!("{times}: -until is before -to"),
+                "-until is when the mistake ended",
+            ));
+        }
     }
     let present = open(ReadTime::Now)?;
-    let is_dry_run = revert.is_dry_run;
+    let terms = Terms { present_at: present.at, until, is_dry_run: revert.is_dry_run };
     let mut progress = Progress::start(options.quiet);
-    if is_dry_run {
+    if terms.is_dry_run {
         progress.note(&format!("dry run with {times}"));
     } else {
         progress.note(&format!("reverting with {times}"));
         progress.note(&format!("to undo this, revert with -to {}", show_read_time(present.at)));
     }
+    for name in &parts.skipped {
+        list(&mut progress, "skip", name)?;
+    }
 
-    let counts = Counts::default();
-    let mut run = Run { options, past, present, until, is_dry_run, writers: Vec::new(), counts, progress };
-    let result = run.revert_all();
-    run.progress.note(&run.counts.summary(is_dry_run));
-    result.map_err(|failure| prepend_hint(&format!("repeat it with {times}"), failure))?;
+    let mut run = Run { options, terms, writers: Writers::new(options), counts: Counts::default(), progress };
+    let plan = run.compare(past, present).and_then(|plan| run.spare_later_deletions(plan, &parts.covered));
+    let plan = plan.map_err(|failure| prepend_hint("nothing was written", failure))?;
+    let has_changes = plan.changes > 0;
+    let result = run.apply(plan);
+    run.progress.note(&run.counts.summary(terms.is_dry_run));
+    let repeat = format!("repeat it with {times} while history reaches back that far");
+    result.map_err(|failure| prepend_hint(&repeat, failure))?;
     if run.counts.conflicts > 0 {
         let error = "the keys in conflict were written meanwhile, and have not been reverted";
-        let hint = format!("to revert them too, repeat it with {times}");
-        return Err(StartError { exit: NOT_FOUND, ..StartError::new(error, hint) });
+        return Err(StartError { exit: NOT_FOUND, ..StartError::new(error, format!("to revert them too, {repeat}")) });
+    }
+    if !has_changes {
+        print_hint(options.quiet, &revert.explain_no_change(run.counts.unchanged > 0));
     }
     Ok(())
 }
 
+impl Revert {
+    /// Returns the ranges to revert, and the time at which they have history.
+    fn parts(&self, options: &Options) -> Result<(Parts, ReadTime), StartError> {
+        if self.range.only_key().is_some() {
+            return Ok((Parts { covered: vec![self.range.clone()], skipped: Vec::new() }, self.to));
+        }
+        let mut nodes = client_at(self.to, options)?;
+        let parts = parts::divide(&mut nodes, &self.range, self.is_partial)?;
+        Ok((parts, nodes.options().as_of.expect("the client reads the past")))
+    }
+
+    /// Says what the user may have meant. `has_keys` is true if either snapshot has any.
+    fn explain_no_change(&self, has_keys: bool) -> String {
+        let finding = match self.range.only_key() {
+            _ if has_keys => "nothing differs from that time".to_owned(),
+            Some(key) => format!(
+                "the key {0} has no value, now or at that time; for all keys below it, use -prefix {0}",
+                quoted(key)
+            ),
+            None => format!("no key begins with {}, now or at that time", quoted(&self.range.prefix)),
+        };
+        format!(
+            "{finding}. -to must be before the mistake: kvstore history KEY lists the times of a key, and node.log \
+             names the -to for a deleted prefix"
+        )
+    }
+}
+
 impl Run<'_> {
-    fn revert_all(&mut self) -> Result<(), StartError> {
-        while self.next_key()?.is_some() {
-            let changes = self.next_changes()?;
-            self.apply(&changes)?;
+    /// Returns the differences between the snapshots.
+    fn compare(&mut self, mut past: Snapshot, mut present: Snapshot) -> Result<Plan, StartError> {
+        let mut plan = Plan::new();
+        while let Some(key) = past.next_key()?.into_iter().chain(present.next_key()?).min().cloned() {
+            let earlier = past.take(&key);
+            let current = present.take(&key);
+            match Change::between(key, earlier, current.as_ref(), present.at.wall_ms()) {
+                Some(change) => plan.push(change)?,
+                None => self.counts.unchanged += 1,
+            }
             if self.progress.is_due() {
-                self.progress.step(&format!("so far {}", self.counts.summary(self.is_dry_run)));
+                self.progress.step(&format!("compared {} keys", plan.changes + self.counts.unchanged));
             }
         }
-        Ok(())
+        self.progress.clear_line();
+        for omission in past.omissions.union(&present.omissions) {
+            // The exit code does not show this, so `-q` does not hide it.
+            warn(false, &format!("{omission}, so writes that did not reach a majority may be overlooked"));
+        }
+        Ok(plan)
     }
 
-    fn next_key(&mut self) -> Result<Option<String>, StartError> {
-        Ok(self.past.next_key()?.into_iter().chain(self.present.next_key()?).min().cloned())
-    }
-
-    /// Compares the keys of one round.
-    fn next_changes(&mut self) -> Result<Vec<Change>, StartError> {
-        let mut changes = Vec::new();
-        let mut bytes = 0;
-        for _ in 0..REVERT_ROUND_KEYS {
-            let Some(key) = self.next_key()?.filter(|_| bytes < REVERT_ROUND_BYTES) else {
-                break;
-            };
-            let past = self.past.take(&key);
-            let present = self.present.take(&key);
-            if let Some(change) = Change::between(key, past, present.as_ref(), self.present.at.wall_ms()) {
-                bytes += change.wanted.as_ref().map_or(0, |value| value.bytes.len());
-                changes.push(change);
-            } else {
-                self.counts.unchanged += 1;
+    /// Marks the keys that were deleted after `-until`. This takes a request for each absent key, so it follows the
+    /// scans, whose earlier time leaves the window first.
+    fn spare_later_deletions(&mut self, plan: Plan, ranges: &[Range]) -> Result<Plan, StartError> {
+        let terms = self.terms;
+        let Some(until) = terms.until else {
+            return Ok(plan);
+        };
+        let mut marked = Plan::new();
+        let mut has_absent_keys = false;
+        plan.for_each_round(|changes| {
+            if self.progress.is_due() {
+                self.progress.step(&format!("checked {} keys for later deletions", marked.changes));
             }
-        }
-        Ok(changes)
-    }
-
-    /// Gives each writer a share of the changes. A writer stops at its first failure.
-    fn apply(&mut self, changes: &[Change]) -> Result<(), StartError> {
-        let shares = changes.chunks(changes.len().div_ceil(REVERT_CONNECTIONS).max(1));
-        while self.writers.len() < shares.len() {
-            self.writers.push(client_at(ReadTime::Fixed(self.present.at), self.options)?);
-        }
-        let apply_share = |(nodes, share): (&mut Client, &[Change])| {
-            let mut outcomes = Vec::new();
-            for change in share {
-                match change.apply(nodes, self.until, self.is_dry_run) {
-                    Ok(outcome) => outcomes.push(outcome),
-                    Err(failure) => return (outcomes, Some(failure)),
+            let look_up = |change: &Change, nodes: &mut Client| change.is_deleted_later(nodes, terms);
+            self.writers.run(changes, look_up, |mut change, is_deleted_later| {
+                if is_deleted_later {
+                    change.present = Present::Spared;
                 }
+                has_absent_keys |= change.present == Present::Absent;
+                marked.push(change)
+            })
+        })?;
+        if has_absent_keys {
+            // That history lists no later deletion proves something only if it still reaches back to `-until`.
+            let mut nodes = client_at(ReadTime::Fixed(until), self.options)?;
+            for range in ranges {
+                fix_time(&mut nodes, range)?;
             }
-            (outcomes, None)
-        };
-        let results = threads::each(self.writers.iter_mut().zip(shares.clone()), apply_share, || ());
-        let mut failures = Vec::new();
-        for (share, (outcomes, failure)) in shares.zip(results) {
-            share.iter().zip(outcomes).try_for_each(|(change, outcome)| self.report(&change.key, outcome))?;
-            failures.extend(failure);
         }
-        failures.into_iter().max_by_key(|failure| failure.kind).map_or(Ok(()), |worst| Err(worst.into()))
+        Ok(marked)
     }
 
-    /// Counts an outcome, and lists the key unless it has been written.
-    fn report(&mut self, key: &str, outcome: Outcome) -> Result<(), StartError> {
-        let (word, count) = match outcome {
-            Outcome::Restore => ("restore", &mut self.counts.restored),
-            Outcome::Delete => ("delete", &mut self.counts.deleted),
-            Outcome::Spare => ("spare", &mut self.counts.spared),
-            Outcome::Conflict => ("conflict", &mut self.counts.conflicts),
-        };
-        *count += 1;
-        if self.is_dry_run || matches!(outcome, Outcome::Spare | Outcome::Conflict) {
-            self.progress.clear_line();
-            print(format!("{word} {}\n", escape_invisible(key)).as_bytes())?;
+    /// Makes all changes. Those that a size limit refuses are repeated after the others, which may make room for them,
+    /// until none has succeeded for `-timeout`.
+    fn apply(&mut self, mut plan: Plan) -> Result<(), StartError> {
+        let clock = Clock::start();
+        let mut deadline = clock.now() + self.options.timeout;
+        loop {
+            let changes = plan.changes;
+            let Some((refused, failure)) = self.apply_once(plan)? else {
+                return Ok(());
+            };
+            if refused.changes < changes {
+                deadline = clock.now() + self.options.timeout;
+            } else if clock.now() >= deadline {
+                return Err(failure);
+            }
+            if self.progress.is_due() {
+                self.progress.step(&format!("{} keys wait for room below a size limit", refused.changes));
+            }
+            self.writers.sleep(NO_ROOM_PAUSE);
+            plan = refused;
         }
-        Ok(())
     }
+
+    /// Tries each change once. Returns those that a size limit has refused, if any, with the last refusal.
+    fn apply_once(&mut self, plan: Plan) -> Result<Option<(Plan, StartError)>, StartError> {
+        let terms = self.terms;
+        let mut refused = Plan::new();
+        let mut last_refusal = None;
+        plan.for_each_round(|changes| {
+            let apply = |change: &Change, nodes: &mut Client| change.apply(nodes, terms);
+            self.writers.run(changes, apply, |change, outcome| {
+                let (word, count, is_listed) = match outcome {
+                    Outcome::Restore => ("restore", &mut self.counts.restored, terms.is_dry_run),
+                    Outcome::Delete => ("delete", &mut self.counts.deleted, terms.is_dry_run),
+                    Outcome::Spare => ("spare", &mut self.counts.spared, true),
+                    Outcome::Conflict => ("conflict", &mut self.counts.conflicts, true),
+                    Outcome::NoRoom(error) => {
+                        last_refusal = Some(error);
+                        return refused.push(change);
+                    }
+                };
+                *count += 1;
+                if is_listed { list(&mut self.progress, word, &change.key) } else { Ok(()) }
+            })?;
+            if refused.changes == 0 && self.progress.is_due() {
+                self.progress.step(&format!("so far {}", self.counts.summary(terms.is_dry_run)));
+            }
+            Ok(())
+        })?;
+        Ok(last_refusal.map(|error| (refused, error.into())))
+    }
+}
+
+/// Prints a line about keys that have not been written.
+fn list(progress: &mut Progress, word: &str, keys: &str) -> Result<(), StartError> {
+    progress.clear_line();
+    print(format!("{word} {}\n", escape_invisible(keys)).as_bytes()).map(drop)
 }
 
 impl Counts {

@@ -1,13 +1,15 @@
-//! Reads the rows of a range at one time, a page at a time.
+//! Reads the rows of some ranges at one time, a page at a time.
+//!
+//! All replicas that can answer are read, because a majority may lack a write that was acknowledged with W = 1.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{self, Expiry, ExportLine};
-use crate::cli::client::pages::{Pages, Range, fix_time, malformed_page};
-use crate::remote::client::{Client, Options};
+use crate::cli::client::pages::{Page, Pages, Range, fix_time, malformed_page};
+use crate::remote::client::{Client, Error, Options};
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Value {
@@ -24,8 +26,11 @@ pub(super) struct Row {
 pub(super) struct Snapshot {
     pub at: Version,
     nodes: Client,
-    pages: Pages,
+    /// The scans that have not ended, in the order of their keys.
+    scans: VecDeque<Pages>,
     rows: VecDeque<Row>,
+    /// A sentence for each replica that some page lacks.
+    pub omissions: BTreeSet<String>,
 }
 
 /// Returns a client whose reads show this time.
@@ -34,18 +39,47 @@ pub(super) fn client_at(time: ReadTime, options: &Options) -> Result<Client, Sta
 }
 
 impl Snapshot {
-    pub(super) fn open(range: &Range, time: ReadTime, options: &Options) -> Result<Snapshot, StartError> {
+    /// Fixes the time. There must be at least one range.
+    pub(super) fn open(ranges: &[Range], time: ReadTime, options: &Options) -> Result<Snapshot, StartError> {
         let mut nodes = client_at(time, options)?;
-        let at = fix_time(&mut nodes, range)?;
-        Ok(Snapshot { at, nodes, pages: Pages::new(range, None, false), rows: VecDeque::new() })
+        let mut scans = VecDeque::new();
+        let mut rows = VecDeque::new();
+        match (fix_time(&mut nodes, &ranges[0]), ranges[0].only_key()) {
+            (Ok(_), _) => scans.extend(ranges.iter().map(|range| Pages::new(range, None, false))),
+            // Unlike a scan, a read of one key finds a listed write that is older than the window.
+            (Err(error), Some(key)) if error.code() == "no_history" => {
+                rows = parse_rows(&Page::of_key(&mut nodes, key)?)?
+            }
+            (Err(error), _) => return Err(error.into()),
+        }
+        let mut snapshot = Snapshot { at: nodes.read_time()?, nodes, scans, rows, omissions: BTreeSet::new() };
+        // The time may be about to leave the window.
+        snapshot.next_key()?;
+        Ok(snapshot)
     }
 
     /// Returns the key of the next row, or `None` at the end.
-    pub(super) fn next_key(&mut self) -> Result<Option<&String>, StartError> {
+    pub(super) fn next_key(&mut self) -> Result<Option<&String>, Error> {
         while self.rows.is_empty()
-            && let Some(page) = self.pages.next(&mut self.nodes)?
+            && let Some(scan) = self.scans.front_mut()
         {
-            self.rows = page.text.lines().map(parse_row).collect::<Option<_>>().ok_or_else(malformed_page)?;
+            let page = match scan.next_with(&mut self.nodes, "&thorough=true") {
+                Err(error) if error.is_from_older_node() => {
+                    self.omissions.insert(format!("{} is too old to ask more than a majority", self.nodes.current()));
+                    scan.next(&mut self.nodes)?
+                }
+                page => page?,
+            };
+            let Some(page) = page else {
+                self.scans.pop_front();
+                continue;
+            };
+            self.rows = parse_rows(&page)?;
+            for (member, reason) in &self.nodes.last_fields().skipped {
+                let state =
+                    if reason == "no_history" { "lacks the history of that time" } else { "could not be asked" };
+                self.omissions.insert(format!("{member} {state}"));
+            }
         }
         Ok(self.rows.front().map(|row| &row.key))
     }
@@ -54,6 +88,10 @@ impl Snapshot {
     pub(super) fn take(&mut self, key: &str) -> Option<Row> {
         if self.rows.front()?.key == key { self.rows.pop_front() } else { None }
     }
+}
+
+fn parse_rows(page: &Page) -> Result<VecDeque<Row>, Error> {
+    page.text.lines().map(|line| parse_row(line).ok_or_else(malformed_page)).collect()
 }
 
 fn parse_row(line: &str) -> Option<Row> {

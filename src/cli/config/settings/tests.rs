@@ -70,7 +70,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
         ("MEMORY_LIMIT", &["0", "half", "1KB"]),
         ("CACHE_SIZE", &["1"]),
         ("COMPRESSION", &["zstd", "on", ""]),
-        ("GC_GRACE", &["10d", "-1h"]),
+        ("GC_GRACE", &["10w", "-1h"]),
         ("REPAIR_INTERVAL", &["1", "169h"]),
         ("REPAIR_FULL_INTERVAL", &["1", "8761h"]),
         ("WAL_COMMIT_INTERVAL", &["5", "2s"]),

@@ -18,9 +18,11 @@ use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::past::PastRead;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
+use crate::node::api::endpoints::shrink::ShrinkingWrite;
 use crate::node::api::endpoints::tfstate::StateChange;
 use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
+use crate::node::api::prefix_rules::size_check::{limit_of, may_shrink};
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
@@ -390,8 +392,11 @@ fn propose(
     let mut proposal = Proposal { command: Command::Write(write), needed: Needed::Majority };
     coordinator.admission().may_request(&proposal)?;
     proposal.needed = Needed::AtLeast(coordinator.admission().cas_quorum(options.level)?);
+    if let Some(limit) = limit_of(coordinator.exceeded_limits(), key).filter(|_| may_shrink(request)).cloned() {
+        return ShrinkingWrite::start(context, request_id, key, proposal, limit).map(Box::new).map(State::Shrinking);
+    }
     let client = ReplyTo::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) };
-    let any_of = std::mem::take(&mut options.any_of);
+    let any_of = std::mem::take(&mut request.options.any_of);
     coordinator.start_cas_any_of(client, CasRequest::new(key.into(), proposal), any_of);
     Ok(State::Write(context.now, Some(KeyBarrier::on(key))))
 }

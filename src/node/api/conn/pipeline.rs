@@ -21,6 +21,7 @@ use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::past::PastRead;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::shrink::ShrinkingWrite;
 use crate::node::api::endpoints::tfstate::StateChange;
 use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
@@ -93,6 +94,8 @@ pub(crate) enum State {
     Transaction(Box<PendingTransaction>),
     /// A change of a Terraform state or its lock, which is a series of transactions.
     Terraform(Box<StateChange>),
+    /// A write that must first read its key, because its prefix is beyond its size limit.
+    Shrinking(Box<ShrinkingWrite>),
     /// A backup request. It sends its response in pieces once it is the first slot.
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
@@ -128,6 +131,7 @@ impl State {
             | State::Backup(_)
             | State::Watch(_)
             | State::Terraform(_)
+            | State::Shrinking(_)
             | State::MultiGetKey(_) => 0,
         }
     }
@@ -146,6 +150,7 @@ impl State {
                 | State::Watch(_)
                 | State::Transaction(_)
                 | State::Terraform(_)
+                | State::Shrinking(_)
         )
     }
 
@@ -157,7 +162,7 @@ impl State {
 
     /// Returns true if the request counts as both a read and a write until its slot is removed.
     fn is_exclusive(&self) -> bool {
-        matches!(self, State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_))
+        matches!(self, State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_) | State::Shrinking(_))
     }
 }
 
@@ -273,6 +278,7 @@ impl Pipeline {
             (State::Past(read), Outcome::Past(result)) => read.result = Some(*result),
             (State::Watch(response), outcome) => response.outcome = Some(outcome),
             (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
+            (State::Shrinking(write), outcome) => write.outcome = Some(outcome),
             (State::Terraform(change), outcome) => change.transaction.outcome = Some(outcome),
             (State::Transaction(transaction), outcome) => {
                 self.buffered_bytes += outcome.value_bytes();

@@ -274,6 +274,7 @@ impl Responder {
                 State::Past(read) => progress = read.write_ready(context, options, bytes_max),
                 State::Transaction(transaction) => progress = transaction.write_ready(context, options),
                 State::Terraform(change) => progress = change.write_ready(context, options),
+                State::Shrinking(write) => progress = write.write_ready(context, options),
                 State::Backup(response) => progress = response.write_ready(context, options),
                 State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),

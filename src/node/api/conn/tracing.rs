@@ -126,7 +126,8 @@ impl Responder {
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
         if !matches!(op, Op::Data(DataOp::Get { .. } | DataOp::Write(_))) || context.monitor.logs(arrival.writes) {
-            context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms);
+            let has_history = || context.coordinator.shards.shared.history_windows().is_on();
+            context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms, has_history);
         }
         id
     }

@@ -10,6 +10,7 @@ pub(super) mod past;
 pub(super) mod prefix_delete;
 pub(super) mod scan;
 pub(super) mod scan_cursor;
+pub(super) mod shrink;
 pub(super) mod tfstate;
 pub(super) mod transaction;
 pub(super) mod watch;

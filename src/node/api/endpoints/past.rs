@@ -4,7 +4,7 @@ use super::mget::MultiGet;
 use super::scan::{ScanResponse, StreamProgress, scan_query};
 use super::scan_cursor;
 use crate::base::history::read_time::show_read_time;
-use crate::base::record::OwnedEntry;
+use crate::base::record::{OwnedEntry, is_reserved_key};
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
@@ -29,6 +29,8 @@ pub(crate) struct PastRead {
     pub scan: Option<ScanResponse>,
     /// The time of the read, from when it is known until the head of the response has been written.
     unsent_time: Option<Version>,
+    /// For a scan, the first key of its range that has another window than the keys before, percent-encoded.
+    next_window: Option<String>,
 }
 
 impl PastRead {
@@ -52,9 +54,18 @@ impl PastRead {
         if let PastQuery::Keys(keys) = &query {
             context.encoder.counters.add(Metric::Reads, keys.len() as u64);
         }
-        context.coordinator.read_past(request_id, request.tenant, query, request.time, needed)?;
         let readers = if request.is_thorough { Readers::thorough(needed) } else { Readers::fewest(needed) };
-        Ok(PastRead { connection: request_id.token, request, readers, result: None, scan: None, unsent_time: None })
+        let next_window = next_window(context, &query);
+        let refusal = context.coordinator.read_past(request_id, request.tenant, query, request.time, needed).err();
+        Ok(PastRead {
+            connection: request_id.token,
+            request,
+            readers,
+            result: refusal.map(Err),
+            next_window,
+            scan: None,
+            unsent_time: None,
+        })
     }
 
     /// Appends what is ready of the response. It must be called only for the first request in a pipeline.
@@ -86,6 +97,11 @@ impl PastRead {
             if let Some(skipped) = list_skipped(context, &self.readers) {
                 insert_field(context.out, response_start, "X-KV-Skipped", &skipped);
             }
+        }
+        if let Some(key) = self.next_window.take_if(|_| context.out.len() > response_start)
+            && context.out[response_start..].starts_with(b"HTTP/1.1 410")
+        {
+            insert_field(context.out, response_start, "X-KV-Next-Window", &key);
         }
         progress.unwrap_or(StreamProgress::Done)
     }
@@ -152,6 +168,18 @@ fn insert_field(out: &mut Vec<u8>, response_start: usize, name: &str, value: &st
     let status_line = out[response_start..].split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
     let position = response_start + status_line.len();
     out.splice(position..position, format!("{name}: {value}\r\n").into_bytes());
+}
+
+/// Returns the key at which a client can split a refused range, to read the parts that have history.
+fn next_window(context: &Context<'_>, query: &PastQuery) -> Option<String> {
+    let PastQuery::Range([from, to]) = query else {
+        return None;
+    };
+    let windows = context.coordinator.shards.shared.history_windows();
+    let (start, _) = windows.ms.of_range(from.as_deref(), to.as_deref()).nth(1)?;
+    let mut encoded = String::new();
+    put_query_value(&mut encoded, start);
+    (!is_reserved_key(start)).then_some(encoded)
 }
 
 /// Writes a page of `/history`, as a JSON array or as NDJSON.

@@ -144,7 +144,14 @@ impl Monitor {
     }
 
     /// Records what the logs need of an operation, beyond a single key.
-    pub(super) fn note_op(&mut self, id: TraceId, op: &Op<'_>, header_fields: &[u8], now_ms: u64) {
+    pub(super) fn note_op(
+        &mut self,
+        id: TraceId,
+        op: &Op<'_>,
+        header_fields: &[u8],
+        now_ms: u64,
+        has_history: impl Fn() -> bool,
+    ) {
         self.note_fields(id, Some(op));
         let trace = &mut self.traces[id.index()];
         trace.is_timed = matches!(op, Op::Data(op) if !matches!(op, DataOp::Watch(_)));
@@ -162,6 +169,10 @@ impl Monitor {
         {
             trace.details().action = Some(action);
             trace.details().downloads_file = downloads_file(op);
+            if matches!(op, Op::Data(DataOp::DeletePrefix(_) | DataOp::Batch(..))) && has_history() {
+                // A time includes its whole millisecond, and the first deletions may be in this one.
+                trace.details().undo_ms = Some(now_ms.saturating_sub(1));
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::base::hash::KeyHash;
+use crate::base::history::read_time::show_ms;
 use crate::base::quote::quoted;
 use crate::base::time::Instant;
 use crate::base::units::show_duration;
@@ -81,6 +82,8 @@ pub(super) struct Details {
     pub downloads_file: bool,
     /// The number of keys that the deletion of a prefix has deleted so far.
     pub deleted: Option<u64>,
+    /// The last time before the deletion of a prefix began, if the node keeps history.
+    pub undo_ms: Option<u64>,
     pub is_transaction: bool,
     /// How long a read of the past waits for its time. That does not make it slow.
     pub clock_wait: Duration,
@@ -168,6 +171,9 @@ impl Trace {
         if let Some(count) = details.deleted {
             let bound = if self.status == Some(*b"200") { "" } else { "at least " };
             line += &format!(", {bound}{count} keys deleted");
+        }
+        if let Some(undo_ms) = details.undo_ms.filter(|_| !self.is_rejected()) {
+            line += &format!("; to undo this request, revert with -to {}", show_ms(undo_ms));
         }
         Some(line)
     }

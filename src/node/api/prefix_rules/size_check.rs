@@ -1,7 +1,8 @@
 //! Pure. Decides whether an operation writes a value below a prefix that is beyond its size limit.
 
+use crate::base::condition::Condition;
 use crate::base::condition::proposal::Effect;
-use crate::node::api::request::op::{DataOp, StateAction};
+use crate::node::api::request::op::{DataOp, KeyWrite, StateAction};
 use crate::node::coordinator::batch::Content;
 use crate::node::shared::prefix_usage::PrefixUsage;
 
@@ -14,9 +15,10 @@ pub(in crate::node::api) fn violated_limit<'l>(
         if matches!(content, Content::Deleted) || effect == Effect::KeepValue {
             return None;
         }
-        exceeded.iter().find(|usage| key.starts_with(usage.prefix.as_bytes()))
+        limit_of(exceeded, key)
     };
     match op {
+        DataOp::Write(write) if may_shrink(write) => None,
         DataOp::Write(write) => check(&write.key, &write.content, write.effect),
         DataOp::Batch(items, _) => {
             items.iter().find_map(|item| check(item.key.as_bytes(), &item.content, Effect::Replace))
@@ -33,4 +35,18 @@ pub(in crate::node::api) fn violated_limit<'l>(
         DataOp::DeletePrefix(_) => None,
         DataOp::Get { .. } | DataOp::Scan { .. } | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::Watch(_) => None,
     }
+}
+
+/// Returns the first of the `exceeded` limits that applies to `key`.
+pub(in crate::node::api) fn limit_of<'l>(exceeded: &'l [PrefixUsage], key: &[u8]) -> Option<&'l PrefixUsage> {
+    exceeded.iter().find(|usage| key.starts_with(usage.prefix.as_bytes()))
+}
+
+/// True if a write puts a value in place of exactly one version. A limit is checked only when such a write starts,
+/// against the length of that version.
+pub(in crate::node::api) fn may_shrink(write: &KeyWrite<'_>) -> bool {
+    matches!(write.options.condition, Some(Condition::Is(_)))
+        && write.options.any_of.is_empty()
+        && matches!(write.effect, Effect::Replace | Effect::KeepExpiry)
+        && write.content != Content::Deleted
 }

@@ -16,7 +16,7 @@ pub(in crate::node::api) const IF_NONE_MATCH: &str = "If-None-Match";
 const IF_RANGE: &str = "If-Range";
 
 /// No clock reaches this version, so a condition on it is always false. Zero would match a key that was never written.
-const NO_VERSION: Version = Version { hlc: u64::MAX, origin: u32::MAX };
+pub(in crate::node::api) const NO_VERSION: Version = Version { hlc: u64::MAX, origin: u32::MAX };
 
 /// What Caddy and Apache append to a tag when they compress a response.
 const CODING_SUFFIXES: [&[u8]; 4] = [b"-gzip", b"-br", b"-zstd", b"-deflate"];

@@ -60,10 +60,7 @@ pub(crate) struct WriteOptions {
 /// Parses a value of `ttl`. Returns `None` if it is malformed or out of range.
 pub(crate) fn parse_ttl(text: &[u8]) -> Option<Duration> {
     let text = str::from_utf8(text).ok()?;
-    let ttl = match text.strip_suffix('d') {
-        Some(days) => Duration::from_secs(24 * 3600) * days.parse::<u16>().ok()?.into(),
-        None => parse_seconds(text)?,
-    };
+    let ttl = parse_seconds(text)?;
     (TTL_MIN..=TTL_MAX).contains(&ttl).then_some(ttl)
 }
 

@@ -539,7 +539,8 @@ fn describe_past(failure: &PastFailure) -> (Status, &'static str, Cow<'static, s
         PastFailure::Failed(failure) => describe_failure(*failure),
         PastFailure::NoWindow(key) => past_errors::no_window(key),
         PastFailure::FutureVersion(key) => past_errors::future_version(Some(key)),
-        PastFailure::TooFarAhead => past_errors::too_far_ahead(),
+        PastFailure::TooEarly { at_ms, since_ms } => past_errors::too_early(*at_ms, *since_ms),
+        PastFailure::TooFarAhead { at_ms } => past_errors::too_far_ahead(*at_ms),
     }
 }
 

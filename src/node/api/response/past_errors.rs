@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use crate::base::history::NEVER;
-use crate::base::history::read_time::READ_TIME_FORMS;
+use crate::base::history::read_time::{READ_TIME_FORMS, show_ms};
 use crate::base::limits::READ_AHEAD_MS_MAX;
 use crate::base::quote::quoted;
 use crate::base::time::show_time;
+use crate::base::version::WALL_MS_MAX;
 use crate::http::server::status::Status;
 
 type Description = (Status, &'static str, Cow<'static, str>);
@@ -17,8 +18,20 @@ pub(super) fn bad_time() -> Description {
     (Status::BadRequest, "bad_time", format!("at is {READ_TIME_FORMS}").into())
 }
 
-pub(super) fn too_far_ahead() -> Description {
-    let text = format!("at is more than {} s ahead of this node's clock", READ_AHEAD_MS_MAX / 1000);
+/// Says how a time was read, since a number is easily given in another unit.
+fn as_understood(at_ms: u64) -> String {
+    let bound = if at_ms >= WALL_MS_MAX { " or later" } else { "" };
+    format!("at means {}{bound} (a number counts milliseconds since 1970)", show_ms(at_ms))
+}
+
+pub(super) fn too_early(at_ms: u64, since_ms: u64) -> Description {
+    let (status, code, text) = not_covered(since_ms);
+    (status, code, format!("{}, and {text}", as_understood(at_ms)).into())
+}
+
+pub(super) fn too_far_ahead(at_ms: u64) -> Description {
+    let seconds = READ_AHEAD_MS_MAX / 1000;
+    let text = format!("{}, which is more than {seconds} s ahead of this node's clock", as_understood(at_ms));
     (Status::BadRequest, "bad_time", text.into())
 }
 

@@ -1,6 +1,7 @@
 //! Reads of the past (docs/internals/history.md).
 //!
 //! - `time` fixes the time of a read, and waits until it has passed.
+//! - `too_early` answers or refuses a read of a time before history begins.
 //! - `read` finds the state of one key at a time. A scan uses it for the keys that have an intent.
 //! - `requests` lets a task ask replicas for pages.
 //! - `upkeep` tells the local shards since when their history is complete.
@@ -10,6 +11,7 @@
 pub(super) mod read;
 mod requests;
 mod time;
+mod too_early;
 mod upkeep;
 
 use self::read::PastReader;
@@ -81,12 +83,18 @@ impl Coordinator {
             let reader = PastReader { registers, readers: Readers::fewest(needed) };
             if !lists_changes {
                 if at.wall_ms() < since_ms {
-                    return Err(reader.refusal_before(&limiting_key, since_ms).await.into());
+                    let refusal = reader.refusal_before(&limiting_key, since_ms).await;
+                    return reader.too_early(refusal, &query, at).await;
                 }
                 clocks.wait_for(registers, at).await?;
             }
             match query {
-                PastQuery::Keys(keys) => reader.states(&keys, at).await,
+                PastQuery::Keys(ref keys) => match reader.states(keys, at).await {
+                    Err(PastFailure::Failed(refusal @ Failure::NoHistory { .. })) => {
+                        reader.too_early(refusal, &query, at).await
+                    }
+                    found => found,
+                },
                 PastQuery::Range(_) => Ok(PastRows { at, rows: Vec::new(), next: None }),
                 PastQuery::Changes { key, entries_max } => reader.changes(&key, at, entries_max, fixed.is_none()).await,
             }

@@ -24,7 +24,8 @@ impl Clocks {
             return Ok(at);
         }
         let now = self.now(registers).await?;
-        if fixed > Some(now) { Err(PastFailure::TooFarAhead) } else { Ok(fixed.unwrap_or(now)) }
+        let at = fixed.unwrap_or(now);
+        if at > now { Err(PastFailure::TooFarAhead { at_ms: at.wall_ms() }) } else { Ok(at) }
     }
 
     async fn now(self, registers: &Registers) -> Result<Version, Failure> {

@@ -1,0 +1,139 @@
+//! Reads the file of an interrupted export, and makes sure that its rest will show the same moment.
+//!
+//! The lines of an export do not name its time, and older programs refuse to import further fields. The time is
+//! therefore an extended attribute of the file, where the output can have one.
+
+use std::ffi::CStr;
+use std::io::{self, BufReader};
+use std::os::fd::BorrowedFd;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::base::hash::KeyHash;
+use crate::base::version::Version;
+use crate::cli::StartError;
+use crate::cli::client::ndjson::{self, ExportLine};
+use crate::cli::client::pages::{Pages, Range};
+use crate::cli::client::{not_done, warn};
+use crate::remote::client::{Client, Options, key_target};
+use crate::rt::blocking_fs::AppendFile;
+use crate::rt::xattr;
+
+const ATTRIBUTE: &CStr = c"user.kvstore.as-of";
+const PRESENT: &str = "present";
+
+/// What the rows of an export show.
+#[derive(Clone, Copy)]
+pub(super) enum Moment {
+    /// Each row as it was when it was read.
+    Present,
+    Snapshot(Version),
+}
+
+impl Moment {
+    fn of_file(file: BorrowedFd<'_>) -> Option<Moment> {
+        let text = xattr::get(file, ATTRIBUTE).ok()?;
+        if text == PRESENT.as_bytes() { Some(Moment::Present) } else { Version::parse(&text).map(Moment::Snapshot) }
+    }
+
+    /// Records the moment with the output, if that is possible.
+    pub(super) fn record(self, output: BorrowedFd<'_>) {
+        let text = match self {
+            Moment::Present => PRESENT.to_owned(),
+            Moment::Snapshot(at) => at.to_string(),
+        };
+        xattr::set(output, ATTRIBUTE, text.as_bytes()).unwrap_or_default();
+    }
+}
+
+/// The rows that an interrupted export has written.
+#[derive(Default)]
+pub(super) struct Beginning {
+    pub rows: u64,
+    last_key: String,
+    /// A hash of all keys and versions.
+    digest: u64,
+    moment: Option<Moment>,
+}
+
+#[derive(Deserialize)]
+struct KeyVersion {
+    key: String,
+    version: Option<Value>,
+}
+
+impl Beginning {
+    /// Reads a file, and truncates an incomplete last line.
+    pub(super) fn read(file: &AppendFile) -> io::Result<Beginning> {
+        let mut beginning = Beginning { moment: Moment::of_file(file.descriptor()), ..Beginning::default() };
+        let mut input = BufReader::new(file.content());
+        let mut line = Vec::new();
+        let mut bytes = 0;
+        while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
+            let why = match ndjson::parse(&line) {
+                Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
+                Ok(ExportLine::Row(row)) if row.key > beginning.last_key => {
+                    beginning.add(row.key, row.version);
+                    bytes += line.len() as u64;
+                    continue;
+                }
+                Ok(ExportLine::End(_)) => "this export is complete".into(),
+                Ok(_) => "an export has a row in each line, in the order of their keys".into(),
+                Err(why) => why,
+            };
+            return Err(io::Error::other(format!("line {}: {why}", beginning.rows + 1)));
+        }
+        file.truncate(bytes)?;
+        Ok(beginning)
+    }
+
+    fn add(&mut self, key: String, version: Option<Value>) {
+        self.digest ^= KeyHash::of(format!("{}{key}", version.unwrap_or_default()).as_bytes()).fingerprint();
+        self.rows += 1;
+        self.last_key = key;
+    }
+
+    /// Returns the first key that the file lacks.
+    pub(super) fn next_key(&self) -> Vec<u8> {
+        format!("{}\0", self.last_key).into_bytes()
+    }
+
+    /// Returns the `-as-of` with which the rows were written. That of an empty file may be left from an earlier export.
+    pub(super) fn snapshot_time(&self) -> Option<Version> {
+        match self.moment {
+            Some(Moment::Snapshot(at)) if self.rows > 0 => Some(at),
+            _ => None,
+        }
+    }
+
+    /// Fails unless the rows are those with which `range` begins, at the time that `nodes` reads.
+    pub(super) fn check_is_snapshot(&self, nodes: &mut Client, range: Range) -> Result<(), StartError> {
+        let mut expected = Beginning::default();
+        let mut pages = Pages::new(&range, Some(self.rows), true);
+        while let Some(page) = pages.next(nodes)? {
+            for KeyVersion { key, version } in page.parse::<KeyVersion>()? {
+                expected.add(key, version);
+            }
+        }
+        if expected.digest != self.digest {
+            let hint = "give the flags of the first run and the -as-of that it has printed, or begin a new export";
+            return Err(not_done(StartError::new("the rows in the file are not those of that time", hint)));
+        }
+        Ok(())
+    }
+
+    /// Warns if the rows may be those of a snapshot, because their moment is not recorded and they have history.
+    pub(super) fn warn_if_moment_is_unknown(&self, options: &Options) {
+        if self.rows > 0
+            && self.moment.is_none()
+            && let Ok(mut nodes) = Client::from_settings(options.clone())
+            && nodes.read(key_target("/history?limit=1", self.last_key.as_bytes()), None).is_ok()
+        {
+            let text = "the file was piped or copied, and does not record its time; the rest shows the present, so if \
+                        the first run had -as-of, the result is no snapshot";
+            // The exit code does not show this, so `-q` does not hide it.
+            warn(false, text);
+        }
+    }
+}

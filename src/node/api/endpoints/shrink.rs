@@ -1,0 +1,88 @@
+//! A conditional write below a prefix that is beyond its size limit. It is allowed if it makes the value shorter, so
+//! that the limit does not prevent its own cure.
+//!
+//! The value is read first. It cannot change unnoticed before the write, whose condition names its version.
+
+use super::scan::StreamProgress;
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Command, Proposal};
+use crate::base::consistency::ConsistencyLevel;
+use crate::cluster::cas::current_row::CurrentRow;
+use crate::node::api::conn::context::Context;
+use crate::node::api::request::etags::NO_VERSION;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::coordinator::read::ReadOptions;
+use crate::node::shared::counters::{Metric, WriteKind};
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::CasRequest;
+use crate::node::shared::prefix_usage::PrefixUsage;
+
+pub(crate) struct ShrinkingWrite {
+    request_id: RequestId,
+    limit: PrefixUsage,
+    /// The write, until it has been started.
+    unsent: Option<CasRequest>,
+    /// The outcome of the read, and later that of the write.
+    pub outcome: Option<Outcome>,
+}
+
+impl ShrinkingWrite {
+    #[cold]
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        request_id: RequestId,
+        key: &[u8],
+        proposal: Proposal,
+        limit: PrefixUsage,
+    ) -> Result<ShrinkingWrite, ApiError> {
+        let needed = context.coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?;
+        let found = context.coordinator.get(key, ReadOptions::any_version(needed), request_id, |entry| {
+            Outcome::Found(entry.map(|entry| entry.to_owned()))
+        });
+        let outcome = found.map(|found| found.unwrap_or_else(Outcome::Failed));
+        Ok(ShrinkingWrite { request_id, limit, unsent: Some(CasRequest::new(key.into(), proposal)), outcome })
+    }
+
+    /// Starts the write or writes the response, if the current step has ended.
+    #[cold]
+    pub(in crate::node::api) fn write_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+    ) -> StreamProgress {
+        let Some(outcome) = self.outcome.take() else {
+            return StreamProgress::Waiting;
+        };
+        let Some(request) = self.unsent.take() else {
+            context.encoder.encode_outcome(context.out, options, &outcome);
+            return StreamProgress::Done;
+        };
+        let Some(request) = admit(request, &outcome, context.encoder.now_ms) else {
+            context.encoder.error(context.out, options, &ApiError::QuotaExceeded(Box::new(self.limit.clone())));
+            return StreamProgress::Done;
+        };
+        context.encoder.counters.count(Metric::Writes);
+        let client = ReplyTo::WritingClient { request_id: self.request_id, written: WriteKind::Put };
+        context.coordinator.start_cas_any_of(client, request, Vec::new());
+        StreamProgress::Waiting
+    }
+}
+
+/// Returns the request to send, unless it might not shrink the value that `read` has found.
+fn admit(mut request: CasRequest, read: &Outcome, now_ms: u64) -> Option<CasRequest> {
+    let (Outcome::Found(row), Command::Write(write)) = (read, &mut request.proposal.command) else {
+        return None;
+    };
+    let current = CurrentRow::of(row.as_ref(), now_ms);
+    if write.condition != Condition::Is(current.lineage.first) {
+        // The length of the named version is unknown, so nothing may be written. The proposer still tells the client
+        // the current version, or recognises a repeated request.
+        write.condition = Condition::Is(NO_VERSION);
+        return Some(request);
+    }
+    let (new, _) = write.change.as_entry().client_view(now_ms);
+    let is_shorter = new.value().map_or(0, <[u8]>::len) < current.value()?.len();
+    is_shorter.then_some(request)
+}
