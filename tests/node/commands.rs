@@ -2,6 +2,7 @@
 //! down, and exit codes that can be relied on.
 
 mod du;
+mod natural;
 mod prefixes;
 mod rotation;
 

@@ -17,6 +17,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("z", "duration", "", "run for this long, 10s for example, instead of sending -n requests; also -duration")
         .or("duration"),
     flag("q", "rate", "", "requests per second on each connection"),
+    flag("url", "url,..", "", "the same as URL..; commas separate nodes, unless a URL has a path").repeatable(),
     flag("m", "method", "GET", "method of the request"),
     flag(
         "d",
@@ -135,7 +136,7 @@ pub(super) const THREADS_MAX: u64 = 1024;
 
 /// Builds the clap command from the flag table.
 pub(super) fn command() -> Command {
-    syntax().clap_flags().arg(Arg::new("url").num_args(0..))
+    syntax().clap_flags().arg(Arg::new("operands").num_args(0..))
 }
 
 /// The flags as clap has split them, with accessors that parse the values and apply the defaults.

@@ -6,7 +6,7 @@ use super::flags::{self, FLAGS, HELP_HINT, RATE_MAX, RawFlags, THREADS_MAX, inva
 use super::reports::Reports;
 use super::request::{consistency, fields, work, workload};
 use crate::cli::StartError;
-use crate::cli::args::url::{Url, url};
+use crate::cli::args::url::{Url, parse_node_list, url};
 use crate::cli::args::{describe_error, normalize_flags};
 use crate::load::plan::{LoadPlan, QUEUE_WORKLOAD, Workload};
 use crate::load::template::Template;
@@ -53,7 +53,12 @@ pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
         return Ok(Invocation::Help);
     }
     let raw = RawFlags(&matches);
-    let urls = raw.all("url").map(|text| url(text)).collect::<Result<Vec<_>, _>>()?;
+    let mut texts: Vec<String> = raw.all("operands").cloned().collect();
+    for list in raw.all("url") {
+        // A URL with a path names no node, and its commas belong to the request.
+        texts.extend(parse_node_list(list).unwrap_or_else(|_| vec![list.clone()]));
+    }
+    let urls = texts.iter().map(|text| url(text)).collect::<Result<Vec<_>, _>>()?;
     let options = parse_options(&raw, urls)?;
     check_flags_have_effect(&raw, &options)?;
     Ok(Invocation::Run(Box::new(options)))

@@ -5,6 +5,7 @@ use crate::cli::StartError;
 use crate::cli::config::tls;
 use crate::remote::client::{Cause, Error, Kind};
 
+pub(super) const NOT_FOUND_HINT: &str = "kvstore scan -keys lists the keys that have a value";
 const LOCAL_QUORUM_HINT: &str = "this node's zone still serves -consistency local_quorum, at which the zones may \
     miss each other's latest writes";
 
@@ -36,7 +37,7 @@ pub(super) fn explain(error: Error, if_unknown: &str) -> StartError {
 
 fn refusal_hint(error: &Error, status: u16) -> &'static str {
     match (error.code(), status) {
-        ("not_found", _) => "kvstore scan -keys lists the keys that have a value",
+        ("not_found", _) => NOT_FOUND_HINT,
         ("unmatched", _) => "kvstore get -version prints the current version",
         ("out_of_bounds" | "not_an_integer" | "overflow", _) => "kvstore get prints the current value",
         ("no_history", _) => "kvstore status shows how far back history reaches",

@@ -193,7 +193,7 @@ impl AdminClient {
         let mut final_polls = 0;
         loop {
             self.nodes.sleep(POLL_INTERVAL);
-            let hint = "the change continues: run kvstore cluster -at with another member to see its progress";
+            let hint = "the change continues: run kvstore cluster -url with another member to see its progress";
             let now = match self.fetch_status() {
                 Err(error) if error.code().is_empty() => return Err(StartError { hint: hint.into(), ..error.into() }),
                 status => status.map_err(explain)?,

@@ -45,7 +45,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use self::flags::{Action, Invocation};
-use self::pages::Pages;
+use self::pages::{Page, Pages};
 use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::version::Version;
@@ -150,14 +150,17 @@ pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
     // If standard input is redirected, a word that is also a file name is a host: `kvstore import db1 < db1`.
     let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
-    let (action, options) = match flags::parse(command, argv, is_input_file)? {
+    let (action, options, hint) = match flags::parse(command, argv, is_input_file)? {
         Invocation::Help => {
             print(syntax::syntax(command).help().as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
-        Invocation::Run(action, options) => (action, options),
+        Invocation::Run(action, options, hint) => (action, options, hint),
     };
     let quiet = options.quiet;
+    if let Some(hint) = hint {
+        print_hint(quiet, &hint);
+    }
     match perform(action, options) {
         Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
         done => done.map(ExitCode::from),
@@ -170,6 +173,7 @@ fn perform(action: Action, options: Options) -> Result<u8, StartError> {
     let connect = || Client::from_settings(options.clone());
     match action {
         Action::Get { key, version, after } => return get(&mut connect()?, &key, version, after),
+        Action::GetRow(key) => get_row(&mut connect()?, &key)?,
         Action::Put { key, value, write_options, version } => {
             let mut nodes = connect()?;
             let read = || read_standard_input("value", VALUE_BYTES_MAX, quiet);
@@ -187,6 +191,7 @@ fn perform(action: Action, options: Options) -> Result<u8, StartError> {
         Action::Scan { range, rows_max, keys } => {
             print_pages(&mut connect()?, Pages::new(&range, rows_max, keys), keys)?
         }
+        Action::Count { range, rows_max } => count(&mut connect()?, Pages::new(&range, rows_max, true))?,
         Action::List { range, delimiter, entries_max } => {
             let pages = Pages::new(&range, entries_max, true).with_delimiter(&delimiter);
             print_pages(&mut connect()?, pages, true)?
@@ -238,10 +243,7 @@ fn get(nodes: &mut Client, key: &[u8], version: bool, after: Option<Version>) ->
     let after = after.map(|after| after.to_string());
     let response = match nodes.read(key_target("/get", key), after.as_deref()) {
         Err(error) if error.kind == Kind::NotFound && version => return print(b"absent\n").map(|_| NOT_FOUND),
-        Err(error) if error.kind == Kind::NotFound => {
-            let state = if nodes.options().as_of.is_some() { "had no value at that time" } else { "has no value" };
-            return Err(StartError { error: format!("{:?} {state}", String::from_utf8_lossy(key)), ..error.into() });
-        }
+        Err(error) if error.kind == Kind::NotFound => return Err(no_value(nodes, key)),
         response => response?,
     };
     let mut output = response.body;
@@ -251,6 +253,27 @@ fn get(nodes: &mut Client, key: &[u8], version: bool, after: Option<Version>) ->
         output.push(b'\n');
     }
     print(&output).map(|_| DONE)
+}
+
+/// Prints a key as a line of an export.
+fn get_row(nodes: &mut Client, key: &[u8]) -> Result<(), StartError> {
+    let page = Page::of_key(nodes, key)?;
+    if page.rows == 0 { Err(no_value(nodes, key)) } else { print(page.text.as_bytes()).map(drop) }
+}
+
+fn no_value(nodes: &Client, key: &[u8]) -> StartError {
+    let state = if nodes.options().as_of.is_some() { "had no value at that time" } else { "has no value" };
+    let error = format!("{:?} {state}", String::from_utf8_lossy(key));
+    StartError { exit: NOT_FOUND, ..StartError::new(error, failure::NOT_FOUND_HINT) }
+}
+
+/// Prints the number of rows of a scan. It is paged, so that no request takes longer than `-timeout`.
+fn count(nodes: &mut Client, mut pages: Pages) -> Result<(), StartError> {
+    let mut rows = 0;
+    while let Some(page) = pages.next(nodes)? {
+        rows += page.rows;
+    }
+    print(format!("{rows}\n").as_bytes()).map(drop)
 }
 
 fn version_line(version: Option<Version>) -> String {

@@ -29,7 +29,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Cluster => cluster(),
     };
     // Every command accepts these flags, but lists only those that matter to it.
-    for name in ["url", "w", "r", "consistency"] {
+    for name in ["w", "r", "consistency"] {
         if syntax.flags.iter().all(|flag| flag.name != name) {
             syntax.flags.push(flag(name, "value", "", ""));
         }
@@ -39,6 +39,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
     syntax
 }
 
+const PREFIX: Flag = flag("prefix", "prefix", "", "the same as PREFIX").single_valued();
 const START: Flag = flag("start", "key", "", "start at this key").single_valued();
 const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
 const AS_OF: Flag =
@@ -110,6 +111,7 @@ fn get() -> Syntax {
         usage: vec![("kvstore get [flags] KEY", "")],
         about: "Prints the value of a key, byte for byte. A newline is added only on a terminal.",
         flags: vec![
+            switch("json", "print a line of JSON with the key, its value, its version and any expiry"),
             switch("version", "print the version instead of the value, or \"absent\" if the key has no value"),
             flag(
                 "after",
@@ -157,7 +159,9 @@ fn scan() -> Syntax {
         about: "Prints keys and values in byte order, one line of JSON each: {\"key\":\"a\",\"value\":\"1\"}. A value \
                 that is not text is printed in the field \"base64\" instead of \"value\".",
         flags: vec![
+            PREFIX,
             switch("keys", "print only the keys, one per line, unescaped"),
+            switch("count", "print only the number of keys"),
             flag("limit", "number", "", "print at most this many keys"),
             START,
             END,
@@ -175,6 +179,7 @@ fn ls() -> Syntax {
                 PREFIX are printed once, up to and including the delimiter: kvstore ls a/ prints a/b/ for a/b/1 and \
                 a/b/2.",
         flags: vec![
+            PREFIX,
             DELIMITER,
             flag("limit", "number", "", "print at most this many lines"),
             START,
@@ -192,6 +197,7 @@ fn du() -> Syntax {
         about: "Prints the number of keys and the size of their values for each common prefix one level below PREFIX, \
                 largest first. Each value counts once, uncompressed.",
         flags: vec![
+            PREFIX,
             DELIMITER,
             flag("largest", "number", "", "instead, print this many keys with the largest values, from all levels"),
             switch("json", "print one line of JSON for each prefix or key, with the exact bytes"),
@@ -344,6 +350,7 @@ fn watch() -> Syntax {
                 line of JSON each. If the stream breaks, it reconnects until a node answers, and then resumes or prints \
                 the current keys again.",
         flags: vec![
+            PREFIX,
             flag("key", "key", "", "watch only this key, instead of a PREFIX").single_valued(),
             flag("state", "yes|no", "yes", "whether to print the current keys first"),
             flag("after", "token", "", "resume from the last \"next\" token that an earlier run printed")
@@ -528,7 +535,7 @@ fn top() -> Syntax {
 fn cluster() -> Syntax {
     Syntax {
         usage: vec![
-            ("kvstore cluster [flags]", "show the members"),
+            ("kvstore cluster [flags] [status|list]", "show the members"),
             ("kvstore cluster [flags] add NAME..", "add nodes that were started with -join"),
             (
                 "kvstore cluster [flags] remove NAME..",
@@ -556,17 +563,13 @@ fn cluster() -> Syntax {
             YES,
             switch("force", "continue even if disk space is short, or some keys have no other replica"),
             switch("detach", "exit once the change is decided; the change continues, as it does after Ctrl-C"),
-            flag(
-                "at",
-                "url,..",
-                "",
-                "nodes to connect to, the same as -url [KVSTORE_URL, or the node that is configured here]",
-            ),
+            URLS_IN_TURN,
+            flag("at", "url,..", "", "the same as -url"),
             flag("timeout", "duration", "60s", "how long to wait for an answer"),
             NO_PROGRESS,
         ],
         notes: vec![ADMIN_TOKEN_NOTE, "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached"],
-        subcommands: &["add", "remove", "replace", "set", "cancel"],
+        subcommands: &["status", "list", "add", "remove", "replace", "set", "cancel"],
         ..Syntax::default()
     }
 }

@@ -136,6 +136,17 @@ mod tests {
     }
 
     #[test]
+    fn every_command_takes_its_nodes_as_url_and_its_prefix_as_prefix() {
+        let asks_no_node = ["check", "completion", "dev", "help", "reshard", "restore", "salvage", "sim", "version"];
+        for name in COMMANDS.iter().map(|command| command.name).filter(|name| !asks_no_node.contains(name)) {
+            let syntax = syntax_of(&[name]).expect(name);
+            let lists = |name| syntax.listed_flags().any(|flag| flag.name == name);
+            assert!(lists("url"), "{name}");
+            assert!(lists("prefix") || !syntax.usage.iter().any(|(line, _)| line.contains("PREFIX")), "{name}");
+        }
+    }
+
+    #[test]
     fn only_names_that_fit_the_line_are_offered() {
         let offered = |line: &str| {
             let words = ["-candidates"].into_iter().chain(line.split(' '));
@@ -145,12 +156,12 @@ mod tests {
             String::from_utf8(out).expect("text").replace('\n', " ")
         };
         for (line, want) in [
-            ("cluster -q ", "add remove replace set cancel "),
+            ("cluster -q ", "status list add remove replace set cancel "),
             ("cluster add ", ""),
             ("reshard -h", "-shards -q "),
             ("check --", "--json "),
             ("bench compare -", "-fail-if "),
-            ("watch -", "-key -state -after -url -timeout -q -help "),
+            ("watch -", "-prefix -key -state -after -url -timeout -q -help "),
             ("lock job -", "-ttl -wait -url -timeout -q -help "),
             ("lock job -- ls -", ""),
             ("get ", ""),

@@ -26,7 +26,7 @@ use crate::checker::live;
 use crate::checker::live::observations::Observations;
 use crate::checker::live::{Convergence, Node, Plan, Workloads, Zones, is_checkable, summary};
 use crate::cli::args::flag::{Syntax, flag, switch};
-use crate::cli::args::url::authority;
+use crate::cli::args::url::{authority, parse_node_list};
 use crate::cli::config::parse::consistency;
 use crate::cli::config::{tls, tokens};
 use crate::cli::server::log::escape;
@@ -195,6 +195,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 unique prefix, then the responses are checked, the replicas are compared and the keys are deleted. Name \
                 all nodes. They may be stopped or restarted during the run.",
         flags: vec![
+            flag("url", "url,..", "", "the same as URL..").repeatable(),
             // `-z` is the name of this flag in `kvstore bench`.
             flag("duration", "duration", "60s", "how long the clients send requests; also -z").or("z"),
             flag("settle", "duration", "60s", "how long to wait afterwards for the replicas to converge"),
@@ -246,7 +247,11 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
     };
     let level = level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
     let conditions = line.is_on("conditions")?;
-    let urls = line.text_operands().into_iter();
+    let operands = line.text_operands().into_iter().map(|url| authority(url, USAGE));
+    let mut authorities = operands.collect::<Result<Vec<_>, _>>()?;
+    for list in line.texts("url") {
+        authorities.extend(parse_node_list(list)?);
+    }
     let options = VerifyOptions {
         duration: time("duration")?,
         settle: time("settle")?,
@@ -257,7 +262,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         level,
         seed,
         workloads: Workloads { conditions, counters: conditions, transactions: line.is_on("transactions")? },
-        authorities: urls.map(|url| authority(url, USAGE)).collect::<Result<_, _>>()?,
+        authorities,
     };
     if options.authorities.is_empty() {
         return Err(refused("verify needs the URL of a node, preferably of all nodes".to_owned()));

@@ -95,7 +95,7 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
     } else if !reads_dirs && (export.partial || export.as_of_backup) {
         Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
     } else {
-        let hint = "kvstore export URL > FILE writes a file, and -dir DIR reads a backup";
+        let hint = "kvstore export URL > FILE writes a file, -prefix PREFIX selects keys, and -dir DIR reads a backup";
         check_no_file(&raw.positionals(), hint).map(|()| export)
     }
 }

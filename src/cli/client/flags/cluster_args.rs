@@ -43,6 +43,10 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
         ..ChangeRequest::default()
     };
     match (verb.as_str(), &names[..]) {
+        ("status" | "list", _) if words.len() == 1 => return Ok(ClusterAction::Show { json: raw.is_on("json")? }),
+        ("status" | "list", _) => {
+            return Err(raw.usage_error(format!("{verb} takes no names; -url names the node to ask")));
+        }
         ("cancel", []) if !change.dry_run => return Ok(ClusterAction::Cancel),
         ("add", [_, ..]) => change.add = names,
         ("remove", [_, ..]) => change.remove = names,
@@ -59,7 +63,9 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
         }
         ("set", _) => return Err(raw.usage_error("set needs NAME=VALUE, such as n=5")),
         _ => {
-            return Err(raw.usage_error(format!("{verb:?} is none of add, remove, replace, set and cancel")));
+            return Err(
+                raw.usage_error(format!("{verb:?} is none of status, list, add, remove, replace, set and cancel"))
+            );
         }
     }
     if raw.is_on("lost")? {

@@ -12,7 +12,15 @@ fn time(name: &str, raw: &RawFlags) -> Result<Option<ReadTime>, StartError> {
 }
 
 pub(super) fn as_of(action: &Action, raw: &RawFlags) -> Result<Option<ReadTime>, StartError> {
-    if !matches!(action, Action::Get { .. } | Action::Scan { .. } | Action::List { .. } | Action::Export(_)) {
+    if !matches!(
+        action,
+        Action::Get { .. }
+            | Action::GetRow(_)
+            | Action::Count { .. }
+            | Action::Scan { .. }
+            | Action::List { .. }
+            | Action::Export(_)
+    ) {
         return Ok(None);
     }
     match (action, time("as-of", raw)?) {

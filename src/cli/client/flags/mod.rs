@@ -3,6 +3,7 @@
 mod bulk_args;
 mod cluster_args;
 mod history_args;
+mod mistakes;
 mod update_args;
 
 use std::ffi::OsString;
@@ -39,7 +40,8 @@ use crate::remote::client::{Options, Ttl, WriteOptions};
 #[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub(super) enum Invocation {
     Help,
-    Run(Action, Options),
+    /// The text is a hint at what the user may have meant instead.
+    Run(Action, Options, Option<String>),
 }
 
 /// The operation that a client command performs, with its arguments.
@@ -52,6 +54,8 @@ pub(super) enum Action {
         /// The oldest version that the read may return.
         after: Option<Version>,
     },
+    /// Prints the row of a key as JSON.
+    GetRow(Vec<u8>),
     Put {
         key: Vec<u8>,
         /// `None` if the value is read from standard input.
@@ -73,6 +77,10 @@ pub(super) enum Action {
         rows_max: Option<u64>,
         /// Print only the keys.
         keys: bool,
+    },
+    Count {
+        range: Range,
+        rows_max: Option<u64>,
     },
     List {
         range: Range,
@@ -135,7 +143,8 @@ pub(super) fn parse(
     raw.line.check_single_values()?;
     let action = parse_action(command, &raw)?;
     let options = parse_common_options(&action, &raw)?;
-    Ok(Invocation::Run(action, options))
+    let hint = mistakes::hint(&action, &raw);
+    Ok(Invocation::Run(action, options, hint))
 }
 
 /// The command line of a client command, with accessors that validate the values.
@@ -206,13 +215,12 @@ impl RawFlags {
 }
 
 fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> {
-    let words = raw.positionals();
+    let mut words = raw.positionals();
+    if matches!(command, Command::Scan | Command::Ls | Command::Du | Command::Watch) {
+        words.extend(raw.bytes("prefix"));
+    }
     match (command, &words[..]) {
-        (Command::Get, [key]) => Ok(Action::Get {
-            key: raw.key(key)?,
-            version: raw.is_on("version")?,
-            after: raw.value("after", after)?.flatten(),
-        }),
+        (Command::Get, [key]) => get(raw.key(key)?, raw),
         (Command::Get, _) => Err(raw.usage_error("get needs one KEY")),
         (Command::Put, [key, value @ ..]) if value.len() < 2 => Ok(Action::Put {
             key: raw.key(key)?,
@@ -229,11 +237,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         }),
         (Command::Put, _) => Err(raw.usage_error("put needs a KEY and a VALUE, in quotes if it has spaces")),
         (Command::Del, keys) => delete(keys, raw),
-        (Command::Scan, [] | [_]) => Ok(Action::Scan {
-            range: raw.ordered_range(&words)?,
-            rows_max: raw.value("limit", |text| integer(text, 1..=u64::MAX))?,
-            keys: raw.is_on("keys")?,
-        }),
+        (Command::Scan, [] | [_]) => scan(raw.ordered_range(&words)?, raw),
         (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
         (Command::Ls, words) => list(words, raw),
         (Command::Du, words) => du(words, raw).map(Action::Du),
@@ -255,6 +259,22 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
         (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
     }
+}
+
+fn get(key: Vec<u8>, raw: &RawFlags) -> Result<Action, StartError> {
+    let version = raw.is_on("version")?;
+    let after = raw.value("after", after)?.flatten();
+    match (raw.is_on("json")?, after) {
+        (false, _) => Ok(Action::Get { key, version, after }),
+        (true, None) => Ok(Action::GetRow(key)),
+        (true, Some(_)) => Err(raw.usage_error("-json cannot be combined with -after")),
+    }
+}
+
+fn scan(range: Range, raw: &RawFlags) -> Result<Action, StartError> {
+    let rows_max = raw.value("limit", |text| integer(text, 1..=u64::MAX))?;
+    let keys = raw.is_on("keys")?;
+    Ok(if raw.is_on("count")? { Action::Count { range, rows_max } } else { Action::Scan { range, rows_max, keys } })
 }
 
 fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
@@ -411,7 +431,7 @@ mod tests {
 
     fn action_of(line: &str) -> Action {
         match parsed(line) {
-            Ok(Invocation::Run(action, _)) => action,
+            Ok(Invocation::Run(action, ..)) => action,
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -433,11 +453,39 @@ mod tests {
     }
 
     #[test]
+    fn a_prefix_may_be_a_flag_wherever_it_is_an_operand() {
+        for command in Command::ALL {
+            if syntax(command).usage[0].0.ends_with("[PREFIX]") {
+                let name = command.name();
+                assert_eq!(action_of(&format!("{name} -prefix a/")), action_of(&format!("{name} a/")));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_likely_mistake_gets_a_hint() {
+        let hint = |line| match parsed(line) {
+            Ok(Invocation::Run(_, _, hint)) => hint,
+            other => panic!("{line}: {other:?}"),
+        };
+        for line in
+            ["export app/", "del k app/*", "del -prefix app/*", "scan app/*", "watch app/*", "export -prefix app/*"]
+        {
+            assert!(hint(line).expect(line).ends_with("use -prefix \"app/\""), "{line}");
+        }
+        for line in
+            ["export db1", "export db1:8081/", "export http://db1/", "del a*b", "put k *", "put - v", "scan app/"]
+        {
+            assert_eq!(hint(line), None, "{line}");
+        }
+    }
+
+    #[test]
     fn keys_and_values_are_bytes() {
         let odd = OsString::from_vec(vec![0xff, b'=', b'-']);
         let invocation = parse(Command::Put, &[odd.clone(), odd.clone()], |_| false).unwrap();
         let bytes = odd.into_vec();
-        let Invocation::Run(Action::Put { key, value, .. }, _) = invocation else {
+        let Invocation::Run(Action::Put { key, value, .. }, ..) = invocation else {
             panic!("{invocation:?}");
         };
         assert_eq!((&key, value.as_ref()), (&bytes, Some(&bytes)));
@@ -446,7 +494,7 @@ mod tests {
     #[test]
     fn common_options_are_parsed() {
         let line = "get -url http://a:1,b -w 2 -r=3 -timeout 10ms -q k";
-        let Ok(Invocation::Run(_, options)) = parsed(line) else {
+        let Ok(Invocation::Run(_, options, _)) = parsed(line) else {
             panic!("{:?}", parsed(line));
         };
         let want = Options {
@@ -510,6 +558,10 @@ mod tests {
             ("revert -to -1m -prefix a b", "either one KEY or -prefix"),
             ("revert -to -1m -prefix=", "that would be every key"),
             ("scan a b", "one PREFIX"),
+            ("scan -prefix a b", "one PREFIX"),
+            ("watch -prefix a -key b", "one PREFIX"),
+            ("cluster status a:1", "-url names the node"),
+            ("get -json -after 0000000000000001.00000001 a", "with -after"),
             ("du a b", "one PREFIX"),
             ("du -delimiter= a", "-delimiter is empty"),
             ("du -largest 0", "-largest \"0\""),
