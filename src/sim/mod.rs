@@ -48,6 +48,7 @@ use self::cluster::{HostResources, SimCluster};
 use self::local_quorum::ZoneCuts;
 use self::nemesis::Nemesis;
 use self::operator::Operator;
+use self::past_client::slips::Slips;
 use self::plan::Plan;
 use self::prefix_client::Workload;
 use self::recorder::Recorder;
@@ -234,11 +235,15 @@ fn run_faults(
     let mut zone_cuts = ZoneCuts::new(plan);
     let variation = cluster.variation();
     let mut nemesis = Nemesis::new(plan, &variation.faults_off, &variation.faults_added);
+    let mut slips = Slips::of(cluster, plan);
     let mut slowness = Slowness::of(plan);
     let mut operator = Operator::new(cluster, plan, recorder);
     until_idle(cluster, recorder, |cluster| {
         nemesis.tick(cluster, recorder);
         zone_cuts.tick(cluster, recorder);
+        if let Some(slips) = &mut slips {
+            slips.tick(cluster);
+        }
         rotation.iter_mut().for_each(|rotation| rotation.tick(cluster));
         upgrade.iter_mut().for_each(|upgrade| upgrade.tick(cluster, recorder));
         slowness.iter_mut().for_each(|slowness| slowness.tick(cluster));

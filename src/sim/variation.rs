@@ -8,7 +8,6 @@ use super::past_client::retention::Retention;
 use super::plan::{NODES_MAX, Plan};
 use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
-use crate::rt::reload::Latest;
 use crate::rt::sim::net::SOCKET_BYTES;
 
 /// How a run departs from its plan. The default changes nothing.
@@ -138,9 +137,8 @@ impl Variation {
         }
     }
 
-    /// Sets the history and the limits of a node that has been started `starts` times before.
+    /// Sets the limits of a node that has been started `starts` times before.
     pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
-        config.prefix_rules = self.history.map(|retention| Latest::new(retention.rules()));
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
         for limit in self.shrunk.iter().chain(overloading) {
             limit.shrink(config, starts);

@@ -26,6 +26,7 @@ use crate::node::shared::settings_report::SettingsReport;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
+use crate::node::api::prefix_rules::PrefixRules;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::ring::Topology;
@@ -120,6 +121,8 @@ struct Node {
     /// True if the node is started with `-join`.
     is_joining: bool,
     secrets: Latest<Secrets>,
+    /// `None` in a seed without history.
+    rules: Option<Latest<PrefixRules>>,
 }
 
 /// One entry for each core that has returned.
@@ -137,9 +140,11 @@ impl SimCluster {
         host: HostResources,
         recorder: &Rc<Recorder>,
     ) -> SimCluster {
+        let history = host.variation.history;
         let fresh = |node| Node {
             is_joining: node > plan.initial_members(),
             secrets: Latest::new(node_config::numbered_secrets(&[0])),
+            rules: history.map(|retention| Latest::new(retention.rules())),
             starts: 0,
             cores: 1,
             memory_pool: MemoryPool::default(),
@@ -187,6 +192,7 @@ impl SimCluster {
         self.terminate(node, false);
         self.disk(node).empty();
         self.init_disk(node);
+        self.correct_rules(node);
         self.node_mut(node).disks_lost += 1;
         self.node_mut(node).restored_uuid = None;
     }
@@ -347,7 +353,7 @@ impl SimCluster {
             listen: vec![address(node)],
             credentials: None,
             settings: SettingsReport::default(),
-            prefix_rules: None,
+            prefix_rules: self.node(node).rules.clone(),
             tunables: Tunables::default(),
             access_policy: AccessPolicy::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
@@ -549,6 +555,7 @@ impl SimCluster {
         }
         for node in self.node_ids() {
             self.resume(node);
+            self.correct_rules(node);
             self.world.set_skew_ms(node, 0);
             self.disk(node).heal();
             // An operator would restart a node that has a closed shard or too low a limit.

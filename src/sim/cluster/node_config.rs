@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{PORT, SimCluster, address};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::ring::{Member, Topology};
+use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
 use crate::node::shared::backup_files::Replication;
 use crate::rt::resolve::AddressCache;
@@ -75,6 +76,23 @@ impl SimCluster {
     pub(in crate::sim) fn set_secrets(&self, node: u16, numbers: &[u32]) {
         self.step(&format!("node {node} has the secrets {numbers:?}"));
         self.node(node).secrets.set(numbered_secrets(numbers));
+    }
+
+    /// Replaces the rules of a node in a seed with history, whether or not it runs.
+    pub(in crate::sim) fn set_rules(&self, node: u16, rules: PrefixRules) {
+        self.node(node).rules.as_ref().expect("the seed has history").set(rules);
+    }
+
+    /// Gives a node the rules of the seed again.
+    pub(super) fn correct_rules(&self, node: u16) {
+        if let Some(retention) = self.variation().history {
+            self.set_rules(node, retention.rules());
+        }
+    }
+
+    /// True for an initial member that still has its first disk.
+    pub(in crate::sim) fn is_unchanged_founder(&self, node: u16) -> bool {
+        node <= self.plan.initial_members() && self.node(node).disks_lost == 0
     }
 
     /// Returns what the members of epoch 0 are started with.

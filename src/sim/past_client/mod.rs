@@ -2,6 +2,7 @@
 
 mod reader;
 pub(super) mod retention;
+pub(super) mod slips;
 #[cfg(test)]
 mod tests;
 mod weak_writes;

@@ -10,7 +10,7 @@ use crate::sim::plan::Plan;
 
 /// A window that outlasts every run.
 pub(super) const LONG: Duration = Duration::from_secs(24 * 3600);
-const SHORT: Duration = *HISTORY_WINDOWS.start();
+pub(super) const SHORT: Duration = *HISTORY_WINDOWS.start();
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Retention {
@@ -18,6 +18,8 @@ pub(in crate::sim) struct Retention {
     pub(super) window: Duration,
     /// The window of the keys of all other workloads.
     pub(super) others: Duration,
+    /// True if members lose these windows for a while. They then refuse reads, so only seeds with faults have slips.
+    pub(super) has_slips: bool,
 }
 
 impl Retention {
@@ -27,7 +29,9 @@ impl Retention {
         let may_lose_tombstones = plan.faults.flip && plan.short_grace().is_some();
         let window = [SHORT, LONG][rng.usize(..2)];
         let others = [Duration::ZERO, SHORT, LONG][rng.usize(..3)];
-        (rng.u8(..3) == 0 && !may_lose_tombstones).then_some(Retention { window, others })
+        let has_history = rng.u8(..3) == 0 && !may_lose_tombstones;
+        let has_slips = rng.u8(..3) == 0 && !plan.faults.are_none();
+        has_history.then_some(Retention { window, others, has_slips })
     }
 
     pub(in crate::sim) fn rules(self) -> PrefixRules {

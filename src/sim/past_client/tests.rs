@@ -2,6 +2,7 @@
 
 use super::reader::Form;
 use super::retention::{LONG, Retention};
+use super::slips::Slips;
 use super::*;
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::Partitioner;
@@ -14,7 +15,7 @@ use crate::sim::plan::Faults;
 use crate::sim::report::Report;
 use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
 
-const RETENTION: Retention = Retention { window: LONG, others: LONG };
+const RETENTION: Retention = Retention { window: LONG, others: LONG, has_slips: true };
 
 /// A cluster of three nodes with history.
 struct Run {
@@ -222,4 +223,27 @@ fn injected_bugs_in_the_past_of_interrupted_transactions_are_caught() {
 #[ignore = "long run"]
 fn the_injected_dropping_of_hinted_versions_is_caught() {
     assert_caught(Bug::OlderHintsDropped, with_hints);
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_past_outlasts_slips_and_restarts() {
+    let mut run = Run::new(1, 3);
+    let mut slips = Slips::of(&run.cluster, &Plan { fault_ms: 200, ..Plan::clone(&run.plan) }).unwrap();
+    let mut rng = fastrand::Rng::with_seed(1);
+    start(&run.cluster, &run.plan, &run.recorder);
+    let disturb = |cluster: &mut SimCluster| {
+        slips.tick(cluster);
+        if rng.u8(..150) == 0 {
+            cluster.restart_at_once(rng.u16(1..=3), true);
+        }
+    };
+    until_idle(&mut run.cluster, &run.recorder, disturb).unwrap();
+    run.cluster.heal();
+    run.wait_until_connected();
+    // The restarts may have lost hints.
+    let plan = Plan { faults: Faults { crashes: true, ..Faults::default() }, ..Plan::clone(&run.plan) };
+    audit(&run.cluster, &plan, &run.recorder);
+    let report = run.check().unwrap_or_else(|violation| panic!("{}", violation.0));
+    assert!(report.past_refused > 0 && report.past_answered > 0, "{report:?}");
 }
