@@ -124,6 +124,25 @@ impl Retention {
         !self.off.contains(&setting) && !has_returned
     }
 
+    /// Returns the grace for a new member whose settings lack this shard's windows. One that is still set gets a day.
+    pub(crate) fn grace_for_receiver(&self) -> Grace {
+        Grace::new(&self.kept(), &self.grace.left_ms.map(|left| if left == 0 { millis(HISTORY_GRACE) } else { left }))
+    }
+
+    /// Takes over the windows of a sender that are longer than its own, and returns them.
+    pub(crate) fn adopt(&mut self, offered: &Grace, settings: &Windows) -> KeyTimes {
+        let longer = offered.windows.combined(&self.kept(), |theirs, own| if theirs > own { theirs } else { 0 });
+        // An `off` is no slip, unless the sender's keys have fallen under it too, so that their day is running.
+        let is_off =
+            |key: &[u8]| offered.left_ms(key) == millis(HISTORY_GRACE) && settings.off_setting_of(key).is_some();
+        let starts = longer.starts().chain(offered.left_ms.starts()).chain(settings.starts());
+        let windows = KeyTimes::sampled(starts, |key| if is_off(key) { 0 } else { longer.of_key(key) });
+        let adopted = Grace::new(&windows, &offered.left_ms);
+        self.grace.windows = self.grace.windows.combined(&adopted.windows, u64::max);
+        self.grace.left_ms = self.grace.left_ms.combined(&adopted.left_ms, u64::max);
+        adopted.windows
+    }
+
     /// Counts running time. Returns the ranges of keys whose grace has ended.
     pub(crate) fn pass(&mut self, elapsed_ms: u64) -> Vec<Range<Vec<u8>>> {
         let left_ms = &self.grace.left_ms;

@@ -175,6 +175,7 @@ impl Streaming {
     async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
         let mut progress = self.progress.borrow().get(&shard).cloned().filter(|saved| !saved.is_done)?;
         self.wait_for_open_promises(shard_index).await?;
+        self.send_grace(shard_index).await?;
         let mut range = ScanRange {
             after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
             with_tombstones: true,
@@ -249,11 +250,27 @@ impl Streaming {
     }
 
     async fn send_displaced(&self, transfer: &SliceTransfer, name: &str, page: &DisplacedPage) -> Result<(), String> {
+        self.send_history(transfer, name, HistoryMessage::Keep(Box::new(page.clone()))).await
+    }
+
+    /// Names the shard's windows, so that a new member keeps the past even if its settings lack them.
+    async fn send_grace(&self, shard_index: usize) -> Option<()> {
+        let grace = self.retry(async || self.store(shard_index).await).await?.history.grace_for_receiver();
+        if !grace.is_empty() {
+            let message = HistoryMessage::Grace(Box::new(grace));
+            for (transfer, name) in &self.transfers {
+                self.retry(async || self.send_history(transfer, name, message.clone()).await).await?;
+            }
+        }
+        Some(())
+    }
+
+    async fn send_history(&self, transfer: &SliceTransfer, name: &str, message: HistoryMessage) -> Result<(), String> {
         let node = transfer.to;
-        let message = Message::History(HistoryMessage::Keep(Box::new(page.clone())));
+        let message = Message::History(message);
         let response = self.calls.call(move |(_, parts)| parts.members.peers.ask(node, None, &message)).await;
         match response.await {
-            // An older member keeps no history.
+            // An older member keeps no history, and only a joining one takes a grace.
             PeerResponse::Refused(RefusalReason::Unsupported) => Ok(()),
             response => check_written(name, &response),
         }

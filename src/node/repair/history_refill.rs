@@ -49,7 +49,7 @@ pub(super) async fn run(task: RepairTask) {
 impl Refill {
     /// Returns the refill of the first shard that needs one.
     fn next(core: &mut RepairParts<'_>) -> Option<Refill> {
-        if !core.shards.shared.history_windows().is_on() || core.members.placement.next.is_some() {
+        if !core.shards.shared.has_history() || core.members.placement.next.is_some() {
             return None;
         }
         let (at, store) =

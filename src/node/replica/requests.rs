@@ -190,7 +190,12 @@ impl LinkContext<'_> {
                 Ok(())
             }
             HistoryMessage::Keep(page) => Ok(self.shards.keep_displaced(page, reply_to)?),
-            HistoryMessage::Page(_) | HistoryMessage::NotCovered { .. } => Err(RefusalReason::Unsupported),
+            HistoryMessage::Grace(grace) if self.members.peers.member_table.is_joining() => {
+                Ok(self.shards.adopt_grace(grace, reply_to)?)
+            }
+            HistoryMessage::Grace(_) | HistoryMessage::Page(_) | HistoryMessage::NotCovered { .. } => {
+                Err(RefusalReason::Unsupported)
+            }
         }
     }
 

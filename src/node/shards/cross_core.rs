@@ -93,6 +93,7 @@ impl Shards {
             }
             LocalRequest::Scan { shard, range, rows_max } => self.scan(shard, range, rows_max, reply_to),
             LocalRequest::Displaced(request) => self.read_displaced(request, reply_to),
+            LocalRequest::AdoptGrace(grace) => self.adopt_grace_here(&grace, reply_to),
             LocalRequest::KeepDisplaced(page) => self.keep_displaced_here(page, reply_to),
             LocalRequest::AdvanceClock(past) => self.advance_clock(past, reply_to),
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),

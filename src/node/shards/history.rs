@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::Shards;
+use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER};
 use crate::base::limits::DISPLACED_PAGE_BYTES;
 use crate::base::version::Version;
@@ -35,6 +36,7 @@ impl Shards {
     }
 
     pub(super) fn keep_displaced_here(&self, page: Box<DisplacedPage>, reply_to: ReplyTo) {
+        self.open().for_each(|(_, store)| store.history.on_page_received());
         if !self.shared.has_history() {
             return self.reply_soon(reply_to, Reply::Applied(Ok(())));
         }
@@ -49,6 +51,24 @@ impl Shards {
             Ok(())
         };
         self.reply_later(reply_to, async { Reply::Applied(keep.await) });
+    }
+
+    /// Has all shards of a joining node store the windows of a sender. The outcome is delivered later as a reply.
+    pub(crate) fn adopt_grace(&mut self, grace: &Grace, reply_to: ReplyTo) -> Result<(), Failure> {
+        self.ask_all_cores(reply_to, Reply::Applied(Ok(())), || LocalRequest::AdoptGrace(Box::new(grace.clone())))
+    }
+
+    pub(super) fn adopt_grace_here(&self, grace: &Grace, reply_to: ReplyTo) {
+        let stores: Vec<_> = self.open().map(|(_, store)| Rc::clone(store)).collect();
+        stores.iter().for_each(|store| store.history.adopt_grace(store, grace));
+        self.reply_later(reply_to, async move {
+            for store in stores {
+                if store.history.save(&store).await.is_err() {
+                    return Reply::Applied(Err(Failure::Busy));
+                }
+            }
+            Reply::Applied(Ok(()))
+        });
     }
 
     /// Advances the clocks of all cores past a version. The reply bounds all versions that they have assigned.

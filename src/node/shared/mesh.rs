@@ -22,6 +22,7 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
+use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest};
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
@@ -132,6 +133,8 @@ pub(crate) enum LocalRequest {
     Displaced(Box<DisplacedRequest>),
     /// Store the displaced rows that belong to the core's shards.
     KeepDisplaced(Box<DisplacedPage>),
+    /// Stores the windows of a member that is about to send its past.
+    AdoptGrace(Box<Grace>),
     /// Advance the core's clock past this version, and return a version that none of its earlier ones exceeds.
     AdvanceClock(Version),
     /// Read a shard's change feed.

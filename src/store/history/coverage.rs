@@ -100,6 +100,10 @@ impl Coverage {
         self.unreceived == Missing::Everything
     }
 
+    pub(super) fn is_past_streamed(&self) -> bool {
+        self.unreceived == Missing::Nothing
+    }
+
     pub(super) fn on_created(&mut self, now_ms: u64) {
         self.unreceived = Missing::before(now_ms);
     }
@@ -107,6 +111,11 @@ impl Coverage {
     /// Records that other replicas send the rows from before the shard's creation.
     pub(crate) fn on_past_streamed(&mut self) {
         self.unreceived = Missing::Nothing;
+    }
+
+    /// Records that other replicas are about to send the whole past of the keys that have one of these windows.
+    pub(super) fn on_windows_adopted(&mut self, windows: &KeyTimes) {
+        self.since = self.since.combined(windows, |since, window| if window == 0 { since } else { 0 });
     }
 
     pub(crate) fn on_current_rows_lost(&mut self) {

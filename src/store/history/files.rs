@@ -64,6 +64,7 @@ impl History {
             windows_file: RefCell::default(),
             failed_writes: Cell::new(0),
             is_active: Cell::new(false),
+            awaits_first_sender: Cell::new(false),
             has_dir: Cell::new(manifest.is_beside(DIR)),
             is_index_outdated: Cell::new(false),
             index_lock: Semaphore::new(1),
@@ -118,6 +119,7 @@ impl History {
     pub(in crate::store) async fn open(&self, store: &Store) -> Result<(), FileError> {
         if store.state.borrow().max_version().hlc == 0 {
             self.update_coverage(|coverage| *coverage = Coverage::new(true));
+            self.awaits_first_sender.set(true);
         }
         if !self.has_dir.get() {
             return Ok(());
@@ -171,6 +173,9 @@ impl History {
 
     async fn open_runs(&self, store: &Store, index: Index) -> Result<(), FileError> {
         self.coverage.replace(Coverage::of_index(&index));
+        if self.coverage().is_past_streamed() {
+            self.awaits_first_sender.set(false);
+        }
         for (times, metas) in index.runs {
             let mut tables = Vec::new();
             for meta in metas {

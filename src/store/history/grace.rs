@@ -1,10 +1,12 @@
 //! Applies the settings to a shard's history, counts the grace of former windows, and says what its end will erase.
 
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::History;
 use super::read::{Part, subject_of};
+use crate::base::history::retention::Grace;
 use crate::base::history::windows::Windows;
 use crate::base::limits::HISTORY_GRACE;
 use crate::base::quote::quoted;
@@ -42,6 +44,34 @@ impl History {
             self.is_index_outdated.set(true);
         }
         self.apply_retention(store);
+    }
+
+    /// Returns what a receiver of this shard's rows must know to keep their past.
+    pub(crate) fn grace_for_receiver(&self) -> Grace {
+        self.retention.borrow().grace_for_receiver()
+    }
+
+    /// Gives a joining shard a grace for the windows of its first sender that its settings lack. After that it is too
+    /// late, because the shard would have dropped rows that nobody sends again.
+    pub(crate) fn adopt_grace(&self, store: &Rc<Store>, offered: &Grace) {
+        if !self.awaits_first_sender.take() {
+            return;
+        }
+        let adopted = Windows::of_keys(&self.retention.borrow_mut().adopt(offered, &self.shared.history_windows()));
+        if adopted.is_on() {
+            self.apply_retention(store);
+            self.update_coverage(|coverage| {
+                coverage.on_past_streamed();
+                coverage.on_windows_adopted(&adopted.ms);
+            });
+            self.is_index_outdated.set(true);
+            self.start_maintenance(store);
+        }
+    }
+
+    /// Records that a page of the past has arrived, whether or not the shard keeps it.
+    pub(crate) fn on_page_received(&self) {
+        self.awaits_first_sender.set(false);
     }
 
     /// Keeps rows under the windows of the retention from now on, and gives up the others.

@@ -56,9 +56,14 @@ async fn maintain(rt: Rt, store: Weak<Store>) {
 }
 
 impl History {
-    /// Applies the core's windows, and starts the task if it has work.
+    /// Applies the core's windows.
     pub(in crate::store) fn apply_windows(&self, store: &Rc<Store>) {
         self.apply_settings(store);
+        self.start_maintenance(store);
+    }
+
+    /// Starts the task, if it has work and is not running.
+    pub(super) fn start_maintenance(&self, store: &Rc<Store>) {
         if (self.windows().is_on() || self.has_dir.get()) && !self.is_active() {
             self.set_active(true);
             self.rt.spawn(maintain(self.rt.clone(), Rc::downgrade(store)));

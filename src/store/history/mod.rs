@@ -75,6 +75,8 @@ pub(crate) struct History {
     failed_writes: Cell<u32>,
     /// True while the maintenance task runs. `INDEX` is then written before each edit of the manifest.
     is_active: Cell<bool>,
+    /// True if the shard was opened empty, and no replica has sent it anything of its past yet.
+    awaits_first_sender: Cell<bool>,
     has_dir: Cell<bool>,
     is_index_outdated: Cell<bool>,
     /// Held while `INDEX` is written, and until the edit that follows it has been committed.
@@ -108,7 +110,7 @@ impl History {
     }
 
     /// Returns the windows under which rows are kept, unless no key has one.
-    pub(crate) fn windows_if_on(&self) -> Option<Rc<Windows>> {
+    pub(super) fn windows_if_on(&self) -> Option<Rc<Windows>> {
         Some(self.windows()).filter(|windows| windows.is_on())
     }
 

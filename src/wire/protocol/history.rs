@@ -3,6 +3,7 @@
 //! ```text
 //! 0a Request  shard u16, slices 512, position        8b Page       page
 //! 0b Keep     page; the reply is Written             8c NotCovered since_ms u64
+//! 0c Grace    grace (`base::history::retention`); the reply is Written
 //!
 //! page     = rows, until_ms varint for each row, (00 position | 01 key times)
 //! position = varint length, bytes
@@ -10,6 +11,7 @@
 
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::history::key_times::KeyTimes;
+use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest, PageEnd};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::slices::Slices;
@@ -21,6 +23,8 @@ pub(crate) enum HistoryMessage {
     Request(Box<DisplacedRequest>),
     /// Has the responder store a page durably.
     Keep(Box<DisplacedPage>),
+    /// Names the windows of the past that is about to be sent. Only a joining member supports it.
+    Grace(Box<Grace>),
     Page(Box<DisplacedPage>),
     /// The reply to a scan of a time before `since_ms`.
     NotCovered {
@@ -30,6 +34,7 @@ pub(crate) enum HistoryMessage {
 
 const REQUEST: u8 = 0x0a;
 const KEEP: u8 = 0x0b;
+const GRACE: u8 = 0x0c;
 const PAGE: u8 = 0x8b;
 const NOT_COVERED: u8 = 0x8c;
 const LAST: u8 = 1;
@@ -39,6 +44,7 @@ impl HistoryMessage {
         match self {
             HistoryMessage::Request(_) => REQUEST,
             HistoryMessage::Keep(_) => KEEP,
+            HistoryMessage::Grace(_) => GRACE,
             HistoryMessage::Page(_) => PAGE,
             HistoryMessage::NotCovered { .. } => NOT_COVERED,
         }
@@ -52,6 +58,7 @@ impl HistoryMessage {
                 put_prefixed(out, &request.after);
             }
             HistoryMessage::Keep(page) | HistoryMessage::Page(page) => put_page(out, page),
+            HistoryMessage::Grace(grace) => grace.put(out),
             HistoryMessage::NotCovered { since_ms } => out.extend(since_ms.to_le_bytes()),
         }
     }
@@ -64,6 +71,7 @@ impl HistoryMessage {
                 after: read_bytes(cursor, STORED_KEY_BYTES_MAX)?.to_vec(),
             })),
             KEEP => HistoryMessage::Keep(read_page(cursor)?),
+            GRACE => HistoryMessage::Grace(Box::new(Grace::read(cursor)?)),
             PAGE => HistoryMessage::Page(read_page(cursor)?),
             _ => HistoryMessage::NotCovered { since_ms: cursor.u64()? },
         })

@@ -9,7 +9,7 @@
 //! 05 Proof  mac 32                            85 Digest   version, sum u32
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
-//! 0a, 0b                                      8b, 8c: see `history`
+//! 0a to 0c                                    8b, 8c: see `history`
 //! 10 to 14, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -388,7 +388,7 @@ impl<'a> Message<'a> {
                 }
                 .ending_at(cursor)
             }
-            0x0a | 0x0b | 0x8b | 0x8c => Message::History(HistoryMessage::read(kind, cursor)?).ending_at(cursor),
+            0x0a..=0x0c | 0x8b | 0x8c => Message::History(HistoryMessage::read(kind, cursor)?).ending_at(cursor),
             0x18..=0x1f | 0x98..=0x9f => match WatchMessage::read(kind, cursor)? {
                 Some(watch) => Message::Watch(watch).ending_at(cursor),
                 None => Ok(Message::Unknown(kind)),

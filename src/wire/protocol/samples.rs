@@ -221,6 +221,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         }))),
         Message::History(HistoryMessage::Keep(displaced_page(PageEnd::Resume(vec![1])))),
         Message::History(HistoryMessage::Page(displaced_page(PageEnd::Since(KeyTimes::uniform(5))))),
+        Message::History(HistoryMessage::Grace(Box::default())),
         Message::History(HistoryMessage::NotCovered { since_ms: 5 }),
         Message::TimelineRequest { shard: 258 },
         Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }])),

@@ -488,6 +488,24 @@ def three_history(place):
     return "three members with HISTORY=3650d, compacted, and stopped by SIGTERM", lines
 
 
+def one_grace(place):
+    rules = os.path.join(place, "rules")
+    with open(rules, "w") as file:
+        file.write("prefix=cache/ history=off\n")
+    node = Node(f"{place}/1", {"HISTORY": "3650d", "KVSTORE_SHARDS": "1", "PREFIX_RULES_FILE": rules})
+    wanted = fill([node.port], random.Random(22), "one", 100)
+    Client(node.port).write(b"slip", b"before")
+    node.end(signal.SIGTERM)
+    os.remove(rules)
+    node = Node(f"{place}/1", {})
+    for value in [b"during", b"latest"]:
+        Client(node.port).write(b"slip", value)
+    until("the grace has begun", lambda: node.metric("history_grace_seconds") > 0)
+    lines = found(node.port, certain(wanted | {b"slip": b"latest"}))
+    node.end(signal.SIGTERM)
+    return "one node that had HISTORY=3650d, restarted without it, and stopped by SIGTERM", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
@@ -495,7 +513,7 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in [*ones, *threes, three_history]:
+    for make in [*ones, *threes, three_history, one_grace]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

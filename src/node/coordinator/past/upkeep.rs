@@ -41,13 +41,11 @@ impl Upkeep {
 
 impl Facts {
     fn of(members: &Membership) -> Facts {
-        let table = &members.peers.member_table;
-        let has_joined_now = || table.own_member().is_some_and(|own| own.since == table.epoch.number);
         Facts {
             has_older_member: members.peers.any_predates(PROTOCOL_VERSION_HISTORY),
             is_clock_doubtful: !members.peers.clocks.is_confirmed(),
             is_bootstrapping: members.bootstrap.incomplete_slices().is_some(),
-            is_joining: table.epoch.next.is_some() && has_joined_now(),
+            is_joining: members.peers.member_table.is_joining(),
         }
     }
 

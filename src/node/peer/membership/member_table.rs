@@ -109,6 +109,11 @@ impl MemberTable {
         self.epoch.member(self.name(self.me)).filter(|_| self.role == Role::Member)
     }
 
+    /// True if the running change adds this node, so that streaming brings it all its rows.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.epoch.next.is_some() && self.own_member().is_some_and(|own| own.since == self.epoch.number)
+    }
+
     /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
         let me = self.name(self.me);

@@ -128,3 +128,26 @@ fn a_repaired_gap_gets_the_history_of_the_other_replicas() {
         cluster.expect(node, &format!("GET {SCAN}"), "", "5");
     });
 }
+
+#[test]
+#[ignore = "long run"]
+fn history_moves_to_members_whose_window_is_missing() {
+    for slipping in [A..=C, C..=C] {
+        let mut written = Written::new(2, 1);
+        let latest = written.cluster.keep_history(HOUR);
+        let cluster = &written.cluster;
+        latest.set(PrefixRules::new(&[].into()));
+        cluster.wipe(C, 200);
+        cluster.world.run_for(Duration::from_secs(1));
+        slipping.for_each(|node| cluster.boot(node));
+        (A..=B).for_each(|node| cluster.wait_for_health(node, HEALTHY));
+        cluster.apply_change(A, r#"{"replace":{"b:1":"c:1"}}"#);
+        cluster.apply_change(C, r#"{"remove":["a:1"]}"#);
+        cluster.boot(C);
+        cluster.world.run_for(Duration::from_secs(5));
+        assert!(cluster.metric(C, "history_grace_seconds") > 0);
+        latest.set(rules(HOUR));
+        cluster.world.run_for(Duration::from_secs(2));
+        assert!(written.has_past(C));
+    }
+}
