@@ -176,6 +176,11 @@ pub fn list(dir: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
+/// Whether the path leads to something other than a directory.
+pub(crate) fn is_file_or_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| !metadata.is_dir())
+}
+
 /// True if `path`, which need not exist yet, is `dir` or is inside it.
 #[must_use]
 pub fn is_within(path: &Path, dir: &Path) -> bool {

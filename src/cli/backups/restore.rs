@@ -38,6 +38,8 @@ const HARMLESS: [&str; 3] = [LOST_AND_FOUND, "LOCK", "node.log"];
 /// The parsed arguments of `kvstore restore`.
 struct RestoreOptions {
     dir: PathBuf,
+    /// True if `dir` names an archive instead of a directory.
+    is_stream: bool,
     data_dir: PathBuf,
     member: Option<String>,
     quiet: bool,
@@ -72,8 +74,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let options = parse(argv)?;
     let data_dir = &options.data_dir;
     linux::prepare_process();
-    let (source, _target, list) =
-        if options.is_stream() { from_stream::prepare(&options)? } else { prepare(&options)? };
+    let (source, _target, list) = if options.is_stream { from_stream::prepare(&options)? } else { prepare(&options)? };
     let Source { dir, label, entry, missing_member } = source;
     let replication = label.replication.or(entry.as_ref().and_then(|entry| entry.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
@@ -125,10 +126,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
         usage: vec![("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
         about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
         operand_help: &[
-            (
-                "DIR",
-                "the output of kvstore backup -to, or the backup of one node; it is not changed; - is standard input",
-            ),
+            ("DIR", "the directory or file from kvstore backup -to, or the backup of one node; - is standard input"),
             ("DATA_DIR", "a new or empty directory"),
         ],
         flags: vec![
@@ -153,6 +151,7 @@ fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
     }
     Ok(RestoreOptions {
         dir: dir.into(),
+        is_stream: stream::is_stream(Path::new(dir)),
         data_dir: data_dir.into(),
         member: member.map(str::to_owned),
         quiet: line.is_on("q")?,
@@ -160,10 +159,6 @@ fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
 }
 
 impl RestoreOptions {
-    fn is_stream(&self) -> bool {
-        self.dir.as_os_str() == stream::ARGUMENT
-    }
-
     /// Returns the requested member, if the set has left it out.
     fn missing_member(&self, set: &BackupSet) -> Option<String> {
         set.missing.iter().find(|name| self.member.is_some() && self.accepts(Some(name))).cloned()
@@ -460,7 +455,7 @@ fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> i
     let mut progress = Progress::start(options.quiet);
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
     // The files of a stream are already in DATA_DIR, which need not have room for them twice.
-    let transfer = if options.is_stream() { tree::move_file } else { tree::copy };
+    let transfer = if options.is_stream { tree::move_file } else { tree::copy };
     for (path, bytes) in &label.files {
         if transfer(&source.join(path), &dir.join(path))? != *bytes {
             return Err(io::Error::other(format!("{path} has changed in the backup")));

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 
 use super::label::is_plain_path;
-use crate::node::shared::tar::{BLOCK_BYTES, padding};
+use crate::node::shared::tar::{self, BLOCK_BYTES, padding};
 
 /// The number of zero blocks that end an archive.
 const END_BLOCKS: usize = 2;
@@ -26,6 +26,8 @@ pub(super) struct TarReader {
     content_left: Option<u64>,
     padding_left: usize,
     zero_blocks: usize,
+    /// True once the archive has had a valid header that kvstore would not have written.
+    pub(super) is_foreign: bool,
 }
 
 fn take<'a>(input: &mut &'a [u8], bytes_max: u64) -> &'a [u8] {
@@ -60,7 +62,11 @@ impl TarReader {
             }
             let header = std::mem::take(&mut self.header);
             if !is_zero(&header) {
-                let (path, bytes) = parse_header(&header)?;
+                let Header { path, bytes, mtime_s, is_file } = parse_header(&header)?;
+                self.is_foreign |= header != tar::header(&path, bytes, mtime_s);
+                if !is_file || !is_plain_path(&path) {
+                    return Err(invalid(&format!("the archive has the entry {path:?}, which no backup has")));
+                }
                 self.content_left = Some(bytes);
                 self.padding_left = padding(bytes % BLOCK_BYTES as u64).len();
                 return Ok(Some(Piece::Begin { path, bytes }));
@@ -76,15 +82,20 @@ impl TarReader {
     }
 }
 
-/// Parses the tar header of a regular file, and returns its path and length.
-fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
+struct Header {
+    path: String,
+    bytes: u64,
+    mtime_s: u64,
+    is_file: bool,
+}
+
+fn parse_header(header: &[u8]) -> io::Result<Header> {
     let text = |field: &[u8]| {
         let end = field.iter().position(|byte| *byte == 0);
         String::from_utf8_lossy(&field[..end.unwrap_or(field.len())]).into_owned()
     };
     let octal = |field: &[u8]| u64::from_str_radix(text(field).trim(), 8).ok();
     let checksum = 148..156;
-    let kind = header[156];
     let counted = |(at, byte): (usize, &u8)| u64::from(if checksum.contains(&at) { b' ' } else { *byte });
     let sum: u64 = header.iter().enumerate().map(counted).sum();
     let bytes = match header[124..136] {
@@ -97,10 +108,7 @@ fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
     let name = text(&header[..100]);
     let folder = text(&header[345..500]);
     let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
-    if kind != b'0' || !is_plain_path(&path) {
-        return Err(invalid(&format!("the archive has the entry {path:?}, which no backup has")));
-    }
-    Ok((path, bytes))
+    Ok(Header { path, bytes, mtime_s: octal(&header[136..148]).unwrap_or(0), is_file: header[156] == b'0' })
 }
 
 pub(super) fn invalid(why: &str) -> io::Error {

@@ -14,7 +14,7 @@ use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
 use crate::cli::args::flag::{Syntax, switch};
 use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::stream;
-use crate::cli::backups::stream::read::{StreamReader, is_damage, standard_input};
+use crate::cli::backups::stream::read::{StreamError, StreamReader, advise_unpacking, open};
 use crate::cli::client::ndjson::escape_separators;
 use crate::cli::config::paths::check_input_path;
 use crate::cli::server::identity;
@@ -31,10 +31,10 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     }
     let (dir, json) = parse(argv)?;
     linux::prepare_process();
-    if dir == stream::ARGUMENT {
-        return check_stream(json, out);
-    }
     let root = Path::new(&dir);
+    if stream::is_stream(root) {
+        return check_stream(root, json, out);
+    }
     check_input_path(root)?;
     let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
     let set = BackupSet::read(root).map_err(with_failure_exit)?;
@@ -61,17 +61,21 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     })
 }
 
-/// Verifies the checksums of the backup on standard input.
-fn check_stream(json: bool, out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    let verified = match StreamReader::begin(standard_input()?).and_then(|(stream, _)| stream.verify()) {
-        Err(error) if !is_damage(&error) => return Err(backups::io_failure(Path::new("standard input"))(error)),
-        verified => verified.map_err(|error| backups::lost_file(stream::ARGUMENT, error.to_string())),
+/// Verifies the checksums of the backup in a file or on standard input.
+fn check_stream(path: &Path, json: bool, out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    let name = stream::name(path);
+    let verified = match StreamReader::begin(open(path)?).and_then(|(stream, _)| stream.verify()) {
+        Ok(files) => Ok(files),
+        Err(StreamError::Damaged(why)) => Err(backups::lost_file(&path.to_string_lossy(), why)),
+        Err(StreamError::Packed(what)) => return Err(advise_unpacking(path, what)),
+        Err(StreamError::Io(error)) => return Err(backups::io_failure(Path::new(&name))(error)),
     };
+    let name = escape(&name);
     let text = match &verified {
         Ok(files) if json => json!({"damages": [], "whole": true, "files": files}).to_string(),
-        Ok(files) => format!("the stream is whole: {files} files match their checksums"),
+        Ok(files) => format!("{name} is whole: {files} files match their checksums"),
         Err(damage) if json => format!("{{\"damages\":[{}],\"whole\":false}}", damage_report::as_json(damage)),
-        Err(damage) => format!("the stream is damaged: {}", escape(&damage.why)),
+        Err(damage) => format!("{name} is damaged: {}", escape(&damage.why)),
     };
     print_to(out, &format!("{text}\n"));
     Ok(if verified.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -81,7 +85,8 @@ fn check_stream(json: bool, out: &mut dyn Write) -> Result<ExitCode, StartError>
 pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
         usage: vec![("kvstore check [-json] DIR", "")],
-        about: "Reads every file in DIR, and reports any damage. With -, verifies the checksums of a backup on standard input.",
+        about: "Reads every file in DIR, and reports any damage. For a backup in one file, or - for standard input, it \
+                verifies the checksums.",
         operand_help: &[("DIR", "a backup, or the data directory of a stopped node; nothing in it is changed")],
         flags: vec![switch("json", "print the report as JSON")],
         notes: vec!["Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable"],

@@ -51,6 +51,10 @@ pub(in crate::cli) struct Contents {
 impl OfflineDir {
     /// Checks that no node is running on `dir`, and reads its metadata files.
     pub(in crate::cli) fn open(dir: &Path) -> Result<OfflineDir, StartError> {
+        if blocking_fs::is_file_or_pipe(dir) {
+            let error = format!("{} is a file, not a directory", dir.display());
+            return Err(with_failure_exit(StartError::new(error, "if it is a backup, unpack it with tar -xf")));
+        }
         let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
         let NodeFiles { identity, problems } = identity::inspect(dir).map_err(with_failure_exit)?;
         let has_shards = blocking_fs::list(&dir.join("shards")).is_ok_and(|names| !names.is_empty());

@@ -48,6 +48,38 @@ fn assert_restored(dir: &Path, data_dir: &str, value: &str) {
 }
 
 #[test]
+fn a_file_is_restored_and_another_archive_is_not_called_damaged() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let node = Node::start(dir, &[], &["-cores", "1"]);
+    node.run("put k v").exits(0);
+    let run = |script: &str, code| expect(dir, node.port, script, code);
+    run("kvstore backup -to - >b.tar && mkdir set && tar -xf b.tar -C set && kvstore backup own", 0);
+    node.run("check b.tar").exits(0).says("b.tar is whole");
+    run("kvstore check <(cat b.tar)", 0);
+    fs::write(dir.join("own"), send(&node, "GET /backup?name=own", "").body).expect("scratch is writable");
+    for repack in [
+        "tar -c .",
+        "tar -c *",
+        "tar -c BACKUPSET $(find */ -type f | sort -r) SHA256SUMS",
+        "gzip <../b.tar",
+        "cat ../own",
+    ] {
+        run(&format!("cd set && {repack} >../other"), 0);
+        for line in ["check - <other", "restore other new"] {
+            assert!(run(&format!("kvstore {line}"), 3).contains("unpack it"), "{repack}: {line}");
+        }
+    }
+    for line in ["export -dir b.tar", "salvage b.tar new", "reshard -shards 2 b.tar new"] {
+        node.run(line).exits(3).says("unpack it");
+    }
+    assert!(!dir.join("new").exists());
+    node.run("restore b.tar new").exits(0);
+    drop(node);
+    assert_restored(dir, "new", "v");
+}
+
+#[test]
 fn a_stream_is_unpacked_checked_and_restored_only_if_it_is_whole() {
     let scratch = scratch();
     let dir = scratch.path();
@@ -68,6 +100,8 @@ fn a_stream_is_unpacked_checked_and_restored_only_if_it_is_whole() {
     for (input, why) in [("cut", "cut off"), ("changed", "does not match its checksum"), ("/dev/null", "empty")] {
         assert!(run(&format!("kvstore check - <{input}"), 1).contains(why));
         assert!(run(&format!("kvstore restore - new <{input}"), 1).contains(why));
+        node.run(&format!("check {input}")).exits(1).says(why);
+        node.run(&format!("restore {input} new")).exits(1).says(why);
     }
     // This stream has the right checksums of a damaged file.
     let repack = "cd set && tar -xf ../changed && files=$(cut -c 67- SHA256SUMS) && sha256sum $files >SHA256SUMS &&

@@ -1,26 +1,68 @@
 //! Reads a stream, and verifies its checksums.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal};
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
 use std::path::Path;
 
-use super::{CHECKSUMS, Checksums};
+use super::{ARGUMENT, CHECKSUMS, Checksums, name};
 use crate::base::limits::{BACKUP_CHECKSUM_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_SET_BYTES_MAX};
 use crate::cli::StartError;
+use crate::cli::backups::io_failure;
 use crate::cli::backups::set::{self, BackupSet};
-use crate::cli::backups::tar_reader::{Piece, TarReader, invalid};
+use crate::cli::backups::tar_reader::{Piece, TarReader};
 use crate::cli::backups::unpack::Unpacker;
+use crate::cli::offline::offline_dir::with_failure_exit;
+use crate::rt::tree;
 
-/// Returns standard input, unless it is a terminal.
-pub(in crate::cli) fn standard_input() -> Result<impl BufRead, StartError> {
-    if io::stdin().is_terminal() {
+/// The first bytes of gzip, zstd, xz, bzip2, lz4, zip, age, and of encrypted text.
+const WRAPPERS: [&[u8]; 8] = [
+    b"\x1f\x8b",
+    b"\x28\xb5\x2f\xfd",
+    b"\xfd7zXZ",
+    b"BZh",
+    b"\x04\x22\x4d\x18",
+    b"PK\x03\x04",
+    b"age-encryption",
+    b"-----BEGIN",
+];
+
+/// Opens a file, or standard input for `-`.
+pub(in crate::cli) fn open(path: &Path) -> Result<impl BufRead + use<>, StartError> {
+    let input: Box<dyn Read> = if path.as_os_str() != ARGUMENT {
+        Box::new(tree::open(path).map_err(io_failure(path))?)
+    } else if io::stdin().is_terminal() {
         return Err(StartError::usage("standard input is a terminal", "pipe a backup into it; ./- names a directory"));
-    }
-    Ok(BufReader::with_capacity(BACKUP_PIECE_BYTES as usize, io::stdin()))
+    } else {
+        Box::new(io::stdin())
+    };
+    Ok(BufReader::with_capacity(BACKUP_PIECE_BYTES as usize, input))
 }
 
-/// True if an error of a [`StreamReader`] is the fault of the stream.
-pub(in crate::cli) fn is_damage(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::AlreadyExists)
+/// Why a stream was not read to its end.
+#[derive(Debug)]
+pub(in crate::cli) enum StreamError {
+    Damaged(String),
+    /// The input may hold an intact backup, but another program must unpack it. The text says what it is.
+    Packed(&'static str),
+    Io(io::Error),
+}
+
+const REPACKED: StreamError = StreamError::Packed("a tar archive, but not as kvstore backup -to - writes it");
+
+impl From<io::Error> for StreamError {
+    fn from(error: io::Error) -> StreamError {
+        match error.kind() {
+            ErrorKind::InvalidData | ErrorKind::AlreadyExists => StreamError::Damaged(error.to_string()),
+            _ => StreamError::Io(error),
+        }
+    }
+}
+
+/// Returns the error for [`StreamError::Packed`].
+pub(in crate::cli) fn advise_unpacking(path: &Path, what: &str) -> StartError {
+    with_failure_exit(StartError::new(
+        format!("{} is {what}", name(path)),
+        "unpack it, as with tar -xf FILE -C DIR, and name that directory",
+    ))
 }
 
 pub(in crate::cli) struct StreamReader<R> {
@@ -31,26 +73,37 @@ pub(in crate::cli) struct StreamReader<R> {
 
 impl<R: BufRead> StreamReader<R> {
     /// Reads the list of members with which a stream begins.
-    pub(in crate::cli) fn begin(input: R) -> io::Result<(Self, BackupSet)> {
-        let mut stream = StreamReader { input, reader: TarReader::default(), checksums: Checksums::default() };
-        let is_set = match stream.next_header() {
-            Err(error) if !is_damage(&error) => return Err(error),
-            header => header.is_ok_and(|(path, bytes)| path == set::FILE && bytes <= BACKUP_SET_BYTES_MAX),
-        };
-        if !is_set {
-            return Err(invalid("it does not begin like a backup; it may be empty, compressed or encrypted"));
+    pub(in crate::cli) fn begin(mut input: R) -> Result<(Self, BackupSet), StreamError> {
+        let beginning = input.fill_buf()?;
+        if WRAPPERS.iter().any(|magic| beginning.starts_with(magic)) {
+            return Err(StreamError::Packed("compressed or encrypted"));
         }
-        let set = BackupSet::decode(&stream.whole_file()?).map_err(|why| invalid(&format!("{}: {why}", set::FILE)))?;
-        Ok((stream, set))
+        let mut stream = StreamReader { input, reader: TarReader::default(), checksums: Checksums::default() };
+        match stream.next_header() {
+            Ok((path, bytes)) if path == set::FILE && bytes <= BACKUP_SET_BYTES_MAX => {}
+            // The archive that a node sends has no folder for its member.
+            Ok((path, _)) if path.starts_with("shards/") || !path.contains('/') => return Err(REPACKED),
+            Ok(_) | Err(StreamError::Damaged(_)) => {
+                return Err(stream.unexpected("it does not begin like a backup; it may be empty or encrypted".into()));
+            }
+            Err(error) => return Err(error),
+        }
+        let set = BackupSet::decode(&stream.whole_file()?);
+        Ok((stream, set.map_err(|why| StreamError::Damaged(format!("{}: {why}", set::FILE)))?))
+    }
+
+    /// Returns the error for an entry that is out of place. That is no damage if another program has packed the files.
+    fn unexpected(&self, why: String) -> StreamError {
+        if self.reader.is_foreign { REPACKED } else { StreamError::Damaged(why) }
     }
 
     /// Verifies the rest of the stream, and returns the number of its files.
-    pub(in crate::cli) fn verify(self) -> io::Result<usize> {
+    pub(in crate::cli) fn verify(self) -> Result<usize, StreamError> {
         self.read_files(|_| Ok(()))
     }
 
     /// Verifies the rest of the stream, and writes the files whose paths `is_wanted` accepts to `dir`.
-    pub(in crate::cli) fn unpack(self, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
+    pub(in crate::cli) fn unpack(self, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<(), StreamError> {
         let mut unpacker = Unpacker::new(dir);
         let files = self.read_files(|piece| match piece {
             Piece::Begin { path, .. } if !is_wanted(path) => Ok(()),
@@ -59,14 +112,14 @@ impl<R: BufRead> StreamReader<R> {
         files.map(drop)
     }
 
-    fn read_files(mut self, mut visit: impl FnMut(&Piece<'_>) -> io::Result<()>) -> io::Result<usize> {
+    fn read_files(mut self, mut visit: impl FnMut(&Piece<'_>) -> io::Result<()>) -> Result<usize, StreamError> {
         loop {
             let (path, bytes) = self.next_header()?;
             if path == CHECKSUMS {
                 return self.finish(bytes);
             }
             if self.checksums.lines.len() > BACKUP_CHECKSUM_BYTES_MAX {
-                return Err(invalid("it has more files than a backup can"));
+                return Err(StreamError::Damaged("it has more files than a backup can".into()));
             }
             visit(&Piece::Begin { path, bytes })?;
             self.rest_of_file(&mut visit)?;
@@ -74,33 +127,38 @@ impl<R: BufRead> StreamReader<R> {
     }
 
     /// Compares the stored checksums, whose length is `bytes`, with the computed ones.
-    fn finish(mut self, bytes: u64) -> io::Result<usize> {
+    fn finish(mut self, bytes: u64) -> Result<usize, StreamError> {
         let computed = std::mem::take(&mut self.checksums.lines);
         if bytes != computed.len() as u64 {
-            return Err(invalid(&format!("it has other files than {CHECKSUMS} lists")));
+            return Err(self.unexpected(format!("it has other files than {CHECKSUMS} lists")));
         }
         let mut stored = &self.whole_file()?[..];
         for line in computed.split_inclusive('\n') {
             let path = line.split_whitespace().last().unwrap_or_default();
-            let rest = stored.strip_prefix(line.as_bytes());
-            stored = rest.ok_or_else(|| invalid(&format!("{path} does not match its checksum")))?;
+            let (stored_line, rest) = stored.split_at(line.len());
+            stored = rest;
+            if stored_line != line.as_bytes() {
+                let why = format!("{path} does not match its checksum");
+                let is_same_file = stored_line.ends_with(format!(" {path}\n").as_bytes());
+                return Err(if is_same_file { StreamError::Damaged(why) } else { self.unexpected(why) });
+            }
         }
         if self.next_piece(|_| ())?.is_some() {
-            return Err(invalid(&format!("it has a file after {CHECKSUMS}")));
+            return Err(self.unexpected(format!("it has a file after {CHECKSUMS}")));
         }
         Ok(computed.lines().count())
     }
 
     /// Returns the path and the length of the next file.
-    fn next_header(&mut self) -> io::Result<(String, u64)> {
+    fn next_header(&mut self) -> Result<(String, u64), StreamError> {
         let header = self.next_piece(|piece| match piece {
             Piece::Begin { path, bytes } => Some((path, bytes)),
             Piece::Content(_) | Piece::End => None,
         });
-        header?.flatten().ok_or_else(|| invalid(&format!("it ends without {CHECKSUMS}")))
+        header?.flatten().ok_or_else(|| StreamError::Damaged(format!("it ends without {CHECKSUMS}")))
     }
 
-    fn whole_file(&mut self) -> io::Result<Vec<u8>> {
+    fn whole_file(&mut self) -> Result<Vec<u8>, StreamError> {
         let mut whole = Vec::new();
         self.rest_of_file(|piece| {
             if let Piece::Content(content) = piece {
@@ -111,7 +169,7 @@ impl<R: BufRead> StreamReader<R> {
         Ok(whole)
     }
 
-    fn rest_of_file(&mut self, mut visit: impl FnMut(&Piece<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn rest_of_file(&mut self, mut visit: impl FnMut(&Piece<'_>) -> io::Result<()>) -> Result<(), StreamError> {
         while let Some(is_end) = self.next_piece(|piece| visit(&piece).map(|()| matches!(piece, Piece::End)))? {
             if is_end? {
                 break;
@@ -121,11 +179,15 @@ impl<R: BufRead> StreamReader<R> {
     }
 
     /// Passes the next piece to `visit`. Returns `None` at the end of a complete archive.
-    fn next_piece<T>(&mut self, visit: impl FnOnce(Piece<'_>) -> T) -> io::Result<Option<T>> {
+    fn next_piece<T>(&mut self, visit: impl FnOnce(Piece<'_>) -> T) -> Result<Option<T>, StreamError> {
         loop {
             let mut rest = self.input.fill_buf()?;
             let available = rest.len();
-            if let Some(piece) = self.reader.next(&mut rest)? {
+            let piece = match self.reader.next(&mut rest) {
+                Ok(piece) => piece,
+                Err(error) => return Err(self.unexpected(error.to_string())),
+            };
+            if let Some(piece) = piece {
                 self.checksums.add(&piece);
                 let visited = visit(piece);
                 let used = available - rest.len();
@@ -133,7 +195,8 @@ impl<R: BufRead> StreamReader<R> {
                 return Ok(Some(visited));
             }
             if available == 0 {
-                return self.reader.end().map(|()| None);
+                self.reader.end()?;
+                return Ok(None);
             }
             self.input.consume(available);
         }

@@ -4,7 +4,7 @@ use std::io::{self, BufReader};
 
 use serde_json::json;
 
-use super::read::{StreamReader, is_damage};
+use super::read::{StreamError, StreamReader};
 use super::write::StreamWriter;
 use crate::base::checksummed;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
@@ -35,7 +35,7 @@ fn stream(archive: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-fn verify(stream: &[u8]) -> io::Result<usize> {
+fn verify(stream: &[u8]) -> Result<usize, StreamError> {
     StreamReader::begin(BufReader::with_capacity(700, stream))?.0.verify()
 }
 
@@ -43,7 +43,7 @@ fn verify(stream: &[u8]) -> io::Result<usize> {
 fn a_stream_that_is_cut_changed_or_continued_is_damaged() {
     let whole = stream(&archive("b", b"rows")).unwrap();
     assert_eq!(verify(&whole).unwrap(), 5);
-    let is_damaged = |stream: &[u8]| verify(stream).is_err_and(|error| is_damage(&error));
+    let is_damaged = |stream: &[u8]| matches!(verify(stream), Err(StreamError::Damaged(_)));
     for at in (0..whole.len()).step_by(16) {
         assert!(is_damaged(&whole[..at]), "cut at {at}");
         let mut changed = whole.clone();
@@ -61,6 +61,6 @@ fn a_stream_that_is_cut_changed_or_continued_is_damaged() {
 fn a_wrong_or_incomplete_archive_of_a_member_fails_the_stream() {
     let good = archive("b", b"rows");
     for bad in [&archive("other", b"rows"), &archive("b", b"row"), &good[1024..], &good[..good.len() - 1], &tar::END] {
-        assert!(is_damage(&stream(bad).unwrap_err()));
+        assert_eq!(stream(bad).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }
