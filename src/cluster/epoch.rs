@@ -158,7 +158,7 @@ impl Epoch {
         let configs = topology.members().iter().zip(0..=u8::MAX).map(|(member, number)| MemberConfig {
             name: member.name.clone(),
             zone: member.zone.clone(),
-            place: member.name.clone(),
+            place: topology.token_names()[usize::from(number)].clone(),
             number,
             node: node(&member.name).map(format_node_id).unwrap_or_default(),
             since: 0,

@@ -150,6 +150,11 @@ impl Topology {
         &self.members
     }
 
+    /// Returns the names from which the tokens are computed, in the order of the members.
+    pub(crate) fn token_names(&self) -> &[String] {
+        &self.token_names
+    }
+
     /// Returns the id of the member with this name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<NodeId> {

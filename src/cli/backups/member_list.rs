@@ -88,11 +88,9 @@ impl MemberList {
         zoned.map(|member| (member.name.clone(), member.zone.clone())).collect()
     }
 
-    /// Returns the configuration as far as settings can express it. They cannot express inherited tokens, so a member
-    /// that has replaced another gets the tokens of its own name.
-    pub(super) fn as_settings(&self) -> String {
-        let fields = self.topology.fields();
-        let end = fields.find(";places=").unwrap_or(fields.len());
-        fields[..end].to_owned()
+    /// Returns the (member, token name) pairs of the members whose token name is not their own.
+    pub(super) fn token_names(&self) -> Vec<(String, String)> {
+        let pairs = self.names().into_iter().zip(self.topology.token_names().iter().cloned());
+        pairs.filter(|(name, token_name)| name != token_name).collect()
     }
 }

@@ -78,7 +78,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let Source { dir, label, entry, missing_member } = source;
     let replication = label.replication.or(entry.as_ref().and_then(|entry| entry.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
-    let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
+    let restored = decided.map(|list| Restored::new(&list.topology.fields(), replication));
     match list.as_ref().filter(|_| missing_member.is_some()) {
         Some(list) => install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?,
         None => install(&dir, &label, restored.as_ref(), &options)?,

@@ -13,6 +13,7 @@ use crate::cli::config::cluster;
 use crate::cli::config::settings::{Join, Source};
 use crate::cli::server::identity::check_separator;
 use crate::cluster::quorum::scale_quorums;
+use crate::cluster::ring::ring_name;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
 use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
 use crate::rt::{blocking_fs, linux, tree};
@@ -69,11 +70,11 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
 /// if the two differ.
 fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> Result<Option<String>, StartError> {
     let saved: Option<Restored> = read_checksummed(&dir.join(RESTORED)).map_err(|why| {
-        let hint = "remove it, and start with the members, N, W, R, zones and virtual nodes of the other members";
+        let hint = "remove it, and start with the members, N, W, R, zones, virtual nodes and token names of the others";
         StartError::new(why, hint)
     })?;
     // `MEMBERS` holds the configuration of the last start. If that differs, `-reform` has superseded the restored one.
-    let saved = saved.filter(|saved| saved.topology == list.as_settings());
+    let saved = saved.filter(|saved| saved.matches(&list.topology.fields()));
     if saved.is_none() && !list.is_decided && !is_unused(dir) {
         return Ok(None);
     }
@@ -81,7 +82,8 @@ fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> R
     let has_same_members = names == list.names();
     let are_flags_equal = has_same_members && has_same_placement(settings, list);
     if saved.is_none() && !list.is_decided {
-        return Ok((!are_flags_equal).then(|| flags_override_warning(list)));
+        let is_same_ring = are_flags_equal && by_ring_name(&settings.token_names) == list.token_names();
+        return Ok((!is_same_ring).then(|| flags_override_warning(list)));
     }
     let has_no_peers = settings.peers.is_empty() && settings.join == Join::No;
     if !has_same_members {
@@ -103,8 +105,11 @@ fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> R
         None => save(dir, list)?,
     };
     apply(settings, list, restored.replication);
+    // Versions up to 0.11.0 restore without token names, and other members may already run without them.
+    let is_older_restore = list.is_decided && restored.fields() != list.topology.fields();
+    settings.token_names = if is_older_restore { Vec::new() } else { list.token_names() };
     Ok((!are_flags_equal).then(|| {
-        let decided = &restored.topology;
+        let decided = restored.fields();
         format!("the configuration of the restored backup applies, not the flags: {decided}")
     }))
 }
@@ -126,27 +131,31 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
 }
 
 fn flags_override_warning(list: &MemberList) -> String {
-    let recorded = list.as_settings();
+    let recorded = list.topology.fields();
     format!("the flags apply, although the backup was made with another configuration: {recorded}")
 }
 
 /// True if the settings have the same N, zones, replicas per zone and virtual nodes as `list`.
 fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
     let members = list.topology.members().len();
-    let zone = |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
-    let mut zones: Vec<_> = settings.zones.iter().map(zone).collect();
-    zones.sort_unstable();
     (settings.replication_factor as usize).min(members) == list.topology.replication_factor()
         && settings.virtual_nodes == list.topology.virtual_nodes()
-        && zones == list.zones()
+        && by_ring_name(&settings.zones) == list.zones()
         && settings.zone_replicas.as_ref() == list.topology.zone_replicas()
+}
+
+/// Returns the (member, value) pairs of a setting with the names and in the order of a member list.
+fn by_ring_name(pairs: &[(String, String)]) -> Vec<(String, String)> {
+    let mut pairs: Vec<_> = pairs.iter().map(|(name, value)| (ring_name(name), value.clone())).collect();
+    pairs.sort_unstable();
+    pairs
 }
 
 /// Writes `RESTORED` for a backup that was copied into place without `kvstore restore`. This is needed because the
 /// first start overwrites `MEMBERS`.
 fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     let label = read_label(dir).ok().flatten();
-    let restored = Restored::new(list.as_settings(), label.and_then(|label| label.replication));
+    let restored = Restored::new(&list.topology.fields(), label.and_then(|label| label.replication));
     let path = dir.join(RESTORED);
     blocking_fs::replace_small(&path, &checksummed::encode(&restored))
         .map_err(|error| StartError::new(format!("{}: {error}", path.display()), linux::remedy(error.kind())))?;

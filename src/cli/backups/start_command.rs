@@ -36,9 +36,11 @@ pub(super) fn for_member(
         None => settings.push(format!("CLUSTER_REPLICATION_FACTOR={}", list.topology.replication_factor())),
     }
     settings.push(format!("CLUSTER_VIRTUAL_NODES={}", list.topology.virtual_nodes()));
-    let zones: Vec<String> = list.zones().iter().map(|(name, zone)| format!("{name}={zone}")).collect();
-    if !zones.is_empty() {
-        settings.push(format!("CLUSTER_ZONES={}", zones.join(",")));
+    for (setting, pairs) in [("CLUSTER_ZONES", list.zones()), ("CLUSTER_PLACES", list.token_names())] {
+        let pairs: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        if !pairs.is_empty() {
+            settings.push(format!("{setting}={}", pairs.join(",")));
+        }
     }
     let zone_replicas = list.topology.zone_replicas();
     settings.extend(zone_replicas.map(|replicas| format!("CLUSTER_REPLICAS={replicas}")));

@@ -1,5 +1,6 @@
 //! Pure. Parsers for comma-separated lists of members, zones, listen addresses, proxies, host names and origins.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::hostnames;
@@ -35,6 +36,14 @@ pub(super) fn zones(value: &str) -> Result<Vec<(String, String)>, String> {
             _ => Err("host:port=zone entries separated by commas".to_string()),
         })
         .collect()
+}
+
+/// Parses `host:port=name` entries into (member, token name) pairs. Two members cannot have the same tokens.
+pub(super) fn token_names(value: &str) -> Result<Vec<(String, String)>, String> {
+    let allowed = || "host:port=name entries with different names, separated by commas".to_owned();
+    let pairs = zones(value).map_err(|_| allowed())?;
+    let names: BTreeSet<&String> = pairs.iter().map(|(_, name)| name).collect();
+    if names.len() == pairs.len() { Ok(pairs) } else { Err(allowed()) }
 }
 
 /// True if `host` is a host name, an IPv4 address, or an IPv6 address in brackets.

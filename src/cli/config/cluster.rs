@@ -127,8 +127,12 @@ fn build_topology(
     replication_factor: u32,
 ) -> Result<Topology, StartError> {
     let member = |name: &String| Member { name: name.clone(), zone: zones.get(name).cloned().unwrap_or_default() };
-    let list = names.iter().map(member).collect();
-    let topology = Topology::new(list, replication_factor as usize, settings.virtual_nodes);
+    let token_name = |name: &String| {
+        let given = settings.token_names.iter().find(|(member, _)| ring_name(member) == *name);
+        given.map_or(name, |(_, token_name)| token_name).clone()
+    };
+    let list = names.iter().map(|name| (member(name), token_name(name))).collect();
+    let topology = Topology::with_token_names(list, replication_factor as usize, settings.virtual_nodes);
     topology.map_err(|why| {
         let error = format!("KVSTORE_PEERS ({}): {why}", settings.source("KVSTORE_PEERS"));
         StartError::new(error, "list each member once, as host:port")

@@ -181,7 +181,10 @@ pub(crate) struct Replication {
 pub(crate) struct Restored {
     format: u32,
     /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
-    pub topology: String,
+    topology: String,
+    /// The token names, as in `MEMBERS`. Versions up to 0.11.0 would ignore the whole file if `topology` had them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    places: String,
     pub replication: Option<Replication>,
 }
 
@@ -369,8 +372,20 @@ impl Origin {
 }
 
 impl Restored {
-    pub(crate) fn new(topology: String, replication: Option<Replication>) -> Restored {
-        Restored { format: FORMAT, topology, replication }
+    /// Records the topology whose text is `fields`.
+    pub(crate) fn new(fields: &str, replication: Option<Replication>) -> Restored {
+        let (topology, places) = fields.split_once(";places=").unwrap_or((fields, ""));
+        Restored { format: FORMAT, topology: topology.to_owned(), places: places.to_owned(), replication }
+    }
+
+    /// Returns the text of the recorded topology.
+    pub(crate) fn fields(&self) -> String {
+        if self.places.is_empty() { self.topology.clone() } else { format!("{};places={}", self.topology, self.places) }
+    }
+
+    /// True if the topology whose text is `fields` differs from the recorded one at most in its token names.
+    pub(crate) fn matches(&self, fields: &str) -> bool {
+        self.topology == Restored::new(fields, None).topology
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Restored, checksummed::InvalidFile> {
@@ -507,7 +522,7 @@ async fn inherit_decision(rt: &Rt, data_dir: &Path, members: &[u8]) -> Result<Ve
     let bytes = rt.read_file(&path).await?;
     let restored = Restored::decode(&bytes).map_err(|bad| corrupt_file(&path, &bad))?;
     let mut fields: serde_json::Value = checksummed::decode(members, u32::MAX).expect("this process has encoded it");
-    if fields["topology"] == restored.topology {
+    if restored.matches(fields["topology"].as_str().unwrap_or_default()) {
         fields["decided"] = true.into();
     }
     Ok(checksummed::encode(&fields))

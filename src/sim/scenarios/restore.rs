@@ -53,8 +53,7 @@ pub(in crate::sim) fn run(
 /// Returns the settings that `kvstore restore` takes from a backup, if a membership change has decided them.
 fn decided_settings(files: &Files) -> Option<(Topology, Replication)> {
     let members = json_in(files, members_file::FILE).filter(|members| members["decided"] == true)?;
-    // Settings cannot express the tokens that a member has inherited, so its rows move after the restore.
-    let topology = Topology::of_fields(members["topology"].as_str()?.split(";places=").next()?)?;
+    let topology = Topology::of_fields(members["topology"].as_str()?)?;
     Some((topology, serde_json::from_value(json_in(files, LABEL)?["replication"].take()).ok()?))
 }
 

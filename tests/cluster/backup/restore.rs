@@ -227,6 +227,53 @@ fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
 
 #[test]
 #[ignore = "long run"]
+fn a_restored_cluster_keeps_its_ring_through_restarts_backups_and_a_lost_disk() {
+    const MEMBERS: [usize; 4] = [0, 1, 3, 4];
+    let mut cluster = SixNodes::start(&[]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    for (at, change) in [(3, "add @3"), (4, "replace @2 @4")] {
+        cluster.start_node(at);
+        cluster.assert_command(0, change, 0, "done after ");
+    }
+    cluster.kill(2);
+    let ring = |node: &Node| get(node, "/cluster").1.parse::<Value>().expect("JSON")["topology"].to_string();
+    let before = ring(cluster.node(0));
+    assert!(before.contains(";places="), "{before}");
+    let mut printed = String::new();
+    for backup in ["first", "second"] {
+        command(dir).run(&format!("backup -to {backup} {}", cluster.name(0))).exits(0);
+        for at in MEMBERS {
+            cluster.kill_and_wipe(at);
+            let line = format!("restore {backup} {} -member {}", cluster.data(at).display(), cluster.name(at));
+            printed = command(dir).run(&line).exits(0).out();
+        }
+        MEMBERS.into_iter().for_each(|at| cluster.start_node(at));
+        cluster.assert_all_keys(&MEMBERS);
+        assert_eq!(ring(cluster.node(0)), before);
+    }
+
+    // An empty directory gets the ring from the printed command.
+    cluster.kill_and_wipe(4);
+    let lost = cluster.name(4);
+    for at in [0, 1, 3] {
+        cluster.stop(at);
+        cluster.start_node_with(at, &[("KVSTORE_ACCEPT_MEMBER", &lost)]);
+    }
+    let empty = start_printed(dir, &printed, cluster.port(4));
+    wait_for_health(&empty, 200, "ok");
+    assert_eq!(ring(&empty), before);
+
+    // With its first settings, it gets the ring from the others.
+    cluster.kill_and_wipe(1);
+    cluster.start_node(1);
+    cluster.assert_command(0, "replace @1", 0, "done after ");
+    cluster.assert_all_keys(&[0, 1, 3]);
+    assert_eq!(ring(cluster.node(1)), before);
+}
+
+#[test]
+#[ignore = "long run"]
 fn too_few_members_are_never_reported_as_the_whole_cluster() {
     let mut cluster = ThreeNodes::start(&ONE_REPLICA);
     let scratch = scratch();

@@ -10,6 +10,7 @@ pub(in crate::cli) const MEMBERS: &[&str] = &[
     "KVSTORE_REFORM",
     "CLUSTER_ZONES",
     "CLUSTER_REPLICAS",
+    "CLUSTER_PLACES",
 ];
 
 const REPLICATION: &[&str] = &[

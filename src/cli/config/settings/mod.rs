@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use super::addresses::{addresses, host_names, origins, peers, trusted_proxies, zones};
+use super::addresses::{addresses, host_names, origins, peers, token_names, trusted_proxies, zones};
 use super::join::join;
 use super::parse::{
     blob_threshold, boolean, compression, consistency, duration, integer, io_backend, logged_requests, path, size,
@@ -377,6 +377,13 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         help: "failure zone of each member in -peers, such as localhost:8081=a,localhost:8082=b; a key's replicas are spread over the zones; must be the same on all members",
         set: |settings, text| store_valid(&mut settings.zones, zones(text)),
+    },
+    Setting {
+        env: "CLUSTER_PLACES",
+        flag: None,
+        default: "",
+        help: "names that place members on the ring instead of their own, as kvstore restore prints them",
+        set: |settings, text| store_valid(&mut settings.token_names, token_names(text)),
     },
     Setting {
         env: "CLUSTER_REPLICATION_FACTOR",

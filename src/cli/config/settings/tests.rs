@@ -77,6 +77,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
         ("WAL_MAX_BATCH_SIZE", &["0"]),
         ("CLUSTER_VIRTUAL_NODES", &["0"]),
         ("CLUSTER_ZONES", &["a:1", "a:1=", "=x", "a=x", "a:1=x;b:1=y", "a:1=x=y", "a:1=\u{e9}"]),
+        ("CLUSTER_PLACES", &["a:1", "a:1=x,b:1=x"]),
         ("CLUSTER_REPLICATION_FACTOR", &["0"]),
         ("CLUSTER_WRITE_QUORUM", &["0"]),
         ("CLUSTER_READ_QUORUM", &["0"]),

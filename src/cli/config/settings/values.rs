@@ -73,6 +73,8 @@ pub(crate) struct Settings {
     pub virtual_nodes: u32,
     /// The (member, zone) pairs.
     pub zones: Vec<(String, String)>,
+    /// The (member, token name) pairs. Other members have their own names.
+    pub token_names: Vec<(String, String)>,
     pub replication_factor: u32,
     pub write_quorum: u32,
     pub read_quorum: u32,

@@ -37,7 +37,7 @@ pub(crate) const FILE: &str = "MEMBERS";
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
 /// The newest format of the file. It is written only for a list with replicas per zone.
 pub(crate) const FORMAT: u32 = 3;
-/// The format for a backup whose list has members that inherited the tokens of others.
+/// The format for a list in which a member has another token name than its own.
 const FORMAT_WITH_PLACES: u32 = 2;
 
 /// The content of the file `MEMBERS`.
