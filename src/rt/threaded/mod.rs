@@ -8,6 +8,7 @@
 pub(crate) mod child;
 pub(crate) mod inbox;
 pub mod net;
+pub(crate) mod pipe;
 pub(crate) mod pool;
 pub(crate) mod process;
 pub mod threads;

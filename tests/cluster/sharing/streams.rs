@@ -1,11 +1,12 @@
 //! Backups as one stream.
 
+use std::io::Read;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 use super::*;
 use crate::cluster::conda;
-use crate::process::{command, command_of, output, scratch};
+use crate::process::{command, command_of, finish, output, scratch};
 use crate::three_nodes::{ThreeNodes, ports, wait_until};
 
 /// Returns a shell in `dir` whose `kvstore` uses the node on `port`. It also finds programs in `dir`.
@@ -77,6 +78,19 @@ fn a_file_is_restored_and_another_archive_is_not_called_damaged() {
     node.run("restore b.tar new").exits(0);
     drop(node);
     assert_restored(dir, "new", "v");
+}
+
+#[test]
+fn a_signal_ends_a_backup_whose_reader_has_stalled() {
+    let scratch = scratch();
+    let (node, _) = node_with_value(scratch.path());
+    let mut backup = node.command();
+    backup.args(["backup", "-to", "-", "-timeout", "1h"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut backup = backup.spawn().expect("it starts");
+    let mut reader = backup.stdout.take().expect("a pipe");
+    reader.read_exact(&mut [0; 10_000]).expect("the stream begins");
+    expect(scratch.path(), node.port, &format!("kill {}", backup.id()), 0);
+    finish(backup).exits(3).says("the backup was interrupted");
 }
 
 #[test]

@@ -168,3 +168,13 @@ fn no_command_panics_for_lack_of_a_thread() {
         assert!(run.status.code() == Some(exit) && text.contains(expected), "{line}: {}: {text}", run.status);
     }
 }
+
+#[test]
+fn a_stream_into_a_file_fails_unless_that_is_synced() {
+    let Some(test_node) = backed_up_node() else { return };
+    let dir = test_node.1.path();
+    let mut shell = Command::new("sh");
+    shell.current_dir(dir).args(["-c", "strace -o trace -e inject=fsync:error=EIO \"$0\" backup -to - $1 >b.tar"]);
+    shell.arg(command(dir).get_program()).run(&url(&test_node.0)).exits(3).says("standard output: Input/output error");
+    assert!(test_node.run_ok("backup -list").contains("download-"));
+}

@@ -35,6 +35,7 @@ use self::context::{ConnAction, Context};
 use self::pipeline::Pipeline;
 use self::responder::{Responder, Stage};
 use super::auth::access_policy;
+use super::endpoints::backup::DOWNLOAD_TIMEOUT;
 use super::request;
 use super::request::op::{NodeOp, Op};
 use super::response::encode::ResponseOptions;
@@ -447,6 +448,7 @@ impl Conn {
     /// Returns the time at which the current stage times out if the client does nothing.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let timeout = match self.stage {
+            Stage::Idle | Stage::Output if self.responder.has_download => DOWNLOAD_TIMEOUT,
             Stage::Idle => IDLE_TIMEOUT,
             Stage::Handshake | Stage::Head => HEAD_TIMEOUT,
             Stage::Body => BODY_TIMEOUT,

@@ -71,6 +71,8 @@ pub(crate) struct Responder {
     output: SendBuffer,
     /// True if bytes have been sent since the connection's stage was last updated.
     pub sent_some: bool,
+    /// True if the connection has downloaded a backup, whose end may still be in the buffers of the socket.
+    pub has_download: bool,
     conn_state: ConnState,
     /// True if the client has closed its sending side.
     pub eof: bool,
@@ -94,6 +96,7 @@ impl Responder {
             pipeline: Pipeline::default(),
             output: SendBuffer::default(),
             sent_some: false,
+            has_download: false,
             conn_state: ConnState::Open,
             eof: false,
             needs_continue: false,
@@ -275,7 +278,10 @@ impl Responder {
                 State::Transaction(transaction) => progress = transaction.write_ready(context, options),
                 State::Terraform(change) => progress = change.write_ready(context, options),
                 State::Shrinking(write) => progress = write.write_ready(context, options),
-                State::Backup(response) => progress = response.write_ready(context, options),
+                State::Backup(response) => {
+                    progress = response.write_ready(context, options);
+                    self.has_download |= response.is_download();
+                }
                 State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
                 State::MultiGet(mget) if mget.unread.is_empty() => {

@@ -1,6 +1,8 @@
 //! The responses of `/backup`. An archive is streamed in pieces, as fast as the client reads it. If a piece cannot be
 //! read, the connection is closed without the final chunk, so that the archive does not look complete.
 
+use std::time::Duration;
+
 use super::scan::StreamProgress;
 use crate::http::server::response::{ContentType, Stream};
 use crate::http::server::status::Status;
@@ -10,6 +12,10 @@ use crate::node::api::response::error::ApiError;
 use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
+
+/// How long a connection that downloads a backup may make no progress. Socket buffers hold megabytes, so a node sees
+/// the progress of a slow reader only every few minutes. This is also the longest `-timeout` of a command.
+pub(crate) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The state of the response to a backup request.
 pub(crate) struct BackupResponse {
@@ -30,6 +36,11 @@ impl BackupResponse {
         let response = BackupResponse { request_id, report: None, stream: None };
         response.request(context, request)?;
         Ok(response)
+    }
+
+    /// True once the first piece of an archive has been written.
+    pub(in crate::node::api) fn is_download(&self) -> bool {
+        self.stream.is_some()
     }
 
     fn request(&self, context: &mut Context<'_>, request: BackupRequest) -> Result<(), Failure> {

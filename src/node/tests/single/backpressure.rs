@@ -77,6 +77,21 @@ fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
 }
 
 #[test]
+fn the_download_of_a_backup_outlasts_the_write_timeout() {
+    let node = TestNode::new(3, 1, 1);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let value: String = (0..4 * OUTPUT_BYTES_HIGH).map(|_| rng.alphanumeric()).collect();
+    node.client(async |client: &mut Client| {
+        assert_eq!(client.request(&put("big", &value)).await, "200 OK");
+        assert!(client.request(&post("/backup?name=b", "")).await.starts_with("200"));
+        client.send(b"GET /backup?name=b HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await;
+        client.rt.sleep(2 * WRITE_TIMEOUT).await;
+        client.until_closed().await;
+        assert!(client.input.ends_with(b"\0\r\n0\r\n\r\n"), "it ends after {} bytes", client.input.len());
+    });
+}
+
+#[test]
 fn large_scans_stream_and_survive_slow_readers() {
     for seed in seeds(6) {
         let node = TestNode::new(seed, 2, 3);
