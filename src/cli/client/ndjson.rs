@@ -57,6 +57,7 @@ pub(super) struct RowFields {
     pub(super) key: Option<String>,
     pub(super) value: Option<String>,
     pub(super) base64: Option<String>,
+    #[serde(alias = "deleted")]
     pub(super) delete: Option<bool>,
     pub(super) ttl: Option<Value>,
     /// The expiry time, in milliseconds since the Unix epoch.
@@ -141,7 +142,8 @@ pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
 }
 
 impl RowFields {
-    pub(super) const NAMES: [&str; 9] = ["key", "value", "base64", "delete", "ttl", "ends", "version", "end", "rows"];
+    pub(super) const NAMES: [&str; 10] =
+        ["key", "value", "base64", "delete", "deleted", "ttl", "ends", "version", "end", "rows"];
 
     /// Validates the fields and converts them to a row or an end marker. The error is a message for the user.
     pub(super) fn into_line(self) -> Result<ExportLine, Cow<'static, str>> {

@@ -403,14 +403,19 @@ fn import() -> Syntax {
                 to resume. It recognises an export, other JSON rows with the fields key and value, the body of /batch, \
                 and CSV with those columns. With -key, it reads JSON objects or CSV with any fields.",
         flags: vec![
-            flag("key", "field", "", "store each record as JSON, under the text or number in this field")
-                .single_valued(),
+            flag(
+                "key",
+                "field",
+                "",
+                "store each record as JSON, under the text or number in this field, such as id or user.id",
+            )
+            .single_valued(),
             flag("prefix", "prefix", "", "with -key: put this before each key").single_valued(),
             flag(
                 "format",
                 "name",
                 "",
-                "ndjson, array, batch, csv, or object for a plain object as /scan returns it [auto]",
+                "ndjson, array, batch, csv, tsv (without quoting), or object for a plain object as /scan returns it [auto]",
             ),
             flag(
                 "if",

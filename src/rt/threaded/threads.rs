@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::sync::{OnceLock, mpsc};
-use std::thread::Builder;
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 /// Runs `body` on `count` threads and passes their messages to `on_message` until all have ended. `body` gets the index
@@ -105,6 +105,31 @@ pub(crate) fn tick_during<T: Send, R>(
         drop(senders);
     });
     result.expect("each has run the work")
+}
+
+/// Work that runs on a thread of its own or, if the system grants none, has already run on the calling one.
+pub(crate) enum Background<R> {
+    Running(JoinHandle<R>),
+    Done(R),
+}
+
+impl<R: Send + 'static> Background<R> {
+    pub(crate) fn start<F: FnOnce() -> R + Send + 'static>(work: F) -> Background<R> {
+        // A thread that fails to start drops what it has captured, so the work is sent afterwards.
+        let (sender, receiver) = mpsc::channel::<F>();
+        let Ok(thread) = Builder::new().spawn(move || receiver.recv().expect("the work follows")()) else {
+            return Background::Done(work());
+        };
+        sender.send(work).expect("the thread waits for its work");
+        Background::Running(thread)
+    }
+
+    pub(crate) fn join(self) -> R {
+        match self {
+            Background::Running(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Background::Done(result) => result,
+        }
+    }
 }
 
 /// Lets other threads run on this CPU, if any are ready.

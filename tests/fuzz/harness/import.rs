@@ -7,7 +7,7 @@ use crate::cli::fuzz::{Case, prepend};
 pub(in crate::cli) const IMPORT: Case = Case::new(seeds, import);
 
 /// The values of `-format` and `-key`.
-const FORMATS: [(&str, Option<&str>); 9] = [
+const FORMATS: [(&str, Option<&str>); 11] = [
     ("auto", None),
     ("ndjson", None),
     ("array", None),
@@ -17,6 +17,8 @@ const FORMATS: [(&str, Option<&str>); 9] = [
     ("auto", Some("id")),
     ("array", Some("id")),
     ("csv", Some("id")),
+    ("tsv", None),
+    ("auto", Some("a.id")),
 ];
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -37,6 +39,8 @@ fn seeds() -> Vec<Vec<u8>> {
         "{\n  \"id\": 1.50,\n  \"a\": [{\"id\": \"}\"}]\n}\n{\"id\":\"\\u00e9\"}\n".into(),
         r#"[{"id": -1, "a": null}, {"id": "b"}]"#.into(),
         ",ID,name\n0,1,\"a\"\"\"\n1,2,\"b\" c\n".into(),
+        "key\tvalue\na\t\"1\nb\t2\"\n".into(),
+        "{\"a\":\n{\"id\":1}}\n".into(),
     ];
     (1..).zip(files).flat_map(|(at, file)| [prepend(0, &file), prepend(at, &file)]).collect()
 }

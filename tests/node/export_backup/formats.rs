@@ -8,7 +8,8 @@ use serde_json::json;
 use super::{TestNode, rows};
 use crate::node::commands::{printed, url};
 use crate::node::start::refused;
-use crate::process::command;
+use crate::process::{command, finish};
+use crate::three_nodes::wait_until;
 
 /// Imports the input into an empty node, and returns the rows that it has then.
 fn imported(test_node: &TestNode, flags: &str, input: &str) -> String {
@@ -240,4 +241,67 @@ fn a_file_name_is_not_taken_for_a_node() {
         assert!(format!("{error} {hint}").contains(expected), "{line}: {error}; {hint}");
     }
     assert_eq!(printed(&test_node.run_with_input("scan", ""), 0), "");
+}
+
+#[test]
+fn a_file_that_may_be_misread_gets_a_warning_with_the_cause() {
+    let test_node = TestNode::new();
+    let quotes = "id\ttext\n1\t\"Wait\n2\tplain\n3\t5\"\n4\tlast\n";
+    for (input, warning) in [
+        (quotes, "use -format tsv"),
+        (&quotes.replace('\t', ","), "lines 2 to 4 look like rows"),
+        ("Sorted by,id\nid,name\n1,Ann\n", "line 2 looks like a header"),
+        ("id,name\n1,a\n2,b\n2,c\n1,d\n2,e\n", "such as \"k2\", is repeated in 3 of them"),
+    ] {
+        test_node.run_with_input("import -key id -prefix k", input).exits(0).says(warning);
+    }
+    test_node.run_with_input("import -format tsv", "\"key\"\t\"value\"\n").exits(0).says("the header is in quotes");
+    for (format, input) in [("csv", "id,text\n1,\"two\nlines\"\n"), ("tsv", quotes)] {
+        let notes = test_node.run_with_input(&format!("import -key id -format {format}"), input).exits(0).err();
+        assert!(!notes.contains("warning"), "{notes}");
+    }
+    for (id, text) in [("1", "\"Wait"), ("2", "plain"), ("3", "5\""), ("4", "last")] {
+        assert_eq!(test_node.run_ok(&format!("get {id}")), json!({"id": id, "text": text}).to_string());
+    }
+}
+
+#[test]
+fn inner_objects_nested_keys_and_the_deletions_of_a_watch_are_imported() {
+    let test_node = TestNode::with(r#"{"key":"k","value":""}"#);
+    assert_eq!(imported(&test_node, "", r#"{"key":"k","deleted":true,"version":"1"}"#), "");
+    for (field, record) in [
+        ("id", "{\n\"id\":\"k\",\"a\":[\n{},\n{\"id\":2}\n],\"b\":\n{}\n}\n"),
+        ("_id.$oid", r#"{"_id":{"$oid":"k"}}"#),
+        ("a.b", r#"{"a":{"b":"inner"},"a.b":"k"}"#),
+    ] {
+        let row = json!({"key": "k", "value": record.replace('\n', "")});
+        assert_eq!(imported(&test_node, &format!("-key {field}"), record), format!("{row}\n"));
+    }
+    // A line that has lost its end does not take the next record with it.
+    let cut = "{\"id\":\n{\"id\":\"k1\"}\n{\"id\":\"k2\"}\n";
+    test_node.run_with_input("import -key id", cut).exits(3).says("-skip 1 after it");
+    assert_eq!(imported(&test_node, "-key id -skip 1", cut).lines().count(), 2);
+}
+
+#[test]
+fn the_rows_of_a_pipe_are_stored_when_it_stalls_in_the_middle_of_the_next() {
+    let test_node = TestNode::new();
+    for (first, rest) in [
+        ("{\"key\":\"k1\",\"value\":\"\"}\n{\"key\":\"k", "2\",\"value\":\"\"}\n"),
+        (r#"[{"key":"k1","value":""},{"key":"k"#, r#"2","value":""}]"#),
+        ("key,value\nk1,\nk", "2,\n"),
+    ] {
+        let mut import = test_node.0.command().args(["import", "-q"]).stdin(Stdio::piped()).spawn().expect("it starts");
+        let mut input = import.stdin.take().expect("a pipe");
+        for (part, expected) in [(first, "k1\n"), (rest, "k1\nk2\n")] {
+            input.write_all(part.as_bytes()).expect("it reads");
+            wait_until(part, || {
+                let keys = test_node.run_ok("scan -keys");
+                if keys == expected { Ok(()) } else { Err(keys) }
+            });
+        }
+        drop(input);
+        finish(import).exits(0);
+        test_node.run_ok("del -prefix k");
+    }
 }

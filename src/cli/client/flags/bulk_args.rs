@@ -62,7 +62,7 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
         partial: raw.is_on("partial")?,
     };
     if input.record_key.is_some() && input.format.is_some_and(|format| !format.can_hold_records()) {
-        return Err(raw.usage_error("-key goes with the formats ndjson, array and csv"));
+        return Err(raw.usage_error("-key goes with the formats ndjson, array, csv and tsv"));
     }
     Ok(Import { file, input, if_absent: raw.value("if", absent)?.is_some() })
 }

@@ -11,67 +11,107 @@ use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_HEADER_ROWS_MAX, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{ExportLine, Row, RowFields};
 
-pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
 /// Columns that are rejected instead of ignored, because ignoring them would keep rows that were meant to expire or be
 /// deleted.
 const MISLEADING: [&str; 6] = ["expires", "expiry", "expire", "ttl_seconds", "delete", "deleted"];
+const TSV_HINT: &str = "if quotes are ordinary text in this file, use -format tsv";
 
 /// A sentinel record that is appended to the input. The `csv` crate accepts a quote that is never closed, and the
 /// sentinel then ends up inside a field. It is not UTF-8, so no valid file contains it.
 const END_RECORD: &[u8] = b"\n\xffend\n";
 
-/// The delimiter of a file, and the place of its header.
+/// How the fields of a record are separated.
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
+    delimiter: u8,
+    has_quoting: bool,
+}
+
+impl Dialect {
+    pub(super) const CSV: &[Dialect] =
+        &[Dialect::csv(b','), Dialect::csv(b';'), Dialect::csv(b'\t'), Dialect::csv(b'|')];
+    pub(super) const TSV: &[Dialect] = &[Dialect { delimiter: b'\t', has_quoting: false }];
+
+    const fn csv(delimiter: u8) -> Dialect {
+        Dialect { delimiter, has_quoting: true }
+    }
+
+    /// Adds the hint for tab-separated files to a message about quotes.
+    fn with_hint(self, text: &str) -> String {
+        if self.delimiter == b'\t' { format!("{text}; {TSV_HINT}") } else { text.to_owned() }
+    }
+}
+
+pub(super) fn has_delimiter(text: &[u8], dialects: &[Dialect]) -> bool {
+    dialects.iter().any(|dialect| text.contains(&dialect.delimiter))
+}
+
+/// The dialect of a file, and the place of its header.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
-    delimiter: u8,
+    dialect: Dialect,
     /// The number of non-blank records above the header, such as a title.
     preamble: usize,
 }
 
 impl Layout {
-    pub(super) const PLAIN: Layout = Layout { delimiter: b',', preamble: 0 };
-
-    /// Finds the first record with the columns that an import needs. If there is none, a first record with a column
-    /// `key` is the header, so that the error can say what it lacks.
-    pub(super) fn of(sample: &[u8]) -> Option<Layout> {
-        let has_value = |record: &ByteRecord| has_column(record, "value") || has_column(record, "base64");
-        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record, _| has_column(record, "key") && has_value(record))
-            .or_else(|| Layout::find(sample, 1, |record, _| has_column(record, "key") && record.len() > 1))
+    pub(super) fn plain(dialect: Dialect) -> Layout {
+        Layout { dialect, preamble: 0 }
     }
 
-    /// Finds the first record with the column `field`. If there is none, the first record is the header, so that the
-    /// error can list its columns.
-    pub(super) fn of_records(sample: &[u8], field: &str) -> Option<Layout> {
-        let name = field.to_lowercase();
+    /// Finds the header. If no record has the needed columns, a first record that resembles a header is taken, so that
+    /// the error can say what it lacks.
+    pub(super) fn of(sample: &[u8], dialects: &[Dialect], key: Option<&RecordKey>) -> Option<Layout> {
+        let resembles_header =
+            |record: &ByteRecord, _: &[ByteRecord]| record.len() > 1 && (key.is_some() || has_column(record, "key"));
+        Layout::with_needed_columns(sample, dialects, key)
+            .or_else(|| Layout::find(sample, dialects, 1, resembles_header))
+    }
+
+    /// True if no line after these can be the header.
+    pub(super) fn is_settled_by(lines: &[u8], dialects: &[Dialect], key: Option<&RecordKey>) -> bool {
+        if has_delimiter(lines, dialects) {
+            return Layout::with_needed_columns(lines, dialects, key).is_some();
+        }
+        // Lines with one field may be titles, until there are too many.
+        Layout::find(lines, dialects, IMPORT_HEADER_ROWS_MAX + 1, |_, above| above.len() == IMPORT_HEADER_ROWS_MAX)
+            .is_some()
+    }
+
+    fn with_needed_columns(sample: &[u8], dialects: &[Dialect], key: Option<&RecordKey>) -> Option<Layout> {
         let width = |record: &ByteRecord| record.iter().filter(|cell| !cell.trim_ascii().is_empty()).count();
-        // A row of data may contain the name too, but it is no wider than the real header above it.
-        let is_header = |record: &ByteRecord, above: &[ByteRecord]| {
-            has_column(record, &name) && record.len() > 1 && above.iter().all(|title| width(title) < width(record))
-        };
-        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, is_header)
-            .or_else(|| Layout::find(sample, 1, |record, _| record.len() > 1))
+        Layout::find(sample, dialects, IMPORT_HEADER_ROWS_MAX, |record, above| {
+            // A row of data may contain the name of the key's field too, but it is no wider than the real header.
+            let is_widest = record.len() > 1 && above.iter().all(|title| width(title) < width(record));
+            has_needed_columns(record, key) && (key.is_none() || is_widest)
+        })
     }
 
-    /// Finds the earliest header among the first `rows` records, with any delimiter. `is_header` gets a record and
+    /// Finds the earliest header among the first `rows` records, in any dialect. `is_header` gets a record and
     /// those above it.
-    fn find(sample: &[u8], rows: usize, is_header: impl Fn(&ByteRecord, &[ByteRecord]) -> bool) -> Option<Layout> {
-        let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
-            let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
+    fn find(
+        sample: &[u8],
+        dialects: &[Dialect],
+        rows: usize,
+        is_header: impl Fn(&ByteRecord, &[ByteRecord]) -> bool,
+    ) -> Option<Layout> {
+        let layouts = dialects.iter().filter_map(|&dialect| {
+            let records = reader(sample, dialect).into_byte_records().map_while(Result::ok);
             let records = records.filter(|record| !is_blank(record) && !is_delimiter_line(record));
             // A row of an export may contain what looks like a header.
             let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
             let records: Vec<ByteRecord> = records.take(rows).collect();
             let preamble = (0..records.len()).find(|at| is_header(&records[*at], &records[..*at]))?;
-            Some(Layout { delimiter, preamble })
+            Some(Layout { dialect, preamble })
         });
         layouts.min_by_key(|layout| layout.preamble)
     }
 }
 
-fn reader<R: Read>(input: R, delimiter: u8) -> Reader<R> {
+fn reader<R: Read>(input: R, dialect: Dialect) -> Reader<R> {
     let mut builder = ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).flexible(true);
+    builder.delimiter(dialect.delimiter).quoting(dialect.has_quoting).has_headers(false).flexible(true);
     builder.from_reader(input)
 }
 
@@ -91,6 +131,13 @@ fn column_name(cell: &[u8]) -> String {
 /// True if a header has a column `name`, which is in lower case.
 fn has_column(header: &ByteRecord, name: &str) -> bool {
     header.iter().any(|cell| column_name(cell).to_lowercase() == name)
+}
+
+fn has_needed_columns(header: &ByteRecord, key: Option<&RecordKey>) -> bool {
+    match key {
+        Some(key) => has_column(header, &key.field.to_lowercase()),
+        None => has_column(header, "key") && (has_column(header, "value") || has_column(header, "base64")),
+    }
 }
 
 /// Returns the indexes of the fields in the bytes of a record that go on after their closing quote. The `csv` crate
@@ -172,8 +219,12 @@ pub(super) struct CsvParser<'a, R> {
     last_line: u64,
     /// Empty until the header has been read.
     columns: Vec<Column>,
-    /// The index of the column that `record_key` names.
+    /// The index of the column that has the key.
     key_column: usize,
+    header_line: u64,
+    /// Each of these warnings is given once.
+    has_warned_of_header: bool,
+    has_warned_of_quotes: bool,
     warn: Box<dyn Fn(&str)>,
 }
 
@@ -186,7 +237,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
     ) -> CsvParser<'a, R> {
         let recorder = Recorder { input: input.chain(END_RECORD), pending: VecDeque::new(), offset: 0 };
         CsvParser {
-            reader: reader(recorder, layout.delimiter),
+            reader: reader(recorder, layout.dialect),
             layout,
             record_key,
             record: ByteRecord::new(),
@@ -195,6 +246,9 @@ impl<'a, R: Read> CsvParser<'a, R> {
             last_line: 0,
             columns: Vec::new(),
             key_column: 0,
+            header_line: 0,
+            has_warned_of_header: false,
+            has_warned_of_quotes: false,
             warn,
         }
     }
@@ -222,13 +276,15 @@ impl<'a, R: Read> CsvParser<'a, R> {
         let inner = count_breaks(0, content);
         if is_last && content.ends_with(END_RECORD) {
             self.first_line = (self.last_line + 1).saturating_sub(inner);
-            return Err(self.parse_error(self.record.len() - 1, "a quote is not closed, or the file is cut off"));
+            let why = self.layout.dialect.with_hint("a quote is not closed, or the file is cut off");
+            return Err(self.parse_error(self.record.len() - 1, why));
         }
         self.first_line = self.last_line.saturating_sub(inner);
         Ok(has_record && !is_last)
     }
 
     fn read_header(&mut self) -> Result<(), ParseError> {
+        self.header_line = self.first_line;
         if self.layout.preamble > 0 {
             (self.warn)(&match self.first_line - 1 {
                 1 => "line 1 is above the header, and is skipped".to_owned(),
@@ -238,6 +294,11 @@ impl<'a, R: Read> CsvParser<'a, R> {
         if self.record.get(0).is_some_and(|cell| column_name(cell).is_empty()) {
             (self.warn)("the first column has no name, and is not imported");
         }
+        if !self.layout.dialect.has_quoting && self.record.as_slice().starts_with(b"\"") {
+            (self.warn)(
+                "the header is in quotes, which -format tsv keeps in keys and values; -format csv reads tabs too",
+            );
+        }
         match self.record_key {
             Some(key) => self.read_record_columns(&key.field),
             None => self.read_row_columns(),
@@ -245,8 +306,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
     }
 
     fn read_row_columns(&mut self) -> Result<(), ParseError> {
-        let has_value = has_column(&self.record, "value") || has_column(&self.record, "base64");
-        if !(has_column(&self.record, "key") && has_value) {
+        if !has_needed_columns(&self.record, None) {
             return Err(self.parse_error(0, format!("the header needs the columns key and value, or else {KEY_HINT}")));
         }
         for (index, cell) in self.record.iter().enumerate() {
@@ -258,6 +318,9 @@ impl<'a, R: Read> CsvParser<'a, R> {
             }
             if is_imported && self.columns.iter().any(|column| column.name == name) {
                 return Err(self.parse_error(index, format!("there are two columns {name}")));
+            }
+            if name == "key" {
+                self.key_column = index;
             }
             if !is_imported && !name.is_empty() {
                 (self.warn)(&format!("the column {name:?} is not imported"));
@@ -287,13 +350,50 @@ impl<'a, R: Read> CsvParser<'a, R> {
         Ok(())
     }
 
+    /// Warns if the current record is probably not what its author meant.
+    fn warn_of_misreading(&mut self, is_valid: bool) {
+        let CsvParser { first_line, last_line, header_line, .. } = *self;
+        if !self.has_warned_of_header && self.looks_like_header() {
+            self.has_warned_of_header = true;
+            (self.warn)(&format!(
+                "line {first_line} looks like a header, but is read as a row, because line {header_line} was taken \
+                 for the header; if that is a title, remove it"
+            ));
+        }
+        if is_valid && !self.has_warned_of_quotes && first_line < last_line && self.looks_like_several_rows() {
+            self.has_warned_of_quotes = true;
+            let text = format!("lines {first_line} to {last_line} look like rows, but quotes join them into one");
+            (self.warn)(&self.layout.dialect.with_hint(&text));
+        }
+    }
+
+    /// True for the real header below a title, and for the header of a file that was appended.
+    fn looks_like_header(&self) -> bool {
+        let is_near_top = self.first_line <= self.header_line + IMPORT_HEADER_ROWS_MAX as u64;
+        let key_name = self.columns[self.key_column].name.as_bytes();
+        let repeats_name = self.record.get(self.key_column).is_some_and(|cell| cell.eq_ignore_ascii_case(key_name));
+        (is_near_top || repeats_name) && has_needed_columns(&self.record, self.record_key)
+    }
+
+    /// True if a field has a tab that would separate fields, or if each line of the record has the width of a row.
+    fn looks_like_several_rows(&self) -> bool {
+        let delimiter = self.layout.dialect.delimiter;
+        if delimiter == b'\t' && self.record.as_slice().contains(&delimiter) {
+            return true;
+        }
+        let mut lines = self.record_bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
+        lines.all(|line| line.split(|byte| *byte == delimiter).count() == self.columns.len())
+    }
+
     fn utf8<'c>(&self, index: usize, cell: &'c [u8]) -> Result<&'c str, ParseError> {
         str::from_utf8(cell).map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))
     }
 
     /// Returns the imported fields of the current record, each with its index and its column.
     fn imported_fields(&self) -> Result<Vec<(usize, &Column, &str)>, ParseError> {
-        let misquoted = misquoted_fields(&self.record_bytes, self.layout.delimiter);
+        let dialect = self.layout.dialect;
+        let misquoted =
+            if dialect.has_quoting { misquoted_fields(&self.record_bytes, dialect.delimiter) } else { Vec::new() };
         // pandas and R write their index in unnamed columns at the front.
         let index_columns = self.columns.iter().take_while(|column| column.name.is_empty()).count();
         let mut fields = Vec::new();
@@ -309,7 +409,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
             let is_text = |column: &Column| self.record_key.is_some() || ["key", "value"].contains(&&*column.name);
             if misquoted.binary_search(&index).is_ok() && (column.is_some_and(is_text) || count_breaks(0, cell) > 0) {
                 let why = "text follows the closing quote; put the whole field in quotes, and double those within it";
-                return Err(self.parse_error(index, why));
+                return Err(self.parse_error(index, dialect.with_hint(why)));
             }
             let Some(column) = column else { continue };
             let text = self.utf8(index, cell)?;
@@ -373,6 +473,7 @@ impl<R: Read> Parser for CsvParser<'_, R> {
             if has_header {
                 let bytes = self.record.as_slice().len() + self.record.len();
                 let content = self.record_key.map_or_else(|| self.read_row(), |key| self.record_row(key));
+                self.warn_of_misreading(content.is_ok());
                 // The names of the columns make the value of a record longer than its line.
                 let bytes = match &content {
                     Ok(ExportLine::Row(Row { value: Some(value), .. })) => bytes.max(value.len()),

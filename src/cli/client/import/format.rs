@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use super::csv::{CsvParser, Layout};
+use super::csv::{CsvParser, Dialect, Layout};
 use super::json::{self, JsonParser, Shape};
 use super::ndjson::NdjsonRows;
 use super::records::RecordKey;
@@ -11,8 +11,8 @@ use crate::cli::StartError;
 use crate::cli::client::ndjson;
 use crate::cli::client::ndjson::BYTE_ORDER_MARK;
 
-/// The number of bytes that are examined to detect the format.
-const SAMPLE_BYTES: u64 = 4096;
+/// The most bytes that are examined to detect the format.
+const SAMPLE_BYTES: usize = 4096;
 
 /// How the input of an import is read.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub(in crate::cli::client) enum Format {
     Ndjson,
     Json(Shape),
     Csv,
+    /// Fields that are separated by tabs, and in which a quote is ordinary text.
+    Tsv,
 }
 
 impl Format {
@@ -45,7 +47,8 @@ impl Format {
             "batch" => Format::Json(Shape::Batch),
             "object" => Format::Json(Shape::Object),
             "csv" => Format::Csv,
-            _ => return Err("auto, ndjson, array, batch, object or csv".to_owned()),
+            "tsv" => Format::Tsv,
+            _ => return Err("auto, ndjson, array, batch, object, csv or tsv".to_owned()),
         }))
     }
 
@@ -56,7 +59,7 @@ impl Format {
             Some(shape) => Format::Json(shape),
             // The first row of an export may contain what looks like the header of a CSV file.
             None if sample.trim_ascii_start().starts_with(b"{") => Format::Ndjson,
-            None if Layout::of(sample).is_some() => Format::Csv,
+            None if Layout::of(sample, Dialect::CSV, None).is_some() => Format::Csv,
             None => Format::Ndjson,
         }
     }
@@ -76,6 +79,38 @@ impl Format {
     }
 }
 
+impl InputOptions {
+    fn dialects(&self) -> &'static [Dialect] {
+        if self.format == Some(Format::Tsv) { Dialect::TSV } else { Dialect::CSV }
+    }
+
+    /// True if the first bytes settle how the input is read, whatever follows them.
+    fn is_settled_by(&self, sample: &[u8]) -> bool {
+        let is_json = sample.trim_ascii_start().starts_with(b"{") || json::shape_of(sample).is_some();
+        if is_json && !matches!(self.format, Some(Format::Csv | Format::Tsv)) {
+            // The items of a batch begin before any object ends. A plain object is not detected, and ends late.
+            let is_plain_object = self.format == Some(Format::Json(Shape::Object));
+            return sample.contains(if is_plain_object { &b':' } else { &b'}' });
+        }
+        let lines_end = sample.iter().rposition(|byte| b"\r\n".contains(byte)).unwrap_or(0);
+        Layout::is_settled_by(&sample[..lines_end], self.dialects(), self.record_key.as_ref())
+    }
+}
+
+/// Returns the first bytes, without a byte-order mark. It waits for no more than it needs, because a pipe may be slow.
+fn read_sample(input: &mut impl Read, options: &InputOptions) -> io::Result<Vec<u8>> {
+    let mut buffer = [0; SAMPLE_BYTES];
+    let mut length = 0;
+    loop {
+        let read = input.read(&mut buffer[length..])?;
+        length += read;
+        let sample = buffer[..length].strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffer[..length]);
+        if read == 0 || length == SAMPLE_BYTES || options.is_settled_by(sample) {
+            return Ok(sample.to_vec());
+        }
+    }
+}
+
 /// Returns the rows of `input`.
 pub(super) fn open<'a>(
     mut input: impl Read + 'a,
@@ -83,25 +118,20 @@ pub(super) fn open<'a>(
     warn: Box<dyn Fn(&str)>,
 ) -> Result<Box<dyn Rows + 'a>, StartError> {
     let refused = |error: String| StartError::new(error, "nothing was stored");
-    let mut sample = Vec::new();
-    let read = (&mut input).take(SAMPLE_BYTES).read_to_end(&mut sample);
-    read.map_err(|error: io::Error| refused(format!("the input cannot be read: {error}")))?;
-    if sample.starts_with(BYTE_ORDER_MARK) {
-        sample.drain(..BYTE_ORDER_MARK.len());
-    }
+    let sample =
+        read_sample(&mut input, options).map_err(|error| refused(format!("the input cannot be read: {error}")))?;
     ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
     let key = options.record_key.as_ref();
-    let (detected, layout) = match key {
-        Some(key) => (Format::detect_records(&sample), Layout::of_records(&sample, &key.field)),
-        None => (Format::detect(&sample), Layout::of(&sample)),
-    };
-    let layout = layout.unwrap_or(Layout::PLAIN);
+    let detected = if key.is_some() { Format::detect_records(&sample) } else { Format::detect(&sample) };
+    let layout = Layout::of(&sample, options.dialects(), key).unwrap_or(Layout::plain(options.dialects()[0]));
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
     let InputOptions { skip, partial, .. } = *options;
     Ok(match options.format.unwrap_or(detected) {
         Format::Ndjson => Box::new(NdjsonRows::new(input, key, skip, partial)),
         Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape, key), skip, partial)),
-        Format::Csv => Box::new(CountedRows::new(CsvParser::new(input, layout, key, warn), skip, partial)),
+        Format::Csv | Format::Tsv => {
+            Box::new(CountedRows::new(CsvParser::new(input, layout, key, warn), skip, partial))
+        }
     })
 }
 
@@ -115,6 +145,22 @@ mod tests {
         assert_eq!(Format::detect(export), Format::Ndjson);
         assert_eq!(Format::detect(&[b"a bad line\n", &export[..]].concat()), Format::Ndjson);
         assert_eq!(Format::detect(b"id,key,value,note\n"), Format::Csv);
+    }
+
+    #[test]
+    fn a_pause_at_any_byte_does_not_change_the_format() {
+        for file in [
+            "\u{feff}key,values\nkey;value\nk;1\n",
+            r#"{"w":1,"items":[{"key":"k","value":"1"}]}"#,
+            "[a]\nkey|value\nk|1",
+        ] {
+            for pause in 0..file.len() {
+                let (first, rest) = file.as_bytes().split_at(pause);
+                let options = InputOptions::default();
+                let mut rows = open(first.chain(rest), &options, Box::new(|_| {})).unwrap();
+                assert_eq!(rows.next().unwrap().unwrap().0.key, "k", "{file}: {pause}");
+            }
+        }
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! `kvstore import`: stores the rows of a file as new writes. The next group of batches is read while the current one
-//! is sent.
+//! `kvstore import`: stores the rows of a file as new writes.
 
 mod batches;
 mod csv;
@@ -9,11 +8,14 @@ mod format;
 pub(in crate::cli) mod fuzz;
 mod json;
 mod json_text;
+mod loader;
 mod ndjson;
 mod records;
+mod repeats;
 mod rows;
 
-use std::io::{IsTerminal, Read};
+use std::cell::RefCell;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,19 +23,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
-use self::batches::BatchGroup;
 pub(super) use self::format::{Format, InputOptions};
+use self::loader::{FlushingInput, Loader};
 pub(super) use self::records::RecordKey;
-use super::failure::prepend_hint;
+use self::repeats::{Repeats, TRACKED_KEYS_MAX};
 use super::ndjson::{Expiry, Row};
-use super::progress::Progress;
 use super::{not_done, warn};
 use crate::base::condition::Condition;
-use crate::base::limits::{IMPORT_BATCH_ROWS, IMPORT_BATCHES};
+use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
 use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, format_ttl};
-use crate::rt::threaded::{threads, wall_ms};
-use crate::rt::tree;
+use crate::rt::threaded::pipe::Input;
+use crate::rt::threaded::wall_ms;
 
 /// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
 const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
@@ -70,55 +71,52 @@ struct Item<'a> {
     delete: bool,
 }
 
-fn open(import: &Import) -> Result<Box<dyn Read>, StartError> {
-    const USAGE: &str = "kvstore import URL FILE, or kvstore import URL < FILE";
+fn open(import: &Import) -> Result<Input, StartError> {
+    let refused = |error: String| StartError::usage(error, "kvstore import URL FILE, or kvstore import URL < FILE");
     match &import.file {
-        Some(path) => match tree::open(path) {
-            Ok(file) => Ok(Box::new(file)),
-            Err(error) => Err(StartError::usage(format!("{}: {error}", path.display()), USAGE)),
-        },
-        None if std::io::stdin().is_terminal() => {
-            Err(StartError::usage("import reads a file or standard input", USAGE))
-        }
-        None => Ok(Box::new(std::io::stdin().lock())),
+        Some(path) => Input::open(path).map_err(|error| refused(format!("{}: {error}", path.display()))),
+        None if std::io::stdin().is_terminal() => Err(refused("import reads a file or standard input".to_owned())),
+        None => Input::standard().map_err(|error| refused(format!("standard input: {error}"))),
     }
 }
 
 pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
     let input = open(import)?;
-    let senders = (0..IMPORT_BATCHES).map(|_| Sender::new(options));
-    let mut senders = senders.collect::<Result<Vec<_>, _>>()?;
-    let mut progress = Progress::start(options.quiet);
-    let quiet = options.quiet;
-    let warn = Box::new(move |text: &str| warn(quiet, text));
-    let mut rows = format::open(input, &import.input, warn).map_err(not_done)?;
-    let mut next = Some(BatchGroup::read(&mut *rows));
-    let mut expired = 0;
-    let mut present = 0;
-    while let Some(group) = next.take() {
-        let sent = threads::each(
-            senders.iter_mut().zip(&group.batches),
-            |(sender, rows)| sender.send(rows, import.if_absent),
-            || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
-        );
-        for skipped in sent.iter().flatten() {
-            expired += skipped.expired;
-            present += skipped.present;
-        }
-        if let Some(worst) = sent.into_iter().filter_map(Result::err).max_by_key(|error| error.kind) {
-            let resume = format!("-skip {} resumes after the rows that are certainly stored", group.resume_skip);
-            return Err(prepend_hint(&resume, worst.into()));
-        }
-        let rows = group.batches.iter().map(|rows| rows.len() as u64).sum();
-        progress.add(rows, group.bytes, &group.last_key);
-        group.end.transpose()?;
+    let loader = RefCell::new(Loader::new(options, import.if_absent)?);
+    let mut repeats = Repeats::new(TRACKED_KEYS_MAX);
+    let read = read_rows(FlushingInput { input, loader: &loader }, &import.input, options.quiet, &mut repeats);
+    // The rows before a bad one are stored too.
+    let mut loader = loader.into_inner();
+    loader.flush();
+    if let Some(text) = import.input.record_key.as_ref().and_then(|key| repeats.warning(&key.field)) {
+        loader.progress.clear_line();
+        warn(options.quiet, &text);
     }
-    progress.rows -= expired + present;
-    let more = match expired + present {
-        0 => String::new(),
-        _ => format!("; left out: {expired} ended, {present} present"),
-    };
-    progress.end("imported", &more);
+    if let Some(failure) = loader.failure.take() {
+        return Err(failure);
+    }
+    read.map_err(not_done)?;
+    loader.print_summary();
+    Ok(())
+}
+
+/// Passes the rows to the input's loader, until they end or it fails.
+fn read_rows(
+    input: FlushingInput<'_>,
+    options: &InputOptions,
+    quiet: bool,
+    repeats: &mut Repeats,
+) -> Result<(), StartError> {
+    let loader = input.loader;
+    let mut rows = format::open(input, options, Box::new(move |text| warn(quiet, text)))?;
+    while loader.borrow().failure.is_none() {
+        let resume_skip = rows.position();
+        let Some((row, length)) = rows.next()? else { break };
+        if options.record_key.is_some() {
+            repeats.add(&row.key);
+        }
+        loader.borrow_mut().add(row, length, resume_skip);
+    }
     Ok(())
 }
 

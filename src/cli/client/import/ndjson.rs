@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 
-use super::csv::DELIMITERS;
+use super::csv::{Dialect, has_delimiter};
 use super::json_text::Position;
 use super::records::{KEY_HINT, RecordKey, is_record};
 use super::rows::Rows;
@@ -24,6 +24,8 @@ pub(super) struct NdjsonRows<'a, R> {
     partial: bool,
     /// The number of lines read so far.
     lines: u64,
+    /// The line after which the current object may have lost its end, because the next line begins with `{`.
+    possible_end: Option<u64>,
     /// The number of rows since the last end marker.
     rows: u64,
     /// The number of skipped lines since the last end marker that could not be parsed, and may have been rows.
@@ -48,6 +50,7 @@ impl<R: BufRead> Rows for NdjsonRows<'_, R> {
                 return self.end().map(|()| None);
             }
             self.lines = number;
+            self.possible_end = None;
             let mut parsed = self.parse();
             if parsed.is_err() {
                 if ndjson::is_truncated(&self.text) || !self.read_rest_of_object().map_err(unreadable)? {
@@ -60,7 +63,8 @@ impl<R: BufRead> Rows for NdjsonRows<'_, R> {
                 Ok(ExportLine::Blank) => {}
                 Ok(ExportLine::Row(row)) => {
                     self.rows += 1;
-                    self.needs_end_marker |= row.version.is_some();
+                    // A deletion comes from a watch, and never from an export.
+                    self.needs_end_marker |= row.version.is_some() && row.value.is_some();
                     self.is_empty = false;
                     if !is_skipped {
                         return Ok(Some((row, self.text.len())));
@@ -83,6 +87,7 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
             skip,
             partial,
             lines: 0,
+            possible_end: None,
             rows: 0,
             unparsed: 0,
             needs_end_marker: false,
@@ -100,7 +105,7 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
     /// Appends the further lines of an object that is still open. Returns false if the input ends among them.
     ///
     /// A line that has only lost its end must not hide the rows after it. The object therefore also ends before a line
-    /// that begins another one, and where `-skip` ends.
+    /// that begins with `{` where no inner object can stand, and where `-skip` ends.
     fn read_rest_of_object(&mut self) -> io::Result<bool> {
         if !self.trimmed_text().starts_with(b"{") {
             return Ok(true);
@@ -112,8 +117,20 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
             let is_first_line = seen == 0;
             seen = self.text.len();
             let is_open = position.depth > 0 && !(position.is_in_string && self.text.ends_with(b"\n"));
-            if !is_open || self.lines == self.skip || self.input.fill_buf()?.starts_with(b"{") {
+            if !is_open || self.lines == self.skip {
                 return Ok(true);
+            }
+            if self.input.fill_buf()?.starts_with(b"{") {
+                let expects_value = match self.trimmed_text().last() {
+                    Some(b':' | b'[') => true,
+                    Some(b',') => position.depth > 1,
+                    _ => false,
+                };
+                // Only records have inner objects.
+                if !expects_value || self.record_key.is_none() {
+                    return Ok(true);
+                }
+                self.possible_end.get_or_insert(self.lines);
             }
             if !ndjson::append_line(&mut self.input, &mut self.text)? {
                 return Ok(is_first_line);
@@ -141,7 +158,7 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
 
     /// Returns the hint for the current text, which is invalid and follows line `before`.
     fn hint(&mut self, before: u64) -> String {
-        let resume = resume_hint(before, self.lines);
+        let resume = resume_hint(before, self.possible_end.unwrap_or(self.lines));
         let may_be_other_format = self.is_empty && self.record_key.is_none();
         let Some(other) = may_be_other_format.then(|| other_format_hint(self.trimmed_text())).flatten() else {
             return resume;
@@ -178,7 +195,7 @@ fn other_format_hint(text: &[u8]) -> Option<String> {
         let object = if may_be_scan { "; a plain object as /scan returns it needs -format object" } else { "" };
         return Some(format!("{KEY_HINT}{object}"));
     }
-    let is_csv = !matches!(text, [b'{' | b'[', ..]) && text.iter().any(|byte| DELIMITERS.contains(byte));
+    let is_csv = !matches!(text, [b'{' | b'[', ..]) && has_delimiter(text, Dialect::CSV);
     is_csv.then(|| format!("a CSV file needs a header with the columns key and value, or else {KEY_HINT}"))
 }
 
@@ -200,7 +217,6 @@ fn truncated_error(lines: u64, detail: &str, more_hints: &str) -> StartError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::client::import::batches::BatchGroup;
 
     /// Reads an input with one element for each character of `script`: `r` is a row of an export, `m` is one on three
     /// lines, `p` is a row without a version, a digit is an end marker with that count, `x` is a bad line, `o` is a row
@@ -216,9 +232,15 @@ mod tests {
             other => format!("{other}\n"),
         };
         let text: String = script.chars().map(line).collect();
-        let group = BatchGroup::read(&mut NdjsonRows::new(text.as_bytes(), None, skip, partial));
-        let end = group.end.unwrap().map_or_else(|failure| failure.error, |()| "whole".to_owned());
-        (group.batches.iter().map(Vec::len).max().unwrap(), end)
+        let mut rows = NdjsonRows::new(text.as_bytes(), None, skip, partial);
+        let mut count = 0;
+        loop {
+            match rows.next() {
+                Ok(Some(_)) => count += 1,
+                Ok(None) => return (count, "whole".to_owned()),
+                Err(failure) => return (count, failure.error),
+            }
+        }
     }
 
     #[test]

@@ -32,17 +32,37 @@ impl RecordKey {
     pub(super) fn json_row(&self, object: &str) -> Result<ExportLine, Cow<'static, str>> {
         let field = &self.field;
         let record = json_text::compact(object);
-        let is_field = |name: &str| serde_json::from_str::<String>(name).is_ok_and(|name| name == *field);
-        let values: Vec<&str> = fields(&record).filter(|(name, _)| is_field(name)).map(|(_, value)| value).collect();
-        let id = match values[..] {
+        let id = match values_at(&record, field)[..] {
             [] => return Err(format!("the record has no field {field:?}").into()),
             [number] if number.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => number.to_owned(),
+            [object] if object.starts_with('{') => {
+                return Err(
+                    format!("the field {field:?} is {object:.40}; -key {field}.NAME names a field in it").into()
+                );
+            }
             [other] => serde_json::from_str(other)
                 .map_err(|_| format!("the field {field:?} is {other:.40}, not a text or a number"))?,
             _ => return Err(format!("the record has several fields {field:?}").into()),
         };
         self.row(&id, record)
     }
+}
+
+/// Returns the values of the fields called `path` in a compact JSON object. If there are none, dots in the path lead
+/// into inner objects.
+fn values_at<'a>(object: &'a str, path: &str) -> Vec<&'a str> {
+    let mut outer = Vec::new();
+    let mut inner = Vec::new();
+    for (name, value) in fields(object) {
+        let Ok(name) = serde_json::from_str::<String>(name) else { continue };
+        let Some(rest) = path.strip_prefix(&name) else { continue };
+        if rest.is_empty() {
+            outer.push(value);
+        } else if rest.starts_with('.') && value.starts_with('{') {
+            inner.extend(values_at(value, &rest[1..]));
+        }
+    }
+    if outer.is_empty() { inner } else { outer }
 }
 
 /// Returns the name and the value of each field of a compact JSON object, both as JSON.
