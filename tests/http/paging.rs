@@ -73,5 +73,7 @@ fn a_damaged_cursor_is_refused_instead_of_skipping_rows() {
 fn a_web_page_of_a_listed_origin_may_read_the_cursor() {
     let page = filled().request(&request("GET /scan?limit=1 | Origin: https://app.example", ""));
     let exposed = page.field("Access-Control-Expose-Headers").unwrap();
-    assert!(exposed.split(", ").any(|name| name == "X-KV-Cursor"));
+    for wanted in ["X-KV-Cursor", "Retry-After"] {
+        assert!(exposed.split(", ").any(|name| name == wanted), "{exposed}");
+    }
 }

@@ -10,7 +10,7 @@ use crate::remote::client::{Client, Credentials, Options};
 impl Client {
     pub(in crate::cli) fn from_settings(options: Options) -> Result<Client, StartError> {
         let options = with_default_nodes(options)?;
-        let credentials = read_credentials(options.nodes.clone(), options.is_admin)?;
+        let credentials = read_credentials(options.nodes.clone(), &options)?;
         Client::new(options, credentials).map_err(no_socket)
     }
 
@@ -24,7 +24,7 @@ impl Client {
     pub(super) fn for_node(options: &Options, url: &str) -> Result<Client, StartError> {
         let nodes = vec![url.to_owned()];
         let trusted = if options.nodes.contains(&nodes[0]) { &options.nodes } else { &nodes };
-        let credentials = read_credentials(trusted.clone(), options.is_admin)?;
+        let credentials = read_credentials(trusted.clone(), options)?;
         Client::new(Options { nodes, ..options.clone() }, credentials).map_err(no_socket)
     }
 }
@@ -34,17 +34,22 @@ pub(super) fn no_socket(error: std::io::Error) -> StartError {
 }
 
 /// Reads the token, and the certificate authorities for `urls`.
-fn read_credentials(urls: Vec<String>, is_admin: bool) -> Result<Credentials, StartError> {
+fn read_credentials(urls: Vec<String>, options: &Options) -> Result<Credentials, StartError> {
     tls::install_trust(&urls)?;
+    let token = read_token(options)?;
+    let options = options.clone();
     let reread = move || {
         tls::install_trust(&urls).unwrap_or_default();
-        read_token(is_admin).ok()
+        read_token(&options).ok()
     };
-    Ok(Credentials::new(read_token(is_admin)?, Arc::new(reread)))
+    Ok(Credentials::new(token, Arc::new(reread)))
 }
 
-fn read_token(is_admin: bool) -> Result<Option<String>, StartError> {
-    let admin = if is_admin { tokens::admin_authorization()? } else { None };
+fn read_token(options: &Options) -> Result<Option<String>, StartError> {
+    if let Some(path) = &options.token_file {
+        return tokens::authorization_from_file(path);
+    }
+    let admin = if options.is_admin { tokens::admin_authorization()? } else { None };
     Ok(admin.or(tokens::client_authorization()?))
 }
 

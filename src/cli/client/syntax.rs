@@ -330,6 +330,7 @@ fn lock() -> Syntax {
                 "length of the lease, at least 2s; the lock of a dead holder is free after this time",
             ),
             flag("wait", "duration", "", "give up if the lock is not free within this time; 0 tries once [no limit]"),
+            flag("token-file", "path", "", "a token for the lock alone, whose rate the command cannot use up"),
             URLS_IN_TURN,
             flag("timeout", "duration", "5s", "how long to wait for an answer"),
             switch("q", "print no warnings, errors or hints"),

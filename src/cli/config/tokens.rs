@@ -203,6 +203,16 @@ pub(in crate::cli) fn admin_authorization() -> Result<Option<String>, StartError
     authorization_from_env("ADMIN_TOKEN", |settings| &settings.admin_token)
 }
 
+/// Returns the `Authorization` header with the first token in the file that `-token-file` names.
+pub(in crate::cli) fn authorization_from_file(path: &str) -> Result<Option<String>, StartError> {
+    let source = TokenSource { value: None, file: Some(path.to_owned()) };
+    let found = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN");
+    first_as_header(found.map_err(|failure| StartError {
+        error: failure.error.replacen("CLIENT_TOKEN_FILE", "-token-file", 1),
+        ..failure
+    }))
+}
+
 fn authorization_from_env(setting: &str, source: fn(&Settings) -> &TokenSource) -> Result<Option<String>, StartError> {
     let names = [setting, &format!("{setting}_FILE")];
     let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|wanted| name == wanted));
@@ -211,6 +221,10 @@ fn authorization_from_env(setting: &str, source: fn(&Settings) -> &TokenSource) 
         .apply_environment(variables)
         .map_err(invalid_setting)
         .and_then(|_| load_tokens(&settings, source(&settings), setting));
+    first_as_header(found)
+}
+
+fn first_as_header(found: Result<Vec<ListedToken>, StartError>) -> Result<Option<String>, StartError> {
     match found {
         Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {}", token.forms[0]))),
         // Commands reserve exit code 1 for a negative result.

@@ -43,6 +43,8 @@ pub(crate) struct Client {
     connection: Connection,
     /// See [`Client::for_bulk`].
     is_bulk: bool,
+    /// How long a request is repeated while it is beyond the rate of its token.
+    rate_wait_max: Duration,
     /// True once any node has answered.
     has_reached_node: bool,
     credentials: Credentials,
@@ -54,6 +56,7 @@ impl Client {
         let connection = Connection::new(Clock::start())?;
         Ok(Client {
             credentials,
+            rate_wait_max: options.timeout,
             options,
             is_bulk: false,
             has_reached_node: false,
@@ -112,7 +115,13 @@ impl Client {
     /// Configures the client for an operation on all data. Requests use a majority of the replicas unless the command
     /// line says otherwise, and transient failures are retried until the timeout has passed.
     pub(crate) fn for_bulk(self) -> Client {
-        Client { is_bulk: true, ..self }
+        // The parallel batches of an import can keep each other waiting for longer than any timeout.
+        Client { is_bulk: true, rate_wait_max: Duration::MAX, ..self }
+    }
+
+    /// Makes the client return a `429` at once, for a caller with its own deadlines and retries.
+    pub(crate) fn without_rate_wait(self) -> Client {
+        Client { rate_wait_max: Duration::ZERO, ..self }
     }
 
     /// Adds nodes to fail over to. If `should_switch` is true, also switches to the next node.
@@ -408,10 +417,8 @@ impl Client {
             }
         };
         let mut why = unsent(ErrorKind::AddrNotAvailable.into());
-        // The parallel batches of an import can keep each other waiting for longer than any timeout.
-        let wait_max = if self.is_bulk { Duration::MAX } else { self.options.timeout };
         for server in servers {
-            match self.connection.send_within_rate(&server, request, self.options.timeout, wait_max) {
+            match self.connection.send_within_rate(&server, request, self.options.timeout, self.rate_wait_max) {
                 Ok(response) => {
                     self.server = Some(server);
                     self.has_reached_node = true;

@@ -40,5 +40,7 @@ pub(crate) struct Options {
     pub(crate) timeout: Duration,
     /// Send the admin token, if one is configured.
     pub(crate) is_admin: bool,
+    /// The file with the token to send instead of that in the settings.
+    pub(crate) token_file: Option<String>,
     pub(crate) quiet: bool,
 }

@@ -1,8 +1,11 @@
 //! Tokens with a rate. No assertion depends on the speed of the machine.
 
+use std::io::Read;
+use std::process::Stdio;
+
 use super::*;
-use crate::process::{Run, scratch};
-use crate::three_nodes::wait_for_log;
+use crate::process::{Run, finish, output, scratch};
+use crate::three_nodes::{wait_for_log, wait_until};
 
 const LIMITED: &str = "the-token-with-a-rate";
 
@@ -57,4 +60,51 @@ fn one_connection_gets_the_whole_burst_and_commands_wait() {
     write_private(dir.path(), "rows.json", &rows);
     node.command().env("CLIENT_TOKEN", LIMITED).run("import rows.json").exits(0);
     node.command().env("CLIENT_TOKEN", LIMITED).run("export -prefix r").exits(0).says("\"rows\":2500}\n");
+}
+
+#[test]
+fn an_overdrawn_token_does_not_prolong_a_hold() {
+    let dir = scratch();
+    let node = start(dir.path(), 1);
+    assert_eq!(request(&mut node.connect(), LIMITED, "POST /batch", &batch(20_000)).status, 200);
+    for (line, is_limited) in [
+        ("POST /backup/download?name=RUN&state=running", false),
+        ("POST /backup/hold?name=RUN&step=begin", false),
+        ("POST /backup?name=RUN", false),
+        ("POST /backup/hold?name=RUN&step=end", false),
+        ("GET /backup?name=RUN", true),
+        ("POST /backup?name=other", true),
+    ] {
+        let line = line.replace("RUN", "download-2026-12-26T031500.123Z-0a9f");
+        let status = request(&mut node.connect(), LIMITED, &line, "").status;
+        // On a slow machine, the hold may have lapsed.
+        let expected: &[u16] = if is_limited { &[429] } else { &[200, 409] };
+        assert!(expected.contains(&status), "{line}: {status}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_lock_names_the_rate_that_ends_it_and_can_have_its_own_token() {
+    let dir = scratch();
+    let node = start(dir.path(), 1);
+    let lock = |flags: &str, script: &str| {
+        let mut lock = node.command();
+        lock.env("CLIENT_TOKEN", LIMITED).arg("lock").args(flags.split(' ')).args(["--", "sh", "-c", script]);
+        lock
+    };
+    let mut job = lock("-ttl 8s job", "echo; exec sleep 200");
+    let mut job = job.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    job.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the command runs");
+    wait_until("overdrawn", || {
+        let answer = request(&mut node.connect(), LIMITED, "POST /batch", &batch(20_000));
+        if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
+    });
+    let error = finish(job).exits(4).says("beyond its rate of 1 a second (-token-file").err();
+    assert!(!error.contains("no answer"), "{error}");
+
+    output(&mut lock("-token-file own other", "true")).exits(2).says("-token-file: own does not exist");
+    write_private(dir.path(), "own", WRITER);
+    let ended = output(&mut lock("-token-file own -wait 0 other", "printf $CLIENT_TOKEN")).exits(0);
+    assert_eq!(ended.text(), LIMITED);
 }

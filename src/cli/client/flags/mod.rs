@@ -410,6 +410,10 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<Options, Star
         r: raw.value("r", replica_count)?,
         consistency: parse_consistency(raw)?,
         as_of: history_args::as_of(action, raw)?,
+        token_file: match action {
+            Action::Lock(_) => raw.value("token-file", |path| Ok(path.to_owned()))?,
+            _ => None,
+        },
         timeout: raw.value("timeout", timeout)?.expect("the flag has a default"),
         is_admin: matches!(action, Action::Members(_) | Action::Compact | Action::Repair | Action::Config { .. }),
         quiet: raw.is_on("q")?,
@@ -504,6 +508,7 @@ mod tests {
             consistency: None,
             as_of: None,
             timeout: Duration::from_millis(10),
+            token_file: None,
             is_admin: false,
             quiet: true,
         };

@@ -172,6 +172,10 @@ fn exchange(
     let node = &options.nodes[attempt.node].clone();
     options.nodes = vec![node.clone()];
     let mut client = match Client::new(options, credentials) {
+        // The holder gives these attempts little time, and would take a wait for the silence of the node.
+        Ok(client) if matches!(attempt.operation, Operation::Renew(_) | Operation::Release(_)) => {
+            client.without_rate_wait()
+        }
         Ok(client) => client,
         Err(error) => return Reply::Failed(Cause::Unreachable, no_socket(error)),
     };

@@ -124,6 +124,11 @@ impl Reply {
         let failure = match Error::of_response(response, RequestKind::Read, node) {
             _ if status == 200 && response.ours => StartError::new(format!("{node} answers without a version"), older),
             error if error.code() == "unknown_parameter" => StartError::new(error.message, older),
+            error if error.code() == "rate_limited" => {
+                // The rest of the message says that nothing was done, which is not true of the command.
+                let rate = error.message.split(';').next().unwrap_or_default();
+                StartError::new(format!("{rate} (-token-file gives the lock its own)"), "raise the token's rate")
+            }
             error => error.into(),
         };
         Reply::Failed(cause, failure)

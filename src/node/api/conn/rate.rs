@@ -3,8 +3,9 @@
 use super::context::Context;
 use crate::base::limits::TOKEN_RATE_ITEMS_PER_REQUEST;
 use crate::node::api::auth::tokens::Grant;
-use crate::node::api::request::op::{DataOp, Op};
+use crate::node::api::request::op::{DataOp, NodeOp, Op};
 use crate::node::api::response::error::ApiError;
+use crate::node::shared::backup_files::{BackupRequest, is_download};
 
 impl Context<'_> {
     /// Counts a request, even an invalid one. If its token has no allowance left, replaces it with the refusal.
@@ -12,6 +13,9 @@ impl Context<'_> {
     pub(super) fn charge(&self, grant: &Grant, decoded: &mut Result<Op<'_>, ApiError>) {
         let counters = &self.encoder.counters.tokens;
         counters.count_request(grant.index);
+        if matches!(decoded, Ok(Op::Node(NodeOp::Backup(request))) if is_exempt(request)) {
+            return;
+        }
         let requests = if let Ok(Op::Data(op)) = decoded { cost(op) } else { 1 };
         if let Some(rate) = &grant.rate
             && let Err(wait) = rate.take(self.now, requests)
@@ -22,6 +26,16 @@ impl Context<'_> {
             let seconds = wait.as_secs_f64().ceil() as u64;
             *decoded = Err(ApiError::RateLimited { per_second: rate.per_second, seconds });
         }
+    }
+}
+
+/// True for the requests of `kvstore backup` that must not wait: those during which the transactions of all tokens are
+/// held, and the reports without which its backup counts as a leftover.
+fn is_exempt(request: &BackupRequest) -> bool {
+    match request {
+        BackupRequest::Hold(..) | BackupRequest::Report(..) => true,
+        BackupRequest::Create(name) => is_download(&name.to_string()),
+        _ => false,
     }
 }
 
