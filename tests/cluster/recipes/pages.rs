@@ -69,7 +69,9 @@ pub(super) const PAGES: &[Page] = &[
             ..recipe("export -dir monday | kvstore import", Procedure)
         },
         recipe("> all.ndjson", Procedure),
-        Recipe { prepare: "kvstore export localhost:8081 >all.ndjson", ..recipe("< all.ndjson", Procedure) },
+    ]),
+    page("docs/import.md", 1, &[
+        Recipe { prepare: "kvstore put a 1 && kvstore export >all.ndjson", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
     ]),
     page("docs/bench.md", 3, &[
         Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("ycsb-b", Procedure) },
