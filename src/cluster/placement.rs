@@ -224,6 +224,7 @@ fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)
     let [staying, leaving, joining] = roles.each_ref().map(Vec::as_slice);
     let (old, new) = ([staying, leaving].concat(), [staying, joining].concat());
     let senders = if bugs::is_active(Bug::AnySource) && !staying.is_empty() { staying } else { leaving };
+    // A successor gets exactly the rows of the replica that it succeeds, so each row keeps its number of copies.
     let mut all: Vec<_> = senders.iter().copied().zip(joining.iter().copied()).take(leaving.len()).collect();
     let paired = all.len();
     let mut add = |from: &[NodeId], to: &[NodeId]| {
@@ -231,10 +232,13 @@ fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)
     };
     let lost = old_count - old.len();
     let sources = if bugs::is_active(Bug::LostOneSource) { old.len().min(1) } else { old.len() };
+    // Any other joining replica needs every write, and no single old replica has them all.
     add(&old[..sources], &joining[paired..]);
     if lost > joining.len() - paired {
+        // A lost replica has no successor. Any row may have lost a copy with it, which all others make up for.
         add(&old, &new)
     } else {
+        // A replica that leaves without a successor cannot know which of the others lack its rows.
         add(&leaving[paired..], &new)
     }
     all

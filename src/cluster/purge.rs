@@ -222,9 +222,13 @@ impl Tracker {
         if self.watermarks.baseline_ms == 0 && seen.is_clock_confirmed {
             self.watermarks.baseline_ms = seen.wall_ms;
         }
+        let before = self.watermarks;
         self.advance_received(seen);
         self.advance_purgeable(seen, stored);
         self.advance_purged(seen);
+        debug_assert!(self.watermarks.received_ms >= before.received_ms, "a received tombstone stays received");
+        debug_assert!(self.watermarks.purged_ms >= before.purged_ms, "a purge cannot be undone");
+        debug_assert!(self.watermarks.purgeable_ms <= stored.received_ms, "only stored progress allows purging");
         let is_any_down = seen.peers.iter().any(|peer| peer.is_down);
         if is_any_down || seen.stable_epoch.is_none() || seen.stable_epoch != self.undisturbed.0 {
             self.undisturbed = (seen.stable_epoch, seen.now);
@@ -272,6 +276,8 @@ impl Tracker {
             let theirs = seen.reported().map(|theirs| theirs.received_ms.max(theirs.purged_ms));
             received_ms = theirs.fold(received_ms, u64::max);
         }
+        // This node may have read an old value just before its tombstone arrived. That value is no longer in flight
+        // once a later pass of this node has begun, so the pending time counts only from then on.
         let own_began = self.usable(seen, seen.own_pass).map(|pass| pass.began);
         let settle = self.timing.settle;
         let is_settled = |(_, known): &mut (u64, Instant)| own_began >= Some(*known + settle);
@@ -281,6 +287,7 @@ impl Tracker {
         self.watermarks.received_ms = received_ms;
         let sent_ms = self.sent_by_each(seen).map(|(_, sent_ms)| sent_ms).min();
         let sent_ms = sent_ms.filter(|sent_ms| *sent_ms > received_ms);
+        // A pending time is not replaced by a later one, or frequent passes would keep it from ever settling.
         self.pending = self.pending.or(sent_ms.map(|sent_ms| (sent_ms, seen.now)));
     }
 

@@ -331,10 +331,13 @@ impl Read {
     /// Returns the outcome as soon as it is certain. Until then, requests what is still missing.
     fn outcome(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let gathered = self.gather(out);
+        // An incomplete replica does not count towards R, but it may have the newest row.
         if self.bootstrapping() & self.reading != 0 {
             return None;
         }
         if !gathered {
+            // Too few complete replicas are left. R = 1 allows a stale row, so one of an incomplete replica will do,
+            // but its lack of a row proves nothing.
             let has_local_row = self.local_is_bootstrapping && self.newest.is_some();
             let alone = self.quorum.is_one() && !self.quorum.is_joint() && has_local_row;
             return Some(if alone && self.reached_version() >= self.after {
@@ -347,6 +350,7 @@ impl Read {
             return None;
         }
         if self.after > Version::ZERO && self.reached_version() < self.after {
+            // The client has seen a newer version, which any of the remaining replicas may have.
             while self.request(RequestKind::Full, out) {}
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
             // purged. The replicas of other zones must have replied too, although they may be outside the quorum.
@@ -366,6 +370,7 @@ impl Read {
         if !self.quorum.is_majority() || self.skips_tombstone_repair() {
             return Some(Outcome::Found);
         }
+        // The row may be on a minority only, where a later majority read would miss it.
         self.write_back(out)
     }
 

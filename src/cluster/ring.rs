@@ -320,6 +320,7 @@ impl Ring {
     #[must_use]
     pub fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
         self.replicas.iter_mut().for_each(|node| *node = nodes[node.index()]);
+        debug_assert!(nodes.iter().all(|node| node.index() < id_limit), "the load is indexed by id");
         Ring { members: id_limit, ..self }
     }
 

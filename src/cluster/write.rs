@@ -182,6 +182,7 @@ impl Write {
             // Replicas that have not replied are now treated as if their link had broken.
             Event::Deadline => self.lose(self.targets.all),
         }
+        debug_assert_eq!(self.applied & (self.sent | self.lost), 0, "each replica has one state");
         self.answer(out);
         self.hint(out);
         if self.sent == 0 {
@@ -228,6 +229,7 @@ impl Write {
         if open != 0 {
             return None;
         }
+        debug_assert_eq!(self.hinted, 0, "a write that is reported as not applied must never appear");
         let why = NotApplied::Refused(self.refusal?.1);
         Some(Outcome::NotApplied { why })
     }

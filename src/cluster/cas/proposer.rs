@@ -200,10 +200,12 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             (Event::Done, _) => self.begin_attempt(self.queue.is_in_doubt(), now),
             (Event::Found(state), _) => self.on_found(state, now),
             (Event::Reserved(version), _) if self.uses_paxos => self.prepare(version.with_meta(true), now.epoch),
+            // A standalone node has no competing proposer, and so needs no promise.
             (Event::Reserved(version), _) => self.accept(row.as_ref(), version, now),
             (Event::Preempted(by), phase) => {
                 self.seen = self.seen.max(by);
                 match phase {
+                    // A row may still be stored under the open promise. Only a round with a higher ballot settles that.
                     Phase::Read => self.begin_attempt(true, now),
                     // Plain writes never back off, so a longer wait does not help against them.
                     _ => self.back_off(by.has_meta()),
@@ -226,12 +228,14 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             self.seen = self.seen.max(row.version);
         }
         if let Phase::Prepare { ballot, epoch } = self.phase {
+            // The replicas that have promised in another epoch may not be a majority of this one.
             return if epoch == now.epoch {
                 self.accept(state.as_ref(), ballot, now)
             } else {
                 self.begin_attempt(true, now)
             };
         }
+        // The read has met no promise, so its row is chosen, and settles the requests that need no write.
         self.queue.on_chosen(state.as_ref(), now.wall_ms);
         if !self.uses_paxos && self.queue.has_active() {
             self.row = state;
@@ -266,6 +270,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     fn accept(&mut self, state: Option<&OwnedEntry>, ballot: Version, now: Now) -> Action<'_> {
         let ProposedRow { row, needed } = self.queue.build_proposal(state, ballot, now.wall_ms, self.uses_paxos);
+        debug_assert!(!self.uses_paxos || matches!(self.phase, Phase::Prepare { .. }), "a row needs its promises");
         self.phase = Phase::Accept { ballot: row.version };
         let row = self.row.insert(row);
         Action::Accept { row, needed }

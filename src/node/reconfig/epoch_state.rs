@@ -277,6 +277,7 @@ impl EpochState {
     /// members, and resets the vote and the streaming progress.
     fn apply_epoch(&self, file: &mut EpochFile, epoch: &Epoch) {
         let before = self.epoch_of(file);
+        debug_assert!(self.is_writing.get(), "an epoch is adopted only through a durable update");
         let me = self.config.own_name();
         let was_member = self.role_of(file) == Role::Member && before.era == epoch.era;
         let own = epoch.member(me).filter(|member| member.matches_directory(&format_node_id(self.node_uuid)));

@@ -170,6 +170,7 @@ impl Reconfig {
     fn broadcast(&mut self, parts: &mut CoreParts<'_>, message: &EpochMsg) {
         let shards = &mut *parts.shards;
         broadcast(&shards.rt, &mut shards.port, || MsgKind::Epoch(Box::new(message.clone())));
+        debug_assert_eq!(shards.rt.core(), 0, "only core 0 directs the others");
         self.on_epoch_msg(parts, 0, message.clone());
     }
 

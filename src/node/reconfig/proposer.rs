@@ -191,8 +191,10 @@ impl EpochState {
         for _ in 0..BALLOTS_MAX {
             let ballot = Ballot { round: highest.round + 1, chance: self.rt.entropy() };
             let (mut result, mut responses) = self.run_phase(current, ballot, None).await;
+            // A value that an acceptor reports may already be chosen, so it takes the place of the proposal.
             let value = result.accepted.take().map(|(_, value)| value).or(proposal.cloned());
             if let Some(value) = value.filter(|_| result.ayes >= needed) {
+                // Even one acceptance lets a later round choose the value, so no failure is definite from here on.
                 failure = ChangeError::Unknown;
                 (result, responses) = self.run_phase(current, ballot, Some(&value)).await;
                 if result.ayes >= needed {
@@ -203,6 +205,7 @@ impl EpochState {
             if self.epoch().number > current.number {
                 return Ok(self.epoch());
             }
+            // Without a competing ballot, too few voters have answered, and another round would not help.
             if result.highest == ballot {
                 return Err(if failure == ChangeError::Unknown {
                     failure
@@ -211,6 +214,7 @@ impl EpochState {
                 });
             }
             highest = result.highest;
+            // The pause is random, so that two proposers do not preempt each other for ever.
             self.rt.sleep(Duration::from_millis(1 + self.rt.entropy() % BALLOT_PAUSE_MS_MAX)).await;
         }
         Err(if failure == ChangeError::Unknown {
