@@ -277,3 +277,32 @@ fn injected_bug_of_a_reset_without_checking_peers_is_detected() {
     bugs::inject(None);
     assert!(reset_count > 0);
 }
+
+#[test]
+#[ignore = "long run"]
+fn range_repair_skips_no_page_that_a_full_disk_has_refused() {
+    let cluster = filled(1);
+    damage(&cluster, A, "MANIFEST");
+    cluster.boot(A);
+    while !cluster.logged(A, "shard 1 is open again") {
+        cluster.world.run_for(Duration::from_millis(10));
+    }
+    let disk = cluster.world.disk(ip_of(A));
+    disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
+    // A shard notices the full disk when it is written to.
+    for key in (0..KEYS).map(|at| format!("new{at}")).filter(|key| is_in_shard(key)) {
+        write(&cluster, B, (&key, Some(&"v".repeat(300))), 2);
+    }
+    cluster.world.run_for(SETTLE_TIME);
+    assert_eq!(cluster.metric(A, "rows_refilled"), 0);
+    disk.set_capacity(1 << 40);
+    cluster.world.run_for(2 * SETTLE_TIME);
+    for node in [B, C] {
+        cluster.world.kill(ip_of(node));
+        wait_for_peer_state(&cluster, A, node, "down");
+    }
+    for at in 0..KEYS {
+        let got = read_local(&cluster, A, &key(at));
+        assert!(got.starts_with("200 v"), "{at}: {got}");
+    }
+}
