@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::epoch::{Configuration, Epoch, MemberConfig};
 use super::epoch_rpc::Report;
 use super::placement::Placement;
+use super::ring::balance::TokenSearch;
 use super::ring::ring_name;
 use super::vote::votes_needed;
 use crate::base::bugs;
@@ -182,10 +183,43 @@ impl Setting {
 /// Plans the change from the epoch `current`, or says why it cannot begin. `request` must have been normalized by
 /// [`ChangeRequest::normalized`].
 pub fn plan(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Result<Plan, ChangeError> {
+    plan_with_token_names(current, request, reports, BTreeMap::new())
+}
+
+/// Begins the search for the token names of the members that `request` adds. Returns `None` if there is nothing to
+/// choose, or if [`plan`] will refuse the request whatever is chosen.
+pub(crate) fn token_search(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Option<TokenSearch> {
+    if request.add.is_empty() || current.next.is_some() {
+        return None;
+    }
+    let planner = Planner { current, request, reports, token_names: BTreeMap::new() };
+    planner.check_joining_nodes().ok()?;
+    let topology = planner.joint_epoch().ok()?.next?.topology().ok()?;
+    Some(TokenSearch::new(&topology, &request.add))
+}
+
+/// Like [`plan`], with the token names that `search` has found. The members keep their own names if only those allow
+/// the change, as when the topology's text would exceed its limit.
+pub(crate) fn plan_balanced(
+    current: &Epoch,
+    request: &ChangeRequest,
+    reports: &Reports,
+    search: &TokenSearch,
+) -> Result<Plan, ChangeError> {
+    let balanced = plan_with_token_names(current, request, reports, search.token_names().collect());
+    balanced.or_else(|_| plan(current, request, reports))
+}
+
+fn plan_with_token_names(
+    current: &Epoch,
+    request: &ChangeRequest,
+    reports: &Reports,
+    token_names: BTreeMap<&str, &str>,
+) -> Result<Plan, ChangeError> {
     if current.next.is_some() {
         return refused(format!("epoch {} is moving: {}; wait for it or cancel it", current.number, current.what));
     }
-    let planner = Planner { current, request, reports };
+    let planner = Planner { current, request, reports, token_names };
     let mut epoch = planner.joint_epoch()?;
     let (placement, names) = Placement::of(&epoch).map_err(ChangeError::Refused)?;
     planner.check_members(&epoch)?;
@@ -228,6 +262,8 @@ struct Planner<'a> {
     current: &'a Epoch,
     request: &'a ChangeRequest,
     reports: &'a Reports,
+    /// The token names that were chosen for added members, by member.
+    token_names: BTreeMap<&'a str, &'a str>,
 }
 
 impl Planner<'_> {
@@ -288,10 +324,12 @@ impl Planner<'_> {
             let (node, zone) =
                 self.report(name).map(|report| (report.node.clone(), report.zone.clone())).unwrap_or_default();
             let since = current.number + 1;
-            let (zone, token_name) = match before {
-                Some(before) => (before.zone.clone(), before.token_name().to_owned()),
-                None if taken().any(|config| config.token_name() == name) => (zone, format!("{name}#{since}")),
-                None => (zone, name.clone()),
+            let (zone, token_name) = match (before, self.token_names.get(name.as_str())) {
+                (Some(before), _) => (before.zone.clone(), before.token_name().to_owned()),
+                (None, Some(&chosen)) => (zone, chosen.to_owned()),
+                // A former member of this name has left its tokens to the member that replaced it.
+                (None, None) if taken().any(|config| config.token_name() == name) => (zone, format!("{name}#{since}")),
+                (None, None) => (zone, name.clone()),
             };
             let number = if bugs::is_active(Bug::NumberReused) { 0 } else { number };
             next.seats.push(MemberConfig { name: name.clone(), zone, place: token_name, number, node, since, had: 0 });

@@ -29,8 +29,10 @@ pub use crate::compat::aliases::cluster::in_epoch::*;
 pub struct MemberConfig {
     pub name: String,
     pub zone: String,
-    /// The name from which the member's tokens are computed: its own, or the one inherited from the member that it
-    /// replaced. If the replicas of each zone were chosen, `=` and the number of replicas in the member's zone follow.
+    /// The name from which the member's tokens are computed: its own, one that was chosen to balance the ring, or that
+    /// of the member that it replaced.
+    ///
+    /// If the replicas of each zone were chosen, `=` and the number of replicas in the member's zone follow.
     /// No name contains `=`, so releases that cannot place replicas by zone refuse such a configuration.
     pub place: String,
     /// The member number contained in the versions that this member assigns. Numbers are allocated round-robin.

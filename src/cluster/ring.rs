@@ -25,6 +25,7 @@
 //!
 //! A ring is immutable, and each epoch has its own. It knows nothing about liveness, which never changes the replicas.
 
+pub(crate) mod balance;
 pub(crate) mod zone_replicas;
 
 use std::collections::BTreeSet;
@@ -62,7 +63,7 @@ pub struct Member {
 pub struct Topology {
     /// The members, sorted by name and without duplicates. The index is the [`NodeId`].
     members: Vec<Member>,
-    /// For each member, the name from which its tokens are computed: its own, unless it has replaced another member.
+    /// For each member, the name from which its tokens are computed: its own, unless it has joined through a vote.
     token_names: Vec<String>,
     replication_factor: usize,
     virtual_nodes: u32,
@@ -282,35 +283,10 @@ impl Ring {
     fn from_tokens(topology: &Topology, mut tokens: Vec<(u64, NodeId)>) -> Ring {
         // Of equal tokens, the one of the member with the smaller name comes first.
         tokens.sort_unstable();
-        let zones: BTreeSet<&str> = topology.members.iter().map(|member| member.zone.as_str()).collect();
-        let zone_of: Vec<usize> =
-            topology.members.iter().map(|member| zones.range(..member.zone.as_str()).count()).collect();
-        let mut chooser = ReplicaChooser {
-            zone_of,
-            zones: zones.len(),
-            replication_factor: topology.replication_factor,
-            fallback: Vec::new(),
-            zone_replicas: topology.zone_replicas.as_ref().map(|replicas| {
-                let counts = zones.iter().map(|zone| usize::from(replicas.of(zone)));
-                counts.collect()
-            }),
-        };
         let mut replicas = Vec::with_capacity(SLICES * topology.replication_factor);
-        let slices: Vec<Slice> = Slice::all().collect();
-        for first in 0..=tokens.len() {
-            // Slices between the same two tokens have the same replicas.
-            let token = tokens.get(first).map_or(u64::MAX, |(token, _)| *token);
-            let covered = slices.partition_point(|slice| slice.first_token() <= token);
-            let (start, end) = (replicas.len(), covered * topology.replication_factor);
-            if start < end {
-                let clockwise = tokens[first..].iter().chain(&tokens[..first]);
-                chooser.choose(clockwise.map(|(_, node)| *node), &mut replicas);
-            }
-            while (start + 1..end).contains(&replicas.len()) {
-                replicas.extend_from_within(start..replicas.len());
-                replicas.truncate(end);
-            }
-        }
+        ReplicaChooser::new(topology).for_each_run(&tokens, |chosen, slices| {
+            replicas.extend_from_slice(&chosen.repeat(slices));
+        });
         assert_eq!(replicas.len(), SLICES * topology.replication_factor, "every slice has all its replicas");
         Ring { replicas, replication_factor: topology.replication_factor, members: topology.members.len() }
     }
@@ -389,17 +365,56 @@ struct ReplicaChooser {
 }
 
 impl ReplicaChooser {
-    /// Runs both passes in one walk, and appends the chosen members to `replicas`. The walk ends once no further zone
+    /// With too few members for its replicas, a topology or a zone has one replica on each.
+    fn new(topology: &Topology) -> ReplicaChooser {
+        let members = &topology.members;
+        let zones: BTreeSet<&str> = members.iter().map(|member| member.zone.as_str()).collect();
+        let zone_size = |zone: &str| members.iter().filter(|member| member.zone == zone).count();
+        let zone_replicas: Option<Vec<usize>> = topology
+            .zone_replicas
+            .as_ref()
+            .map(|replicas| zones.iter().map(|zone| usize::from(replicas.of(zone)).min(zone_size(zone))).collect());
+        ReplicaChooser {
+            zone_of: members.iter().map(|member| zones.range(..member.zone.as_str()).count()).collect(),
+            zones: zones.len(),
+            replication_factor: match &zone_replicas {
+                Some(counts) => counts.iter().sum(),
+                None => topology.replication_factor.min(members.len()),
+            },
+            fallback: Vec::new(),
+            zone_replicas,
+        }
+    }
+
+    /// Visits the slices in order. Those between the same two tokens have the same replicas, so `visit` gets these
+    /// once, with the number of the slices.
+    fn for_each_run(&mut self, tokens: &[(u64, NodeId)], mut visit: impl FnMut(&[NodeId], usize)) {
+        let mut chosen = Vec::new();
+        let mut visited = 0;
+        for first in 0..=tokens.len() {
+            // The slices after the last token wrap around to the first.
+            let end = tokens.get(first).map_or(SLICES, |(token, _)| Slice::of(*token).index() + 1);
+            debug_assert!(end >= visited, "the tokens are sorted");
+            if end > visited {
+                let clockwise = tokens[first..].iter().chain(&tokens[..first]);
+                chosen.clear();
+                self.choose(clockwise.map(|(_, node)| *node), &mut chosen);
+                visit(&chosen, end - visited);
+                visited = end;
+            }
+        }
+    }
+
+    /// Runs both passes in one walk, and fills the empty `replicas` with its choice. The walk ends once no further zone
     /// can be added and `fallback` fills the remaining positions.
     fn choose(&mut self, clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
         if let Some(counts) = &self.zone_replicas {
             return self.choose_per_zone(counts, clockwise, replicas);
         }
-        let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];
         self.fallback.clear();
         for node in clockwise {
-            let spread = &replicas[from..];
+            let spread = &replicas[..];
             let is_full = spread.len() + self.fallback.len() >= self.replication_factor;
             if spread.len() == self.replication_factor.min(self.zones) && is_full {
                 break;
@@ -411,15 +426,14 @@ impl ReplicaChooser {
             }
         }
         replicas.extend_from_slice(&self.fallback);
-        replicas.truncate(from + self.replication_factor);
+        replicas.truncate(self.replication_factor);
     }
 
-    /// Appends to `replicas` the first members of each zone, as many as `counts` says.
+    /// Fills the empty `replicas` with the first members of each zone, as many as `counts` says.
     fn choose_per_zone(&self, counts: &[usize], clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
-        let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];
         for node in clockwise {
-            let chosen = &replicas[from..];
+            let chosen = &replicas[..];
             if chosen.len() == self.replication_factor {
                 break;
             }

@@ -18,7 +18,8 @@ use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
 use crate::base::member::NodeId;
 use crate::cli::StartError;
 use crate::cluster::REPLICAS_MAX;
-use crate::cluster::ring::{Member, Ring, Topology, ring_name};
+use crate::cluster::ring::balance::SUGGESTED_VIRTUAL_NODES;
+use crate::cluster::ring::{Member, Topology, ring_name};
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
 use crate::rt::reload::Latest;
 use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
@@ -312,23 +313,12 @@ fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {
 /// Returns a note if more virtual nodes would spread the data more evenly. That is possible only with more members than
 /// replicas.
 fn imbalance_note(topology: &Topology) -> Option<String> {
-    const SUGGESTED_VNODES: u32 = 128;
-    if topology.members().len() <= topology.replication_factor() || topology.virtual_nodes() >= SUGGESTED_VNODES {
-        return None;
-    }
-    let load = |topology: &Topology| Ring::new(topology).load().max_over_mean;
-    let better = Topology::new(topology.members().to_vec(), topology.replication_factor(), SUGGESTED_VNODES)
-        .and_then(|better| better.with_zone_replicas(topology.zone_replicas().cloned()))
-        .ok()?;
-    let current = load(topology);
-    let improved = load(&better);
-    (improved < current).then(|| {
-        format!(
-            "the fullest member keeps {current:.2} times the average with {} virtual nodes; CLUSTER_VIRTUAL_NODES={SUGGESTED_VNODES} \
-             would make it {improved:.2} (the same on all members)",
-            topology.virtual_nodes(),
-        )
-    })
+    let (current, improved) = topology.imbalance()?;
+    Some(format!(
+        "with the member list in the settings, the fullest member keeps {current:.2} times the average with {} virtual \
+         nodes; CLUSTER_VIRTUAL_NODES={SUGGESTED_VIRTUAL_NODES} would make it {improved:.2} (the same on all members)",
+        topology.virtual_nodes(),
+    ))
 }
 
 /// True if `peer`, a `host:port`, is this node. A host name other than `localhost` matches only if it is in

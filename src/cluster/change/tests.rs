@@ -1,6 +1,7 @@
 //! Tests of the planning of membership changes: the plans, and the text of each refusal.
 
 use super::*;
+use crate::base::limits::TOPOLOGY_BYTES_MAX;
 use crate::cluster::epoch::format_node_id;
 use crate::cluster::ring::{Member, Ring, Topology};
 
@@ -163,5 +164,20 @@ fn a_node_that_is_too_old_for_replicas_per_zone_is_named_as_such() {
         let refusal = planned(&cluster, request);
         let names_it = |why: &str| why.starts_with(name) && why.ends_with(NO_ZONE_REPLICAS);
         assert!(matches!(&refusal, Err(ChangeError::Refused(why)) if names_it(why)), "{refusal:?}");
+    }
+}
+
+#[test]
+fn an_added_member_keeps_its_name_only_if_the_topology_would_be_too_long() {
+    // Four members in a zone of this length leave too few bytes for a list of token names.
+    let longest = (TOPOLOGY_BYTES_MAX - "members=a:1,b:1,c:1,d:1;zones=,,,;n=3;vnodes=10".len()) / 4;
+    for (zone, keeps_name) in [("z".to_owned(), false), ("z".repeat(longest), true)] {
+        let (mut epoch, reports) = with("d:1", |report| report.zone.clone_from(&zone));
+        epoch.list.seats.iter_mut().for_each(|member| member.zone.clone_from(&zone));
+        let request = ChangeRequest { add: vec!["d:1".to_owned()], ..ChangeRequest::default() };
+        let mut search = token_search(&epoch, &request, &reports).unwrap();
+        while search.step() {}
+        let plan = plan_balanced(&epoch, &request, &reports, &search).unwrap();
+        assert_eq!(plan.epoch.member("d:1").unwrap().token_name() == "d:1", keeps_name);
     }
 }

@@ -17,8 +17,10 @@ use serde_json::json;
 
 use super::epoch_state::EpochState;
 use super::rpc::Rpc;
+use crate::base::limits::TIME_QUANTUM;
 use crate::cluster::change::{
-    ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan,
+    ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan, plan_balanced,
+    token_search,
 };
 use crate::cluster::epoch::Epoch;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
@@ -26,6 +28,7 @@ use crate::cluster::placement::Placement;
 use crate::cluster::vote::{Ballot, PhaseResult, votes_needed};
 use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::task::Oneshot;
+use crate::store::compaction::pace::Pace;
 
 /// The maximum number of ballots that are tried for one epoch.
 const BALLOTS_MAX: usize = 8;
@@ -129,9 +132,8 @@ impl EpochState {
     /// was started, and the plan as JSON.
     pub(super) async fn execute_change(self: &Rc<Self>, change: ChangeRequest) -> Result<(bool, String), ChangeError> {
         let change = change.normalized()?;
-        let (current, reports) = loop {
+        let (current, planned) = loop {
             let current = self.epoch_for_proposal()?;
-
             let names = current
                 .members()
                 .map(|member| &member.name)
@@ -139,11 +141,13 @@ impl EpochState {
                 .filter(|_| current.next.is_none());
             let sets_zone_replicas = change.sets_zone_replicas();
             let reports = self.send_rpcs_for(names.collect(), &current, EpochOp::Report, sets_zone_replicas).await;
+            let planned = self.plan_change(&current, &change, &reports).await;
+            // A report may have brought a later epoch, for which the plan is void.
             if self.epoch().number == current.number {
-                break (current, reports);
+                break (current, planned);
             }
         };
-        let Plan { epoch, transfers, prelude } = plan(&current, &change, &reports)?;
+        let Plan { epoch, transfers, prelude } = planned?;
         if let Some(prelude) = prelude.filter(|_| !change.dry_run) {
             self.run_paxos(&current, Some(&prelude)).await?;
             return Err(ChangeError::NotYet(
@@ -159,6 +163,26 @@ impl EpochState {
         let replication_factor = epoch.next.as_ref().map(|next| next.replication_factor());
         let body = json!({"epoch": epoch.number, "what": epoch.what, "n": replication_factor, "transfers": transfers});
         Ok((!change.dry_run, format!("{body}\n")))
+    }
+
+    /// Plans a change. The core serves requests between the steps of the search for token names.
+    async fn plan_change(
+        &self,
+        current: &Epoch,
+        change: &ChangeRequest,
+        reports: &Reports,
+    ) -> Result<Plan, ChangeError> {
+        let Some(mut search) = token_search(current, change, reports) else {
+            return plan(current, change, reports);
+        };
+        let pace = Pace::new(&self.rt, TIME_QUANTUM);
+        let steps = async {
+            while search.step() {
+                pace.yield_if_due(|| false).await;
+            }
+        };
+        pace.drive(steps).await;
+        plan_balanced(current, change, reports, &search)
     }
 
     /// Cancels the change in progress by proposing a stable epoch with the old configuration. Returns true and the

@@ -13,7 +13,7 @@ mod install;
 pub(super) mod job;
 pub(crate) mod manual;
 pub(super) mod new_tables;
-pub(super) mod pace;
+pub(crate) mod pace;
 mod picker;
 pub(super) mod reclaim;
 mod retention;

@@ -170,7 +170,9 @@ impl Membership {
             }
             None => None,
         };
-        decided.into_iter().chain(reform.map(LogLine::Warn)).collect()
+        let is_voted_and_stable = epoch.number > 0 && epoch.next.is_none();
+        let advice = epoch.list.topology().ok().filter(|_| is_voted_and_stable).and_then(|list| list.balance_advice());
+        decided.into_iter().chain(advice.map(LogLine::Info)).chain(reform.map(LogLine::Warn)).collect()
     }
 
     /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback

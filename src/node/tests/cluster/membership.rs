@@ -45,6 +45,10 @@ fn three_members(seed: u64) -> TestCluster {
     cluster
 }
 
+fn json(response: &str) -> serde_json::Value {
+    serde_json::from_str(&response[4..]).unwrap()
+}
+
 impl TestCluster {
     /// Restarts a member with this `MOVE_RATE`, so that a joint epoch lasts.
     fn slow_down_streaming(&mut self, node: u16, bytes_per_second: u64) {
@@ -328,7 +332,8 @@ fn an_expired_hint_for_a_key_of_other_replicas_does_not_block_the_handoff() {
     cluster.apply_change(A, ADD_C);
     cluster.world.kill(ip_of(C));
     cluster.world.run_for(SETTLE_TIME);
-    let ring = Ring::new(&Topology::new(cluster.identities.clone(), 2, 10).unwrap());
+    let status = json(&cluster.request(A, &get("/cluster")));
+    let ring = Ring::new(&Topology::of_fields(status["topology"].as_str().unwrap()).unwrap());
     let is_foreign = |key: &String| {
         let slice = Partitioner::UNGROUPED.hash(key.as_bytes()).slice();
         !ring.replicas(slice).contains(&NodeId(A))
@@ -357,4 +362,21 @@ fn a_new_member_fails_no_request_because_another_has_stored_the_epoch_late() {
         assert!(response.starts_with("200") || response.contains("not_member"), "{response}");
     }
     assert!(response.starts_with("200"), "{response}");
+}
+
+#[test]
+fn an_added_member_evens_out_the_ring_as_its_dry_run_has_shown() {
+    let cluster = three_members(1);
+    let dry_run = json(&cluster.request(B, &post("/cluster", r#"{"add":["d:1"],"dry_run":true}"#)));
+    assert_eq!(json(&cluster.request(A, &post("/cluster", r#"{"add":["d:1"]}"#))), dry_run);
+    assert!(dry_run["transfers"].as_array().unwrap().iter().all(|transfer| transfer["to"] == "d:1"));
+    cluster.world.run_for(Duration::from_secs(5));
+    let status = json(&cluster.request(D, &get("/cluster")));
+    for member in status["members"].as_array().unwrap() {
+        assert!(member["copies"].as_u64().unwrap() < 3072 * 11 / 10, "{status}");
+    }
+    assert!(status["topology"].as_str().unwrap().contains(";places=a:1,b:1,c:1,t"), "{status}");
+    cluster.apply_change(A, r#"{"set":{"virtual_nodes":1,"n":2}}"#);
+    cluster.boot(A);
+    assert!(cluster.logged(A, "kvstore cluster set virtual-nodes=128"));
 }
