@@ -14,6 +14,8 @@
 //! Every former replica of a slice sends all its rows of that slice, even if other former replicas do the same, because
 //! each may hold rows that no other has. Nothing is sent between members that replicate a slice both before and after.
 
+use serde::{Deserialize, Serialize};
+
 use super::ring::{Ring, Topology};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
@@ -56,6 +58,21 @@ impl<'a> Rebalance<'a> {
         Slice::all().filter(gained).collect()
     }
 
+    /// Returns the slices that this node replicated before, but does not now.
+    pub(crate) fn given_up(&self) -> Slices {
+        let given_up = |slice: &Slice| !self.now.is_replica(*slice, self.me) && self.was_replica(*slice, self.old_id);
+        Slice::all().filter(given_up).collect()
+    }
+
+    /// True if a slice that this node replicates now had other replicas before.
+    pub(crate) fn changes_own_replicas(&self) -> bool {
+        let old_id = |node: NodeId| if node == self.me { self.old_id } else { self.old_ids[node.index()] };
+        let has_new_replica =
+            |slice| self.now.replicas(slice).iter().any(|node| !self.was_replica(slice, old_id(*node)));
+        self.before.replication_factor() != self.now.replication_factor()
+            || Slice::all().any(|slice| self.now.is_replica(slice, self.me) && has_new_replica(slice))
+    }
+
     /// Returns the slices that this node must send to the member `to`.
     #[must_use]
     pub fn to_send(&self, to: NodeId) -> Slices {
@@ -67,6 +84,43 @@ impl<'a> Rebalance<'a> {
                 && !(stays && self.was_replica(*slice, self.old_ids[to.index()]))
         };
         Slice::all().filter(must_send).collect()
+    }
+}
+
+/// The slices that a member has given up through its settings. Their rows stay on its disk, where they miss all later
+/// deletions. Once the tombstones of those are purged, the member must not replicate the slices again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Leftovers {
+    slices: Slices,
+    /// Those of the slices that the cluster has served without this member. A list that no majority has had, such as a
+    /// mistake in one member's settings, adds none.
+    outdated: Slices,
+    /// When the first of the slices was given up.
+    pub since_ms: u64,
+}
+
+impl Leftovers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slices.is_empty()
+    }
+
+    /// Records that a majority has had the member list of the last start.
+    pub(crate) fn confirm(&mut self) {
+        self.outdated = self.slices.clone();
+    }
+
+    /// True if a change could bring deleted keys back, given that tombstones up to `purged_ms` may have been purged.
+    pub(crate) fn would_resurrect(&self, change: &Rebalance<'_>, purged_ms: u64) -> bool {
+        self.since_ms < purged_ms && self.outdated.intersects(&change.gained())
+    }
+
+    pub(crate) fn apply(&mut self, change: &Rebalance<'_>, now_ms: u64) {
+        if self.is_empty() {
+            self.since_ms = now_ms;
+        }
+        self.slices.union(&change.given_up());
+        self.slices.subtract(&change.gained());
+        self.outdated.intersect(&self.slices);
     }
 }
 

@@ -444,6 +444,11 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
             why.clone(),
             "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have",
         ),
+        NodeError::File { why, .. } if why.starts_with(members_file::OUTDATED_ROWS) => (
+            1,
+            why.clone(),
+            "start all members with their earlier settings, then make the change with kvstore cluster set, add or remove",
+        ),
         NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => {
             (1, why.clone(), "start this node with an empty -dir, then: kvstore cluster replace with its name")
         }

@@ -18,10 +18,13 @@ use std::time::Duration;
 
 use crate::base::limits::RETAINED_SETTINGS_TIME;
 use crate::base::member::NodeId;
+use crate::base::units::show_bytes;
 use crate::base::version::Version;
+use crate::cluster::rebalance::Leftovers;
 use crate::node::NodeError;
 use crate::node::coordinator::{ClusterState, Coordinator};
 use crate::node::peer::clock_bound;
+use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
@@ -35,6 +38,7 @@ use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::format::initial_current;
+use crate::store::history::coverage::Coverage;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{OpenError, Opened, Store};
@@ -69,7 +73,11 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     if !members.config.changes.reforms {
         stored_members.check_backup(&members.config.topology)?;
     }
-    let epoch_file = members.restore(stored_members, EpochFile::open(rt, &members.dir).await?);
+    let epoch_file = EpochFile::open(rt, &members.dir).await?;
+    if !members.config.changes.reforms && epoch_file.epoch.is_none() {
+        members.check_leftovers(&stored_members).await?;
+    }
+    let epoch_file = members.restore(stored_members, epoch_file);
     cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
 }
@@ -141,6 +149,9 @@ pub(in crate::node) async fn load_purge_state(
     let stored = purge_file::read(rt, &members.dir).await?;
     let are_all_open = summary.open == usize::from(coordinator.shards.owners.shards());
     let has_rows = found.tables + found.wal_entries > 0 || !are_all_open;
+    if !has_rows {
+        members.leftovers = Leftovers::default();
+    }
     let label = rt.read_file(&members.dir.join(LABEL)).await.ok();
     let label = label.and_then(|bytes| BackupLabel::decode(&bytes).ok());
     let backup_ms = label.map_or(0, |label| label.began_ms);
@@ -159,7 +170,6 @@ pub(in crate::node) async fn open_shards(
     let mut started = Started::default();
     let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
     let has_other_replicas = coordinator.replicas().has_others();
-    let is_relisted = coordinator.cluster.as_ref().is_some_and(|cluster| cluster.members.is_relisted);
     let shards = &mut coordinator.shards;
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
@@ -170,10 +180,8 @@ pub(in crate::node) async fn open_shards(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
                 }
-                if is_relisted && opened.max_version > Version::ZERO {
-                    // Only current rows move to their new replicas after such a change.
-                    store.history.restart(&store, "the member list in the settings has changed");
-                    store.history.save(&store).await.ok();
+                if let Some(cluster) = &coordinator.cluster {
+                    suspend_history_if_keys_moved(shards, &cluster.members, shard, &store).await;
                 }
                 started.tables += opened.tables;
                 started.wal_entries += opened.wal_entries;
@@ -199,6 +207,23 @@ pub(in crate::node) async fn open_shards(
     }
     started.newest = shards.clock.current();
     Ok(started)
+}
+
+/// Treats the past of a shard as lost if the settings have given its keys other replicas, because only current rows
+/// move to those. If this member alone had other settings, it gets its past back from the others.
+async fn suspend_history_if_keys_moved(shards: &Shards, members: &Membership, shard: u16, store: &Store) {
+    let is_new = members.bootstrap.is_fresh() && store.newest_version() == Version::ZERO;
+    if !members.has_new_replica_sets || is_new || !store.history.is_active() {
+        return;
+    }
+    store.history.update_coverage(Coverage::on_current_rows_lost);
+    store.history.save(store).await.ok();
+    let line = format!(
+        "history of shard {shard}: {} cannot be read, because the settings have changed the replicas of its keys; it returns \
+         only if the other members have kept their settings",
+        show_bytes(store.history.stats(store, shards.wall_ms).bytes)
+    );
+    shards.logger.warn(&line);
 }
 
 /// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the

@@ -21,7 +21,7 @@ mod maintenance;
 pub(crate) mod read;
 mod run;
 mod space;
-mod transfer;
+pub(crate) mod transfer;
 mod writer;
 
 use std::cell::{Cell, Ref, RefCell};
@@ -95,7 +95,7 @@ pub(crate) struct HistoryStats {
 }
 
 impl History {
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_active.get()
     }
 

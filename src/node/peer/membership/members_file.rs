@@ -26,6 +26,7 @@ use super::identities::Identities;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::base::slices::Slices;
+use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Topology;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
@@ -35,6 +36,8 @@ use crate::rt::Rt;
 pub(crate) const FILE: &str = "MEMBERS";
 /// The beginning of the error message for a backup that is started with another member list than its own.
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
+/// The beginning of the error message for a member list that would return outdated rows to use.
+pub(crate) const OUTDATED_ROWS: &str = "these settings could bring deleted keys back";
 /// The newest format of the file. It is written only for a list with replicas per zone.
 pub(crate) const FORMAT: u32 = 3;
 /// The format for a list in which a member has another token name than its own.
@@ -63,6 +66,7 @@ pub(crate) struct MembersFile {
     /// The protocol version that each member last reported. A member that was met, has not been removed and is not
     /// listed here had version 1.
     pub protocol_versions: BTreeMap<String, u16>,
+    pub leftovers: Leftovers,
 }
 
 /// The JSON form of [`MembersFile`]. The serialized field names are stored on disk, and must not change.
@@ -91,6 +95,8 @@ struct MembersJson {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "speaks")]
     protocol_versions: BTreeMap<String, u16>,
+    #[serde(default, skip_serializing_if = "Leftovers::is_empty")]
+    leftovers: Leftovers,
 }
 
 impl MembersFile {
@@ -134,6 +140,7 @@ impl MembersFile {
             fresh: self.fresh,
             protocol_versions: self.protocol_versions.clone(),
             replaced: self.replaced.clone(),
+            leftovers: self.leftovers.clone(),
         })
     }
 
@@ -152,6 +159,10 @@ impl MembersFile {
             let topology = topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
             Some((topology, json.me))
         };
+        let mut leftovers = json.leftovers;
+        if !json.unconfirmed {
+            leftovers.confirm();
+        }
         Ok(MembersFile {
             identities,
             last_start: before,
@@ -161,6 +172,7 @@ impl MembersFile {
             decided: json.decided,
             fresh: json.fresh,
             replaced: json.replaced,
+            leftovers,
             protocol_versions: json.protocol_versions,
         })
     }

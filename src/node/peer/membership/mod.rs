@@ -38,6 +38,7 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
+use crate::cluster::rebalance::Leftovers;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
@@ -78,8 +79,10 @@ pub(crate) struct Membership {
     /// The slices that must be sent to each member because the member list in the settings has changed with this start,
     /// indexed by [`NodeId`].
     pub rebalanced_slices: Vec<Slices>,
-    /// True if the member list in the settings has changed with this start, and takes effect.
-    pub is_relisted: bool,
+    /// True if the settings of this start have changed the replicas of a slice that this node replicates.
+    pub has_new_replica_sets: bool,
+    /// The slices that changes of the settings have taken from this node.
+    pub leftovers: Leftovers,
     /// The data directory.
     pub dir: PathBuf,
     /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
@@ -119,7 +122,8 @@ impl Membership {
             rollback_guard: RollbackGuard::default(),
             members_file_changed: false,
             rebalanced_slices: Vec::new(),
-            is_relisted: false,
+            has_new_replica_sets: false,
+            leftovers: Leftovers::default(),
             dir: dir.to_owned(),
             members_file: SmallFile::new(dir.join(members_file::FILE)),
         }
@@ -138,7 +142,7 @@ impl Membership {
             self.restore_members(members_file, &ring, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
             self.rebalanced_slices = self.reform(&ring);
-            self.is_relisted = true;
+            self.has_new_replica_sets = true;
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;

@@ -5,16 +5,40 @@ use std::rc::Rc;
 
 use super::Membership;
 use super::identities::{Identities, KnownMembers};
-use super::members_file::MembersFile;
+use super::members_file::{MembersFile, OUTDATED_ROWS};
 use super::serving_state::ServingGate;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
+use crate::base::time::{millis, timestamp};
 use crate::cluster::bootstrap::{Bootstrap, PendingRows};
-use crate::cluster::rebalance::Rebalance;
+use crate::cluster::rebalance::{Leftovers, Rebalance};
 use crate::cluster::ring::{Ring, Topology};
 use crate::node::peer::link::peers::Peers;
+use crate::node::peer::purge_file;
+use crate::node::peer::small_file::BadFile;
 
 impl Membership {
+    /// Refuses a member list in the settings that gives this node slices back, if its rows of them may have missed
+    /// deletions whose tombstones are gone.
+    pub(crate) async fn check_leftovers(&self, stored: &MembersFile) -> Result<(), BadFile> {
+        let Some((before, old_name)) = stored.last_start.as_ref().filter(|_| !stored.leftovers.is_empty()) else {
+            return Ok(());
+        };
+        let change = Rebalance::new(before, old_name, &self.config.topology, &self.placement.ring, self.config.me);
+        // `PURGE` does not record what was purged by age alone, and `GC_GRACE` may have been shorter than it is now.
+        let recorded_ms = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default().purged_ms;
+        let by_age_ms = self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace));
+        if !stored.leftovers.would_resurrect(&change, recorded_ms.max(by_age_ms)) {
+            return Ok(());
+        }
+        let why = format!(
+            "{OUTDATED_ROWS}: this node would use rows again that it has not updated since {:.0}; its last start had {}",
+            timestamp(stored.leftovers.since_ms),
+            before.fields()
+        );
+        Err(BadFile { why, kind: None })
+    }
+
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
     /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
     /// settings has changed, indexed by [`NodeId`].
@@ -59,8 +83,8 @@ impl Membership {
         let before = stored.last_start.or_else(|| if was_met { Some(now.clone()) } else { alone() });
         let mut to_send = vec![Slices::NONE; now.0.members().len()];
         if let Some(before) = before.filter(|_| !is_decided) {
+            self.leftovers = stored.leftovers;
             if before != now {
-                self.is_relisted = true;
                 to_send = self.rebalance(&before, ring);
             }
             self.refill_members_without_backup(&before, ring, &mut to_send);
@@ -96,6 +120,8 @@ impl Membership {
         let now = &self.config.topology;
         let me = self.config.me;
         let moves = Rebalance::new(before, old_name, now, ring, me);
+        self.has_new_replica_sets = moves.changes_own_replicas();
+        self.leftovers.apply(&moves, self.rt.wall_ms());
         let gained = moves.gained();
         if !gained.is_empty() {
             for node in self.peers.others() {
@@ -156,20 +182,27 @@ impl Membership {
 
     /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        let content = to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving);
+        let content =
+            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving, &self.leftovers);
         self.members_file.write_now(&self.rt, &content.encode()).await
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
     pub(super) fn write_members_file_if_due(&mut self) -> Result<(), String> {
         self.members_file.write_if_due(&self.rt, || {
-            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving).encode()
+            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving, &self.leftovers).encode()
         })
     }
 }
 
 /// Returns the state that the next process needs, as the content of `MEMBERS`.
-fn to_members_file(peers: &Peers, known: &KnownMembers, bootstrap: &Bootstrap, serving: &ServingGate) -> MembersFile {
+fn to_members_file(
+    peers: &Peers,
+    known: &KnownMembers,
+    bootstrap: &Bootstrap,
+    serving: &ServingGate,
+    leftovers: &Leftovers,
+) -> MembersFile {
     let with = |pending: PendingRows| {
         let nodes = peers.others();
         let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);
@@ -195,5 +228,6 @@ fn to_members_file(peers: &Peers, known: &KnownMembers, bootstrap: &Bootstrap, s
         decided: false,
         protocol_versions: unlisted.into_iter().chain(versions).collect(),
         replaced: known.replaced.clone(),
+        leftovers: leftovers.clone(),
     }
 }

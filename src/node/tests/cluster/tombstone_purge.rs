@@ -467,3 +467,45 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
     assert_eq!(cluster.metric(A, "dirty_slices"), 0);
     assert!(received_ms() > 0);
 }
+
+/// Restarts these nodes with another N in their settings. Returns how many refuse that for their outdated rows.
+fn restart_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: usize) -> usize {
+    cluster.replication_factor = replication_factor;
+    nodes.iter().for_each(|node| cluster.world.kill(ip_of(*node)));
+    for &node in nodes {
+        cluster.launch(node);
+    }
+    cluster.world.run_for(Duration::from_secs(5));
+    let results = nodes.iter().map(|node| format!("{:?}", cluster.setup(*node).core_results.take()));
+    results.filter(|results| results.contains("could bring deleted keys back")).count()
+}
+
+#[test]
+#[ignore = "long run"]
+fn rows_that_the_settings_have_left_behind_resurrect_no_key() {
+    let mut cluster = start_purging_cluster(1);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
+    delete_keys(&cluster);
+    wait_out_grace_and_compact(&cluster);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 3);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
+    let change = r#"{"set":{"n":3}}"#;
+    assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.apply_change(A, change);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 0);
+    (A..=C).for_each(|node| assert_eq!(keys_found(&cluster, node), 0));
+}
+
+#[test]
+fn settings_can_be_taken_back_unless_a_majority_has_had_them_for_gc_grace() {
+    let mut cluster = TestCluster::new(1);
+    cluster.gc_grace = Some(Duration::from_secs(10));
+    let mut cluster = cluster.started();
+    write(&cluster, A, ("k", Some("v")), 3);
+    for (nodes, seconds, refusals) in [(&[A, B, C][..], 1, 0), (&[C], 10, 0), (&[A, B, C], 10, 3)] {
+        assert_eq!(restart_with(&mut cluster, nodes, 2), 0);
+        cluster.world.run_for(Duration::from_secs(seconds));
+        assert_eq!(restart_with(&mut cluster, nodes, 3), refusals, "{nodes:?} for {seconds} s");
+    }
+}
