@@ -25,7 +25,7 @@ use self::zones::Zones;
 use super::epoch::{Configuration, Epoch};
 use super::quorum::{Quorum, QuorumGroup, RequiredAcks, mask_of};
 use super::ring::Ring;
-use super::{REPLICAS_MAX, Target};
+use super::{REPLICAS_MAX, Target, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
@@ -242,6 +242,17 @@ fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)
         add(&leaving[paired..], &new)
     }
     all
+}
+
+/// Returns the earliest time whose past `sender` can pass on for a slice with these old replicas. `since_ms` says since
+/// when the history of each is complete.
+///
+/// Other replicas can stand in for the sender if they are so many that every majority includes one of them.
+pub(crate) fn sendable_past_ms(replicas: &[NodeId], sender: NodeId, since_ms: impl Fn(NodeId) -> u64) -> u64 {
+    let needed = replicas.len() - usize::from(majority(replicas.len() as u16)) + 1;
+    let mut times: Vec<u64> = replicas.iter().map(|node| since_ms(*node)).collect();
+    times.sort_unstable();
+    since_ms(sender).min(times[needed - 1])
 }
 
 /// The slices that one member must stream to another.

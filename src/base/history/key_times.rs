@@ -24,7 +24,7 @@ impl KeyTimes {
     }
 
     /// Returns the times of a function that changes only at these keys.
-    pub(super) fn sampled(starts: impl Iterator<Item = Vec<u8>>, time_of: impl Fn(&[u8]) -> u64) -> KeyTimes {
+    pub(crate) fn sampled(starts: impl Iterator<Item = Vec<u8>>, time_of: impl Fn(&[u8]) -> u64) -> KeyTimes {
         let with_time = |start: Vec<u8>| {
             let ms = time_of(&start);
             (start, ms)
@@ -42,7 +42,7 @@ impl KeyTimes {
     }
 
     /// Returns the first key of each interval.
-    pub(super) fn starts(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn starts(&self) -> impl Iterator<Item = Vec<u8>> {
         self.0.iter().map(|(start, _)| start.clone())
     }
 

@@ -6,6 +6,7 @@
 //! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached. Ctrl-C ends the command, but not the change.
 
 mod empty_zones;
+mod lost_history;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::cli::server::log;
 use crate::cli::{StartError, text_table};
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch::CANCEL;
-use crate::cluster::ring::ring_name;
+use crate::cluster::ring::{Topology, ring_name};
 use crate::http::request::Method;
 use crate::remote::Request;
 use crate::remote::client::{Client, Error, Kind, Options, RequestKind};
@@ -52,7 +53,17 @@ pub(super) fn members(action: ClusterAction, options: Options) -> Result<(), Sta
         ClusterAction::Show { json: true } => {
             print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop)
         }
-        ClusterAction::Show { json: false } => print(table(&client.fetch_member_status()?).as_bytes()).map(drop),
+        ClusterAction::Show { json: false } => {
+            let cluster = client.fetch_member_status()?;
+            print(table(&cluster).as_bytes())?;
+            if cluster["change"].is_null()
+                && let Some(advice) =
+                    Topology::of_fields(&text(&cluster["topology"])).and_then(|list| list.balance_advice())
+            {
+                warn(client.quiet, &advice);
+            }
+            Ok(())
+        }
         ClusterAction::Change { change, yes, waits } => client.run_change(&change, yes, waits),
         ClusterAction::Cancel => {
             client.fetch_member_status()?;
@@ -141,7 +152,8 @@ impl AdminClient {
         let before = self.fetch_member_status()?;
         let plan = self.post_change(&ChangeRequest { dry_run: true, ..change.clone() })?;
         plan_lines(&plan).iter().try_for_each(|line| self.print_line(line))?;
-        for warning in empty_zones::warnings(&before, change, &plan) {
+        for warning in [empty_zones::warnings(&before, change, &plan), lost_history::warnings(&before, &plan)].concat()
+        {
             warn(self.quiet, &warning);
         }
         if !change.lost.is_empty() {

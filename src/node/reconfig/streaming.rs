@@ -7,17 +7,21 @@
 //! nothing. Nothing is skipped: streaming waits for a receiver that is down, and for unreadable rows until other
 //! replicas have restored them.
 //!
-//! The displaced rows of a shard follow its current ones, which may be overwritten until they have been sent.
+//! The displaced rows of a shard follow its current ones, which may be overwritten until they have been sent. A
+//! shard that lacks part of its past passes on that of the other replicas (`relay`).
 //!
 //! Paxos promises are not streamed. A promise above its key's row may belong to a write that is still in flight and
 //! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
 //! stored a row at or above each such promise (`Coordinator::sweep_promises`).
+
+mod relay;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::relay::OldReplicas;
 use super::Reconfig;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -37,6 +41,7 @@ use crate::node::shared::logging::Logger;
 use crate::node::shared::task::{Calls, TRANSFER_DUTY_CYCLE};
 use crate::rt::Rt;
 use crate::store::Store;
+use crate::store::history::transfer::END_POSITION;
 use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -64,6 +69,7 @@ pub(super) struct Streaming {
     /// The streamed slices that still have a majority of their old replicas, so that a Paxos round can succeed. Only
     /// their open promises are waited for.
     paxos_slices: Slices,
+    old_replicas: OldReplicas,
     move_rate: u64,
     /// The number of cores that share `MOVE_RATE`.
     sharing_cores: Cell<usize>,
@@ -101,6 +107,7 @@ impl Streaming {
             logger: shards.logger.clone(),
             calls: Rc::clone(calls),
             paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
+            old_replicas: OldReplicas::new(shards, members, &slices),
             slices,
             transfers,
             move_rate: members.config.changes.move_rate,
@@ -173,7 +180,7 @@ impl Streaming {
     /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
     /// streaming was stopped.
     async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
-        let mut progress = self.progress.borrow().get(&shard).cloned().filter(|saved| !saved.is_done)?;
+        let progress = self.progress.borrow().get(&shard).cloned().filter(|saved| !saved.is_done)?;
         self.wait_for_open_promises(shard_index).await?;
         self.send_grace(shard_index).await?;
         let mut range = ScanRange {
@@ -195,13 +202,12 @@ impl Streaming {
             };
             let Page { rows, resume, .. } = self.retry(read).await?;
             let bytes = self.send(&rows).await?;
-            progress.bytes += bytes;
             if let Some(key) = &resume {
-                progress.after = key.iter().take(KEY_BYTES_KEPT).copied().collect();
+                self.progress.borrow_mut().entry(shard).or_default().after =
+                    key.iter().take(KEY_BYTES_KEPT).copied().collect();
             }
             range.after = resume;
-            self.progress.borrow_mut().insert(shard, progress.clone());
-            self.pause_after_page(began, bytes).await;
+            self.finish_page(shard, began, bytes).await;
             if range.after.is_none() {
                 break;
             }
@@ -212,8 +218,9 @@ impl Streaming {
         Some(())
     }
 
-    /// Keeps the duty cycle, and pauses longer if the rate limit requires that.
-    async fn pause_after_page(&self, began: Instant, bytes: u64) {
+    /// Counts the bytes of a page, and pauses for the duty cycle or, if that takes longer, for the rate limit.
+    async fn finish_page(&self, shard: u16, began: Instant, bytes: u64) {
+        self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
         let took = self.rt.now().since(began);
         let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second() as f64);
         self.rt.sleep(TRANSFER_DUTY_CYCLE.pause_after(took).max(allowed.saturating_sub(took))).await;
@@ -223,7 +230,7 @@ impl Streaming {
     /// receivers learn that they lack the past.
     async fn stream_history(&self, shard_index: usize, shard: u16) -> Option<()> {
         let mut after = Vec::new();
-        loop {
+        let own_since = loop {
             let began = self.rt.now();
             let read = async || {
                 let bytes_max = self.page_bytes(DISPLACED_PAGE_BYTES);
@@ -231,22 +238,36 @@ impl Streaming {
                 page.map_err(|_| format!("part of the history of shard {shard} cannot be read"))
             };
             let page = self.retry(read).await?;
-            let mut bytes = 0;
-            for (transfer, name) in &self.transfers {
-                let is_theirs = |key: &[u8]| transfer.slices.contains(self.partitioner.hash(key).slice());
-                let theirs = page.filtered(|key| is_theirs(key) && !bugs::is_active(Bug::HistoryNotStreamed));
-                if !theirs.rows.is_empty() || matches!(theirs.end, PageEnd::Since(_)) {
-                    self.retry(async || self.send_displaced(transfer, name, &theirs).await).await?;
-                }
-                bytes += theirs.rows.byte_len() as u64;
+            let bytes = self.send_displaced_rows(&page).await?;
+            self.finish_page(shard, began, bytes).await;
+            match page.end {
+                PageEnd::Resume(position) => after = position,
+                PageEnd::Since(since) => break since,
             }
-            self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
-            self.pause_after_page(began, bytes).await;
-            let PageEnd::Resume(position) = page.end else {
-                return Some(());
-            };
-            after = position;
+        };
+        let sent = self.relay_past(shard_index, shard, own_since).await?;
+        for (transfer, name) in &self.transfers {
+            let end = PageEnd::Since(self.old_replicas.sendable_past(transfer, &sent));
+            let last = DisplacedPage { rows: Rows::default(), until_ms: Vec::new(), end };
+            self.retry(async || self.send_displaced(transfer, name, &last).await).await?;
         }
+        Some(())
+    }
+
+    /// Sends each receiver its rows of a page, and returns their bytes. It never passes on the end of the page, at
+    /// which a receiver would give up the past that is still to come from other replicas.
+    async fn send_displaced_rows(&self, page: &DisplacedPage) -> Option<u64> {
+        let mut bytes = 0;
+        for (transfer, name) in &self.transfers {
+            let is_theirs = |key: &[u8]| transfer.slices.contains(self.partitioner.hash(key).slice());
+            let mut theirs = page.filtered(|key| is_theirs(key) && !bugs::is_active(Bug::HistoryNotStreamed));
+            theirs.end = PageEnd::Resume(END_POSITION.to_vec());
+            if !theirs.rows.is_empty() {
+                self.retry(async || self.send_displaced(transfer, name, &theirs).await).await?;
+            }
+            bytes += theirs.rows.byte_len() as u64;
+        }
+        Some(bytes)
     }
 
     async fn send_displaced(&self, transfer: &SliceTransfer, name: &str, page: &DisplacedPage) -> Result<(), String> {

@@ -12,11 +12,13 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
+use super::History;
 use super::archive::Archive;
 use super::displaced::{Keeper, Successor};
 use super::files::in_history_dir;
 use super::read::{Part, PastError};
 use crate::base::codec::{Cursor, put_version};
+use crate::base::history::key_times::KeyTimes;
 use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::DISPLACED_PAGE_ROWS;
 use crate::base::record::Row;
@@ -33,12 +35,32 @@ use crate::store::merge::{Merge, TableFilter};
 
 const IN_TREE: u8 = 0;
 const IN_HISTORY: u8 = 1;
+/// A position after all rows. The page that follows it only says since when history is complete.
+pub(crate) const END_POSITION: [u8; 64] = {
+    let mut position = [u8::MAX; 64];
+    position[0] = IN_HISTORY;
+    position
+};
 /// The number of rows that are read ahead in each part of history.
 const READ_AHEAD_ROWS: usize = 64;
 /// With this many runs, a shard takes no further page until it has merged some.
 const RUNS_MAX: usize = 128;
 /// The histories of healthy members may begin this far apart.
 const UNREPORTED_LOSS_MS: u64 = 60_000;
+
+impl History {
+    /// True if a history that is complete since `theirs` has a past that this one lacks. Healthy members differ a
+    /// little in when they were created and in where their windows begin, which does not count.
+    pub(crate) fn is_shorter_than(&self, theirs: &KeyTimes) -> bool {
+        let coverage = self.coverage();
+        let now_ms = self.rt.wall_ms();
+        let lag_ms = |own: &KeyTimes| own.combined(theirs, u64::saturating_sub).max();
+        let intact_since = coverage.kept_since().at_least(coverage.refill_before_ms().unwrap_or(0));
+        let within_window = |since: u64, window: u64| if since > now_ms.saturating_sub(window) { since } else { 0 };
+        lag_ms(&intact_since.combined(&self.windows().ms, within_window)) > 0
+            || lag_ms(&coverage.readable()) > UNREPORTED_LOSS_MS
+    }
+}
 
 impl Store {
     /// Returns the next page of the displaced rows of `slices`. `after` is empty for the first page.

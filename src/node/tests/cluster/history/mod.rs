@@ -3,6 +3,7 @@
 mod api;
 mod durability;
 mod members;
+mod moves;
 mod replicas;
 mod slips;
 

@@ -1,0 +1,119 @@
+//! Tests that history outlasts changes of the members.
+
+use super::*;
+use crate::cluster::ring::Member;
+use crate::node::tests::client::post;
+
+const D: u16 = 3;
+const KEYS: usize = 30;
+
+fn put_all(cluster: &TestCluster, value: &str) {
+    for key in 0..KEYS {
+        cluster.expect(A, &format!("PUT /kv/k{key}"), value, "200");
+    }
+}
+
+/// Overwrites all keys, and returns a time at which they had their old values.
+fn overwrite_all(cluster: &TestCluster) -> u64 {
+    put_all(cluster, "old");
+    let at = cluster.mark_ms();
+    put_all(cluster, "new");
+    at
+}
+
+#[track_caller]
+fn assert_all_old(cluster: &TestCluster, node: u16, at: u64, level: &str) {
+    let scan = cluster.request(node, &get(&format!("/scan?prefix=k&at={at}&consistency={level}")));
+    assert_eq!(scan.matches("old").count(), KEYS, "{scan}");
+}
+
+/// Starts four members, of which D has no history. Returns the rules of D too.
+fn with_one_member_without_history() -> (TestCluster, Latest<PrefixRules>) {
+    let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
+    let mut cluster = TestCluster::of(1, ["a:1", "b:1", "c:1", "d:1"].map(member).into(), SHARDS);
+    cluster.quorum = 2;
+    cluster.setup(D).shards.set(2);
+    cluster.wipe(D, 200);
+    let rules_of_d = cluster.keep_history(Duration::ZERO);
+    cluster.boot(D);
+    cluster.keep_history(HOUR);
+    (A..=C).for_each(|node| cluster.boot(node));
+    cluster.nodes().for_each(|node| cluster.wait_for_health(node, HEALTHY));
+    cluster.world.run_for(Duration::from_secs(2));
+    (cluster, rules_of_d)
+}
+
+fn remove_d(cluster: &TestCluster) {
+    let change = r#"{"remove":["d:1"]}"#;
+    assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
+    cluster.world.run_for(Duration::from_secs(5));
+    cluster.apply_change(A, change);
+}
+
+#[test]
+fn removing_a_member_whose_history_has_just_begun_keeps_the_past() {
+    let (cluster, rules_of_d) = with_one_member_without_history();
+    let at = overwrite_all(&cluster);
+    rules_of_d.set(rules(HOUR));
+    cluster.world.run_for(Duration::from_secs(2));
+    remove_d(&cluster);
+    assert_all_old(&cluster, A, at, "all");
+}
+
+#[test]
+fn a_member_without_a_window_passes_on_the_past_of_the_others() {
+    let (cluster, _) = with_one_member_without_history();
+    // B misses the old values for good. Of the keys of A, B and D, only A then has the past, and C must be sent it.
+    cluster.world.kill(ip_of(B));
+    put_all(&cluster, "old");
+    let at = cluster.mark_ms();
+    cluster.stop(A);
+    cluster.lose_hints(A);
+    (A..=B).for_each(|node| cluster.boot(node));
+    cluster.nodes().for_each(|node| cluster.wait_for_health(node, HEALTHY));
+    put_all(&cluster, "new");
+    remove_d(&cluster);
+    cluster.world.kill(ip_of(A));
+    cluster.world.run_for(Duration::from_secs(5));
+    assert_all_old(&cluster, B, at, "quorum");
+}
+
+#[test]
+fn a_single_node_keeps_its_history_while_it_grows() {
+    let mut cluster = TestCluster::new(1);
+    cluster.members = 1;
+    cluster.adjust = Box::new(|config| {
+        config.prefix_rules = Some(Latest::new(rules(HOUR)));
+        config.cluster = None;
+    });
+    cluster.boot(A);
+    let at = overwrite_all(&cluster);
+    cluster.stop(A);
+    cluster.keep_history(HOUR);
+    cluster.nodes().for_each(|node| cluster.boot(node));
+    assert_all_old(&cluster, A, at, "all");
+    cluster.apply_change(A, r#"{"add":["b:1","c:1"]}"#);
+    cluster.world.kill(ip_of(A));
+    cluster.world.run_for(Duration::from_secs(5));
+    assert_all_old(&cluster, B, at, "quorum");
+}
+
+#[test]
+fn other_settings_erase_history_only_if_all_members_have_them() {
+    let mut cluster = with_majorities(1);
+    cluster.keep_history(HOUR);
+    let mut cluster = cluster.started();
+    let at = overwrite_all(&cluster);
+    for replication_factor in [2, 3] {
+        cluster.replication_factor = replication_factor;
+        cluster.boot(C);
+        cluster.world.run_for(Duration::from_secs(8));
+    }
+    assert_all_old(&cluster, C, at, "all");
+    cluster.replication_factor = 2;
+    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
+    let cluster = cluster.started();
+    cluster.world.run_for(Duration::from_secs(8));
+    cluster.expect_error(A, &format!("/scan?prefix=k&at={at}"), 410, "no_history");
+    assert!(cluster.logged(A, "the settings have changed the replicas of its keys"));
+}
