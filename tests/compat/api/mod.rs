@@ -9,4 +9,6 @@ mod v7357970;
 #[rustfmt::skip]
 mod v83fb99f;
 #[rustfmt::skip]
+mod v89180315;
+#[rustfmt::skip]
 mod va67c2e1e;
