@@ -10,31 +10,42 @@ fn wait_for_status(node: &Node, line: &str, status: u16) {
     });
 }
 
-/// Overwrites `s/a`, whose value `good` is older than all history, and brings it back.
-fn restore_the_oldest_entry(node: &Node) {
-    let good = stdout(node, "scan -start s/a -end s/a");
-    write(node, [set("s/a", "bad")]);
-    let oldest: Value = serde_json::from_str(stdout(node, "history s/a").lines().last().unwrap()).unwrap();
+/// Overwrites `s/time` and `s/version`, whose value `good` is older than all history, and brings each back by that
+/// field of its entry.
+fn restore_the_oldest_entries(node: &Node) {
     for field in ["time", "version"] {
-        let time = oldest[field].as_str().unwrap();
-        write(node, [set("s/a", "bad")]);
-        assert_eq!(stdout(node, &format!("get s/a -as-of {time}")), "good");
+        let key = &format!("s/{field}");
+        let good = stdout(node, &format!("scan {key}"));
+        write(node, [set(key, "bad")]);
+        let entries: Value = serde_json::from_str(&get(node, &format!("/history?key={key}")).1).unwrap();
+        let time = entries[1][field].as_str().unwrap();
+        assert_eq!(stdout(node, &format!("get {key} -as-of {time}")), "good");
+        run(node, &format!("revert {key} -to {time}"), 0);
+        assert_eq!(stdout(node, &format!("scan {key}")), good);
         run(node, &format!("get s/other -as-of {time}"), 3);
         run(node, &format!("revert -prefix s/ -to {time}"), 3);
-        run(node, &format!("revert s/a -to {time}"), 0);
-        assert_eq!(stdout(node, "scan -start s/a -end s/a"), good);
     }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_value_older_than_the_window_is_restored_on_three_nodes() {
+    let cluster = ThreeNodes::start(&[("HISTORY", "10s")]);
+    let node = cluster.node(0);
+    write(node, ["s/time", "s/version"].map(|key| set(key, "good")));
+    wait_for_status(node, &format!("GET /kv/s/other?at={}", now(node)), 410);
+    restore_the_oldest_entries(node);
 }
 
 #[test]
 fn a_listed_write_from_before_history_began_can_be_restored() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    write(&node, [json!({"key": "s/a", "value": "good", "ttl": "36h"})]);
+    write(&node, ["s/time", "s/version"].map(|key| json!({"key": key, "value": "good", "ttl": "36h"})));
     assert!(node.stop().success());
     let node = &start_with_rules(dir.path(), "");
     now(node);
-    restore_the_oldest_entry(node);
+    restore_the_oldest_entries(node);
 
     node.run("get s/a -as-of 1772357400").exits(3).says("1970-01-21T12:19:17.400Z").says("milliseconds");
     node.run("get s/a -as-of 1772357400000000").exits(3).says("or later").says("milliseconds");
@@ -46,7 +57,7 @@ fn a_listed_write_from_before_history_began_can_be_restored() {
 fn a_revert_outlasts_its_window() {
     let dir = scratch();
     let node = &start_with_rules(dir.path(), "");
-    write(node, ["s/a", "s/y", "s/z"].map(|key| set(key, "good")));
+    write(node, ["s/y", "s/z"].map(|key| set(key, "good")));
     let to = now(node);
     write(node, [set("s/y", "bad"), delete("s/z")]);
     let until = now(node);
@@ -62,7 +73,6 @@ fn a_revert_outlasts_its_window() {
     assert_eq!(list.lines().count(), 4096);
     assert!(child.wait().unwrap().success());
     assert_eq!(get(node, "/scan?start=s/y").1.trim(), r#"{"s/y":"good","s/z":"good"}"#);
-    restore_the_oldest_entry(node);
 }
 
 fn revert_growth(node: &Node) {

@@ -71,7 +71,7 @@ impl Page {
 }
 
 /// These pages have tests of their own, so that they run side by side.
-const SEPARATE: [&str; 7] = [
+const SEPARATE: [&str; 8] = [
     "docs/api.md",
     "docs/backup.md",
     "docs/cluster.md",
@@ -79,6 +79,7 @@ const SEPARATE: [&str; 7] = [
     "docs/history.md",
     "docs/commands.md",
     "docs/conditions.md",
+    "docs/undo.md",
 ];
 
 fn run_pages(is_wanted: impl Fn(&str) -> bool) {
@@ -127,7 +128,7 @@ fn a_reader_follows_the_members_page() {
 #[test]
 #[ignore = "long run"]
 fn a_reader_follows_the_history_page() {
-    run_pages(|path| path == SEPARATE[4]);
+    run_pages(|path| path == SEPARATE[4] || path == SEPARATE[7]);
 }
 
 #[test]

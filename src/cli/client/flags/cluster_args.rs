@@ -64,7 +64,7 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
         ("set", _) => return Err(raw.usage_error("set needs NAME=VALUE, such as n=5")),
         _ => {
             return Err(
-                raw.usage_error(format!("{verb:?} is none of status, list, add, remove, replace, set and cancel"))
+                raw.usage_error(format!("{verb:?} is none of add, remove, replace, set and cancel, nor status"))
             );
         }
     }
