@@ -132,7 +132,8 @@ fn as_three_members(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
     let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
     let one = with_fields(&all["members"][0], &json!({"status": "ok"}));
-    all["members"] = ["a:1", "b:1", "c:1"].map(|name| with_fields(&one, &json!({"name": name}))).into();
+    all["members"] =
+        ["a:1", "b:1", "c:1"].map(|name| with_fields(&one, &json!({"name": name, "consistency": "W=1 R=1"}))).into();
     with_fields(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
 }
 

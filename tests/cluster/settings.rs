@@ -35,6 +35,7 @@ fn members_that_differ_are_named_and_a_vote_is_a_source() {
     });
     one.run("cluster set virtual-nodes=12").exits(0);
     assert_eq!(setting(&one, "CLUSTER_VIRTUAL_NODES"), "vote 12");
+    assert_eq!(setting(&one, "CLUSTER_PLACES"), "vote ");
     two.kill();
     one.run(&format!("config -json -url {peers}")).exits(3).says("\"vote\"");
 }

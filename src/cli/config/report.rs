@@ -93,6 +93,7 @@ fn mark_overridden(report: &mut SettingsReport, settings: &Settings) {
         ("CLUSTER_REPLICATION_FACTOR", written.replication_factor != settings.replication_factor, String::new()),
         ("CLUSTER_REPLICAS", written.zone_replicas != settings.zone_replicas, String::new()),
         ("CLUSTER_ZONES", written.zones != settings.zones, String::new()),
+        ("CLUSTER_PLACES", written.token_names != settings.token_names, String::new()),
         ("KVSTORE_PEERS", written.peers != settings.peers, String::new()),
     ] {
         if is_overridden {

@@ -14,8 +14,12 @@ pub(super) fn in_force(at_start: &SettingsReport, members: Option<&Membership>) 
     let list = &epoch.list;
     let mut names = Vec::new();
     let mut zones = Vec::new();
+    let mut places = Vec::new();
     for member in &list.seats {
         names.push(member.name.as_str());
+        if member.token_name() != member.name {
+            places.push(format!("{}={}", member.name, member.token_name()));
+        }
         if !member.zone.is_empty() {
             zones.push(format!("{}={}", member.name, member.zone));
         }
@@ -24,6 +28,7 @@ pub(super) fn in_force(at_start: &SettingsReport, members: Option<&Membership>) 
     for (name, value) in [
         ("KVSTORE_PEERS", names.join(",")),
         ("CLUSTER_ZONES", zones.join(",")),
+        ("CLUSTER_PLACES", places.join(",")),
         ("CLUSTER_REPLICAS", replicas.unwrap_or_default()),
         ("CLUSTER_REPLICATION_FACTOR", list.replication_factor().to_string()),
         ("CLUSTER_VIRTUAL_NODES", list.virtual_nodes.to_string()),
