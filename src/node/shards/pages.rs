@@ -10,6 +10,7 @@ use crate::base::limits::SHORT_PAGE_ROWS_MAX;
 use crate::base::scan::{Page, ScanRange};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
+use crate::store::history::read::past_page;
 
 /// The kinds of pages that are queued separately, so that a scan of a few rows does not wait for long scans.
 #[derive(Clone, Copy)]
@@ -95,7 +96,7 @@ impl Shards {
                 (0, _) => store.ensure_intact().map(|()| Page::default()).map_err(unreadable),
                 (rows_max, None) => store.scan_page(range, rows_max, bytes_max).await.map_err(unreadable),
                 (rows_max, Some(view)) => {
-                    let page = Box::pin(store.past_page(range, view, rows_max, bytes_max)).await;
+                    let page = Box::pin(past_page(&store, range, view, rows_max, bytes_max)).await;
                     page.map_err(|error| past_failure(&logger, &error))
                 }
             });

@@ -69,24 +69,22 @@ impl Part {
     }
 }
 
-impl Store {
-    /// Like [`Store::scan_page`], for the rows of `view`. A key whose newest row is from the future has that row.
-    pub(crate) async fn past_page(
-        &self,
-        range: &ScanRange,
-        view: PastView,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<Page, PastError> {
-        let since_ms = check_coverage(self, range, view)?;
-        let needed_until_ms = if view.selection == Selection::LastChange { since_ms } else { view.at.wall_ms() };
-        let reader = Reader { store: self, range, view, needed_until_ms, rows_max, bytes_max };
-        self.complete_record();
-        let page = reader.read().await;
-        // A run may have been given up during the read.
-        check_coverage(self, range, view)?;
-        page.map_err(|error| PastError::Unreadable(self.on_read_error(error)))
-    }
+/// Like [`Store::scan_page`], for the rows of `view`. A key whose newest row is from the future has that row.
+pub(crate) async fn past_page(
+    store: &Store,
+    range: &ScanRange,
+    view: PastView,
+    rows_max: usize,
+    bytes_max: usize,
+) -> Result<Page, PastError> {
+    let since_ms = check_coverage(store, range, view)?;
+    let needed_until_ms = if view.selection == Selection::LastChange { since_ms } else { view.at.wall_ms() };
+    let reader = Reader { store, range, view, needed_until_ms, rows_max, bytes_max };
+    store.complete_record();
+    let page = reader.read().await;
+    // A run may have been given up during the read.
+    check_coverage(store, range, view)?;
+    page.map_err(|error| PastError::Unreadable(store.on_read_error(error)))
 }
 
 /// Returns the time since which the range can be read, unless that is after the time of `view`.

@@ -22,7 +22,7 @@ use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
 use crate::store::format::initial_current;
 use crate::store::history::coverage::Coverage;
-use crate::store::history::read::PastError;
+use crate::store::history::read::{PastError, past_page};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 
@@ -66,7 +66,8 @@ impl TestShard {
     async fn values_at(&self, mut range: ScanRange, at: Version) -> Result<Values, u64> {
         let mut values = Values::new();
         loop {
-            let page = match self.store.past_page(&range, PastView { at, selection: Selection::State }, 3, 600).await {
+            let page = match past_page(&self.store, &range, PastView { at, selection: Selection::State }, 3, 600).await
+            {
                 Err(PastError::NotCovered { since_ms }) => return Err(since_ms),
                 page => page.expect("it is readable"),
             };
@@ -304,7 +305,8 @@ fn a_damaged_run_is_an_error_and_then_shortens_history() {
         let overwritten = shard.put_now("k", "2").await;
         shard.store.flush().await;
         assert!(world.disk(1).flip(&history_tables(&world)[0], 5, 1));
-        let read = shard.store.past_page(&between("k", "k"), PastView { at, selection: Selection::State }, 1, 1).await;
+        let read =
+            past_page(&shard.store, &between("k", "k"), PastView { at, selection: Selection::State }, 1, 1).await;
         assert!(matches!(read, Err(PastError::Unreadable(error)) if error.file.contains("history/")));
         shard.pass(Duration::from_secs(30)).await;
         assert_eq!(shard.value_at("k", at).await, Err(overwritten.wall_ms() + 1));
