@@ -76,10 +76,10 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
         if options.as_of.is_none() || output.beginning.snapshot_time() != Some(at) {
             output.beginning.check_is_snapshot(&mut nodes, whole_range)?;
         }
-        output.record(Moment::Snapshot(at));
+        output.record(Some(Moment::Snapshot(at)));
     } else {
         output.beginning.warn_if_moment_is_unknown(&options);
-        output.record(Moment::Present);
+        output.record_present();
     }
     let mut pages = Pages::new(&export.range, None, false);
     loop {
@@ -240,7 +240,7 @@ async fn from_trees(
     if output.beginning.snapshot_time().is_some() {
         return Err(StartError::new("the file was begun with -as-of", "continue it from the nodes, without -dir"));
     }
-    output.record(Moment::Present);
+    output.record_present();
     let Range { prefix, start, end, .. } = &export.range;
     let mut text = Vec::new();
     let mut rows = 0;
@@ -281,10 +281,17 @@ impl Output {
         Ok(Output { file, beginning, progress: Progress::start(quiet) })
     }
 
-    fn record(&self, moment: Moment) {
+    /// Says nothing about the rows that the file already has, whose moment may be unknown.
+    fn record_present(&self) {
+        if self.beginning.rows == 0 {
+            self.record(Some(Moment::Present));
+        }
+    }
+
+    fn record(&self, moment: Option<Moment>) {
         match &self.file {
-            Some((_, file)) => moment.record(file.descriptor()),
-            None => moment.record(std::io::stdout().as_fd()),
+            Some((_, file)) => Moment::record(moment, file.descriptor()),
+            None => Moment::record(moment, std::io::stdout().as_fd()),
         }
     }
 
@@ -306,6 +313,8 @@ impl Output {
         let mut line = Vec::new();
         put_last_line(&mut line, self.beginning.rows + self.progress.rows, false);
         if self.add(&line, 0)? {
+            // The attribute would outlast the content, if the shell overwrites the file.
+            self.record(None);
             self.progress.end("exported", "");
         }
         Ok(())

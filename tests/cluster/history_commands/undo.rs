@@ -1,6 +1,7 @@
 //! Undoing a mistake where windows, size limits, purges and missing replicas are in the way (docs/undo.md).
 
 use super::*;
+use crate::process::command_of;
 use crate::three_nodes::{log, wait_for_log};
 
 fn wait_for_status(node: &Node, line: &str, status: u16) {
@@ -182,18 +183,17 @@ fn a_partial_revert_skips_and_names_the_parts_without_history() {
 fn an_export_continues_at_its_own_time() {
     let dir = scratch();
     let node = &start_with_rules(dir.path(), "");
-    write(node, ["s/a", "s/b", "s/c"].map(|key| set(key, "old")));
+    write(node, ["s/a", "s/b", "s/c"].map(|key| set(key, &"old".repeat(300))));
     let snapshot = stdout(node, "export");
     let at = now(node);
     write(node, ["s/a", "s/c"].map(|key| set(key, "new")));
     let content = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
-    let file = std::fs::File::create(dir.path().join("direct")).unwrap();
-    assert!(
-        client(node, &format!("export -q -as-of {at}")).stdout(file.try_clone().unwrap()).status().unwrap().success()
-    );
-    file.set_len(snapshot.len() as u64 / 2).unwrap();
+    // The limit on the size of files interrupts the second export.
+    let export = format!("\"$0\" export -as-of {at} localhost:{}", node.port);
+    let script = format!("{export} >other && trap '' XFSZ && ulimit -f 2 && {export} >direct");
+    output(command_of("sh", dir.path()).args(["-c", &script, env!("CARGO_BIN_EXE_kvstore")])).exits(3);
     for copy in ["copied", "other"] {
-        replace(&dir.path().join(copy), &content("direct"));
+        std::fs::write(dir.path().join(copy), content("direct")).unwrap();
     }
 
     for name in ["direct", "copied"] {

@@ -37,11 +37,12 @@ impl Moment {
         if text == PRESENT.as_bytes() { Some(Moment::Present) } else { Version::parse(&text).map(Moment::Snapshot) }
     }
 
-    /// Records the moment with the output, if that is possible.
-    pub(super) fn record(self, output: BorrowedFd<'_>) {
-        let text = match self {
-            Moment::Present => PRESENT.to_owned(),
-            Moment::Snapshot(at) => at.to_string(),
+    /// Records a moment with the output, or clears it, if that is possible.
+    pub(super) fn record(moment: Option<Moment>, output: BorrowedFd<'_>) {
+        let text = match moment {
+            None => String::new(),
+            Some(Moment::Present) => PRESENT.to_owned(),
+            Some(Moment::Snapshot(at)) => at.to_string(),
         };
         xattr::set(output, ATTRIBUTE, text.as_bytes()).unwrap_or_default();
     }

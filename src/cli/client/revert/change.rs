@@ -6,7 +6,7 @@ use super::snapshot::{Row, Value};
 use crate::base::condition::Condition;
 use crate::base::version::Version;
 use crate::http::request::Method;
-use crate::remote::client::{Client, Error, Kind, RequestKind, Ttl, WriteOptions, key_target};
+use crate::remote::client::{Client, Error, Kind, RequestKind, Ttl, WriteOptions, key_target, put_parameter};
 
 /// A key that differs between the two snapshots.
 pub(super) struct Change {
@@ -79,9 +79,18 @@ impl Change {
         if self.present != Present::Absent {
             return Ok(false);
         }
-        let target = key_target("/history?limit=1", self.key.as_bytes());
-        let writes: Vec<Listed> = nodes.json(Method::Get, &target, RequestKind::Read)?;
-        Ok(writes.iter().any(|write| terms.spares(Version::parse(write.version.as_bytes()))))
+        // A page may be empty, if it has met only expiries and rounds that wrote nothing.
+        let mut next = Some(Vec::new());
+        while let Some(cursor) = next {
+            let mut target = key_target("/history?limit=1", self.key.as_bytes());
+            put_parameter(&mut target, "cursor", &cursor);
+            let writes: Vec<Listed> = nodes.json(Method::Get, &target, RequestKind::Read)?;
+            if let Some(last) = writes.first() {
+                return Ok(terms.spares(Version::parse(last.version.as_bytes())));
+            }
+            next = nodes.last_fields().cursor.clone();
+        }
+        Ok(false)
     }
 
     /// Makes the change. This needs no history, so it works after both snapshots have left the window.
@@ -94,7 +103,8 @@ impl Change {
                 // A scan shows no deletions, but they are writes too.
                 let has_value = is_found(nodes.read(key_target("/get", self.key.as_bytes()), None))?;
                 let version = nodes.last_fields().version;
-                if has_value || version > Some(terms.present_at) {
+                // An earlier value means that only a minority has the deletion, which may have been after `-until`.
+                if version > Some(terms.present_at) || has_value && terms.until.is_some() {
                     return Ok(left_alone(version));
                 }
                 version

@@ -52,7 +52,13 @@ impl Snapshot {
             }
             (Err(error), _) => return Err(error.into()),
         }
-        let mut snapshot = Snapshot { at: nodes.read_time()?, nodes, scans, rows, omissions: BTreeSet::new() };
+        let at = nodes.read_time()?;
+        let mut omissions = BTreeSet::new();
+        // If the time names the very write that was found, no other replica has a better answer.
+        if scans.is_empty() && rows.front().is_none_or(|row| row.version.wall_ms() != at.wall_ms()) {
+            omissions.insert("only a majority of the replicas could be asked for that time".to_owned());
+        }
+        let mut snapshot = Snapshot { at, nodes, scans, rows, omissions };
         // The time may be about to leave the window.
         snapshot.next_key()?;
         Ok(snapshot)

@@ -15,9 +15,10 @@ pub(super) struct Writers {
 
 impl Writers {
     pub(super) fn new(options: &Options) -> Writers {
-        // Reads need at least the majority that conditional writes use.
+        // A stale version from a single replica would look like a conflict.
+        let r = options.r.filter(|replicas| *replicas > 1);
         let consistency = options.consistency.clone().filter(|level| level != "one");
-        Writers { options: Options { r: None, consistency, ..options.clone() }, clients: Vec::new() }
+        Writers { options: Options { r, consistency, ..options.clone() }, clients: Vec::new() }
     }
 
     /// Runs `work` for each change, and passes the results to `take` in order. Each connection gets a share of the

@@ -16,7 +16,7 @@ use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::counters::{Metric, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::CasRequest;
+use crate::node::shared::mesh::{CasRequest, Failure};
 use crate::node::shared::prefix_usage::PrefixUsage;
 
 pub(crate) struct ShrinkingWrite {
@@ -59,6 +59,12 @@ impl ShrinkingWrite {
             context.encoder.encode_outcome(context.out, options, &outcome);
             return StreamProgress::Done;
         };
+        if let Outcome::Failed(failure) = outcome {
+            // Only the read has failed, so the client must not be told that its write may have had an effect.
+            let failure = if failure.may_have_applied() { Failure::Busy } else { failure };
+            context.encoder.encode_outcome(context.out, options, &Outcome::Failed(failure));
+            return StreamProgress::Done;
+        }
         let Some(request) = admit(request, &outcome, context.encoder.now_ms) else {
             context.encoder.error(context.out, options, &ApiError::QuotaExceeded(Box::new(self.limit.clone())));
             return StreamProgress::Done;
