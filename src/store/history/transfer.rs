@@ -47,6 +47,8 @@ const READ_AHEAD_ROWS: usize = 64;
 const RUNS_MAX: usize = 128;
 /// The histories of healthy members may begin this far apart.
 const UNREPORTED_LOSS_MS: u64 = 60_000;
+/// A member that has just started keeps up to this much beyond its window. One that has more has a longer window.
+const EXPIRY_LAG_MS_MAX: u64 = 20 * 60_000;
 
 impl History {
     /// True if a history that is complete since `theirs` has a past that this one lacks. Healthy members differ a
@@ -58,7 +60,8 @@ impl History {
         let intact_since = coverage.kept_since().at_least(coverage.refill_before_ms().unwrap_or(0));
         let within_window = |since: u64, window: u64| if since > now_ms.saturating_sub(window) { since } else { 0 };
         lag_ms(&intact_since.combined(&self.windows().ms, within_window)) > 0
-            || lag_ms(&coverage.readable()) > UNREPORTED_LOSS_MS
+            || lag_ms(&coverage.readable().combined(&self.windows().ms, within_window)) > UNREPORTED_LOSS_MS
+            || lag_ms(&coverage.readable()) > EXPIRY_LAG_MS_MAX
     }
 }
 
