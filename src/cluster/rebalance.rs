@@ -92,9 +92,6 @@ impl<'a> Rebalance<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leftovers {
     slices: Slices,
-    /// Those of the slices that the cluster has served without this member. A list that no majority has had, such as a
-    /// mistake in one member's settings, adds none.
-    outdated: Slices,
     /// When the first of the slices was given up.
     pub since_ms: u64,
 }
@@ -104,14 +101,9 @@ impl Leftovers {
         self.slices.is_empty()
     }
 
-    /// Records that a majority has had the member list of the last start.
-    pub(crate) fn confirm(&mut self) {
-        self.outdated = self.slices.clone();
-    }
-
     /// True if a change could bring deleted keys back, given that tombstones up to `purged_ms` may have been purged.
     pub(crate) fn would_resurrect(&self, change: &Rebalance<'_>, purged_ms: u64) -> bool {
-        self.since_ms < purged_ms && self.outdated.intersects(&change.gained())
+        self.since_ms < purged_ms && self.slices.intersects(&change.gained())
     }
 
     pub(crate) fn apply(&mut self, change: &Rebalance<'_>, now_ms: u64) {
@@ -120,7 +112,6 @@ impl Leftovers {
         }
         self.slices.union(&change.given_up());
         self.slices.subtract(&change.gained());
-        self.outdated.intersect(&self.slices);
     }
 }
 

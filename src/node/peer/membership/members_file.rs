@@ -67,6 +67,17 @@ pub(crate) struct MembersFile {
     /// listed here had version 1.
     pub protocol_versions: BTreeMap<String, u16>,
     pub leftovers: Leftovers,
+    /// The last confirmed list, while that of the last start is unconfirmed.
+    pub confirmed: Option<ConfirmedList>,
+}
+
+/// A member list that a majority has had, with this node's name and leftovers under it. Leftovers are computed from
+/// such lists alone, so that a mistake in one member's settings leaves no trace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ConfirmedList {
+    pub topology: String,
+    pub me: String,
+    pub leftovers: Leftovers,
 }
 
 /// The JSON form of [`MembersFile`]. The serialized field names are stored on disk, and must not change.
@@ -97,9 +108,19 @@ struct MembersJson {
     protocol_versions: BTreeMap<String, u16>,
     #[serde(default, skip_serializing_if = "Leftovers::is_empty")]
     leftovers: Leftovers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    confirmed: Option<ConfirmedList>,
 }
 
 impl MembersFile {
+    pub(crate) fn last_confirmed(&self) -> Option<ConfirmedList> {
+        if self.unconfirmed {
+            return self.confirmed.clone();
+        }
+        let (topology, me) = self.last_start.as_ref()?;
+        Some(ConfirmedList { topology: topology.fields(), me: me.clone(), leftovers: self.leftovers.clone() })
+    }
+
     /// Refuses a backup whose members differ from those in the settings, because the keys of an omitted member would be
     /// missing.
     pub(crate) fn check_backup(&self, flags: &Topology) -> Result<(), BadFile> {
@@ -141,6 +162,7 @@ impl MembersFile {
             protocol_versions: self.protocol_versions.clone(),
             replaced: self.replaced.clone(),
             leftovers: self.leftovers.clone(),
+            confirmed: self.confirmed.clone(),
         })
     }
 
@@ -159,10 +181,6 @@ impl MembersFile {
             let topology = topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
             Some((topology, json.me))
         };
-        let mut leftovers = json.leftovers;
-        if !json.unconfirmed {
-            leftovers.confirm();
-        }
         Ok(MembersFile {
             identities,
             last_start: before,
@@ -172,7 +190,8 @@ impl MembersFile {
             decided: json.decided,
             fresh: json.fresh,
             replaced: json.replaced,
-            leftovers,
+            leftovers: json.leftovers,
+            confirmed: json.confirmed,
             protocol_versions: json.protocol_versions,
         })
     }

@@ -21,7 +21,7 @@ use std::rc::Rc;
 use self::epoch_file::EpochFile;
 use self::identities::KnownMembers;
 use self::member_table::Role;
-use self::members_file::MembersFile;
+use self::members_file::{ConfirmedList, MembersFile};
 use self::serving_state::ServingGate;
 use super::config::ClusterSettings;
 use super::link::accept::LocalIdentity;
@@ -83,6 +83,8 @@ pub(crate) struct Membership {
     pub has_new_replica_sets: bool,
     /// The slices that changes of the settings have taken from this node.
     pub leftovers: Leftovers,
+    /// The last list that was confirmed before this start.
+    confirmed: Option<ConfirmedList>,
     /// The data directory.
     pub dir: PathBuf,
     /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
@@ -124,6 +126,7 @@ impl Membership {
             rebalanced_slices: Vec::new(),
             has_new_replica_sets: false,
             leftovers: Leftovers::default(),
+            confirmed: None,
             dir: dir.to_owned(),
             members_file: SmallFile::new(dir.join(members_file::FILE)),
         }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::Membership;
 use super::identities::{Identities, KnownMembers};
-use super::members_file::{MembersFile, OUTDATED_ROWS};
+use super::members_file::{ConfirmedList, MembersFile, OUTDATED_ROWS};
 use super::serving_state::ServingGate;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
@@ -21,28 +21,45 @@ impl Membership {
     /// Refuses a member list in the settings that gives this node slices back, if its rows of them may have missed
     /// deletions whose tombstones are gone.
     pub(crate) async fn check_leftovers(&self, stored: &MembersFile) -> Result<(), BadFile> {
-        let Some((before, old_name)) = stored.last_start.as_ref().filter(|_| !stored.leftovers.is_empty()) else {
+        let Some(confirmed) = stored.last_confirmed().filter(|list| !list.leftovers.is_empty()) else {
             return Ok(());
         };
-        let change = Rebalance::new(before, old_name, &self.config.topology, &self.placement.ring, self.config.me);
+        let Some(change) = self.change_since(&confirmed) else {
+            return Ok(());
+        };
         // `PURGE` does not record what was purged by age alone, and `GC_GRACE` may have been shorter than it is now.
         let recorded_ms = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default().purged_ms;
         let by_age_ms = self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace));
-        if !stored.leftovers.would_resurrect(&change, recorded_ms.max(by_age_ms)) {
+        if !confirmed.leftovers.would_resurrect(&change, recorded_ms.max(by_age_ms)) {
             return Ok(());
         }
         let why = format!(
-            "{OUTDATED_ROWS}: this node would use rows again that it has not updated since {:.0}; its last start had {}",
-            timestamp(stored.leftovers.since_ms),
-            before.fields()
+            "{OUTDATED_ROWS}: this node would use rows again that it has not updated since {:.0}; the cluster last had {}",
+            timestamp(confirmed.leftovers.since_ms),
+            confirmed.topology
         );
         Err(BadFile { why, kind: None })
+    }
+
+    /// Compares an earlier list with that in the settings. Returns `None` if its text is invalid.
+    fn change_since(&self, earlier: &ConfirmedList) -> Option<Rebalance<'_>> {
+        let before = Topology::of_fields(&earlier.topology)?;
+        Some(Rebalance::new(&before, &earlier.me, &self.config.topology, &self.placement.ring, self.config.me))
+    }
+
+    /// Returns the leftovers under the list in the settings, or `None` if no earlier list was confirmed.
+    fn leftovers_since_confirmed(&self) -> Option<Leftovers> {
+        let confirmed = self.confirmed.as_ref()?;
+        let mut leftovers = confirmed.leftovers.clone();
+        leftovers.apply(&self.change_since(confirmed)?, self.rt.wall_ms());
+        Some(leftovers)
     }
 
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
     /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
     /// settings has changed, indexed by [`NodeId`].
     pub(super) fn restore_members(&mut self, mut stored: MembersFile, ring: &Ring, is_decided: bool) -> Vec<Slices> {
+        self.confirmed = stored.last_confirmed().filter(|_| !is_decided);
         let config = Rc::clone(&self.config);
         let members = config.topology.members();
         let names = config.accept.iter().filter(|_| !is_decided).map(|node| &members[node.index()].name[..]);
@@ -121,7 +138,10 @@ impl Membership {
         let me = self.config.me;
         let moves = Rebalance::new(before, old_name, now, ring, me);
         self.has_new_replica_sets = moves.changes_own_replicas();
-        self.leftovers.apply(&moves, self.rt.wall_ms());
+        match self.leftovers_since_confirmed() {
+            Some(leftovers) => self.leftovers = leftovers,
+            None => self.leftovers.apply(&moves, self.rt.wall_ms()),
+        }
         let gained = moves.gained();
         if !gained.is_empty() {
             for node in self.peers.others() {
@@ -182,15 +202,29 @@ impl Membership {
 
     /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        let content =
-            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving, &self.leftovers);
+        let content = to_members_file(
+            &self.peers,
+            &self.known_members,
+            &self.bootstrap,
+            &self.serving,
+            &self.leftovers,
+            self.confirmed.as_ref(),
+        );
         self.members_file.write_now(&self.rt, &content.encode()).await
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
     pub(super) fn write_members_file_if_due(&mut self) -> Result<(), String> {
         self.members_file.write_if_due(&self.rt, || {
-            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving, &self.leftovers).encode()
+            to_members_file(
+                &self.peers,
+                &self.known_members,
+                &self.bootstrap,
+                &self.serving,
+                &self.leftovers,
+                self.confirmed.as_ref(),
+            )
+            .encode()
         })
     }
 }
@@ -202,6 +236,7 @@ fn to_members_file(
     bootstrap: &Bootstrap,
     serving: &ServingGate,
     leftovers: &Leftovers,
+    confirmed: Option<&ConfirmedList>,
 ) -> MembersFile {
     let with = |pending: PendingRows| {
         let nodes = peers.others();
@@ -229,5 +264,6 @@ fn to_members_file(
         protocol_versions: unlisted.into_iter().chain(versions).collect(),
         replaced: known.replaced.clone(),
         leftovers: leftovers.clone(),
+        confirmed: confirmed.filter(|_| !serving.is_list_confirmed).cloned(),
     }
 }

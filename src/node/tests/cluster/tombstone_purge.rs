@@ -509,3 +509,14 @@ fn settings_can_be_taken_back_unless_a_majority_has_had_them_for_gc_grace() {
         assert_eq!(restart_with(&mut cluster, nodes, 3), refusals, "{nodes:?} for {seconds} s");
     }
 }
+
+#[test]
+fn a_mistaken_start_does_not_make_leftover_rows_younger() {
+    let mut cluster = TestCluster::new(1);
+    cluster.gc_grace = Some(Duration::from_secs(12));
+    let mut cluster = cluster.started();
+    write(&cluster, A, ("k", Some("v")), 3);
+    for (nodes, n, refusals) in [(&[A, B, C][..], 2, 0), (&[C], 3, 0), (&[C], 2, 0), (&[A, B, C], 3, 3)] {
+        assert_eq!(restart_with(&mut cluster, nodes, n), refusals, "{nodes:?} with N = {n}");
+    }
+}
