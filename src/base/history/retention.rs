@@ -101,6 +101,12 @@ impl Retention {
             self.unknown_fingerprint = None;
             self.earlier_off.clear();
         }
+        if self.unknown_fingerprint.is_none() {
+            // A window that shrinks now is known, so its grace is announced like any other.
+            let former = self.set.combined(&new.ms, |old, new| if new < old { old } else { UNKNOWN_WINDOW_MS });
+            let known = |held: u64, former: u64| if held == UNKNOWN_WINDOW_MS { former } else { held };
+            self.grace.windows = self.grace.windows.combined(&former, known);
+        }
         let shrunk = self.kept().combined(&new.ms, |kept, new| if new < kept { kept } else { 0 });
         let starts = shrunk.starts().chain(new.starts()).chain(self.grace.windows.starts());
         let erased = KeyTimes::sampled(starts, |key| u64::from(shrunk.of_key(key) > 0 && self.is_newly_off(key, new)));

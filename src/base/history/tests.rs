@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::key_times::KeyTimes;
 use super::read_time::{ReadTime, show_read_time};
 use super::retention::Retention;
 use super::windows::Windows;
@@ -102,5 +103,15 @@ fn only_a_newly_set_off_or_a_whole_day_ends_a_window() {
             assert_eq!(Retention::read(&mut Cursor::new(&bytes)).ok().as_ref(), Some(&retention));
         }
         assert_eq!(retention.kept().of_key(b"a/b/k"), hours * HOUR_MS, "{steps}");
+    }
+}
+
+#[test]
+fn a_slip_just_after_an_upgrade_is_announced_even_without_a_fingerprint() {
+    let mut retention = Retention::of_unknown_windows(&KeyTimes::uniform(1), None, &settings("HISTORY=7"));
+    for (text, ranges) in [("HISTORY=7", 0), ("HISTORY=1", 1), ("HISTORY=7", 0)] {
+        retention.change(&settings(text));
+        assert_eq!(retention.shortened_ranges().len(), ranges, "{text}");
+        assert!(retention.kept().of_key(b"k") >= 7 * HOUR_MS);
     }
 }

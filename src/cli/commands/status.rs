@@ -329,7 +329,7 @@ impl NodeReport {
         }
         if let Some(seconds @ 1..) = self.count("history_shortfall_seconds") {
             let missing = show_duration(Duration::from_secs(seconds));
-            problems.push(format!("history lacks {missing} of its window, because of damage or too little free space"));
+            problems.push(format!("history lacks {missing} of its window, because of damage, a full disk or a clock"));
         }
         if self.count("reload_failed") == Some(1) {
             problems.push(

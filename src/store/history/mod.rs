@@ -36,6 +36,7 @@ use self::space::SpaceLoss;
 use crate::base::history::NEVER;
 use crate::base::history::retention::Retention;
 use crate::base::history::windows::Windows;
+use crate::base::limits::READ_AHEAD_MS_MAX;
 use crate::base::time::{millis, show_time};
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
@@ -152,9 +153,21 @@ impl History {
         if has_begun && store.row_format.get() > RowFormat::Plain {
             self.on_expired(start_ms);
         }
+        self.warn_if_ahead(now_ms);
         self.clock.update(|clock| clock.advanced(self.rt.now(), now_ms));
         // This need not be stored until a row is dropped, and `INDEX` is written then.
         self.coverage.borrow_mut().expire(&windows, self.clock.get());
+    }
+
+    /// Warns if history begins in the future, once after a start or after the clock has gone back.
+    fn warn_if_ahead(&self, now_ms: u64) {
+        let since_ms = self.coverage().kept_since().max_finite();
+        let is_ahead_of = |ms: u64| since_ms > ms + READ_AHEAD_MS_MAX;
+        let last_ms = self.clock.get().wall_ms;
+        if is_ahead_of(now_ms) && (last_ms == 0 || !is_ahead_of(last_ms)) {
+            let since = show_time(since_ms);
+            self.warn(&format!("the clock was set back, so none is kept until {since}; set it to off and on again"));
+        }
     }
 
     /// Records that values may have been dropped which expired up to `expiry_ms`.
@@ -254,10 +267,11 @@ impl History {
             NEVER => now_ms,
             since_ms => since_ms.max(wanted_ms),
         };
+        let lacking_to_ms = if since_ms > now_ms + READ_AHEAD_MS_MAX { since_ms } else { coverage.shortfall_end_ms() };
         HistoryStats {
             bytes: self.bytes(store),
             since_ms,
-            shortfall_ms: coverage.shortfall_end_ms().saturating_sub(wanted_ms).min(longest),
+            shortfall_ms: lacking_to_ms.saturating_sub(wanted_ms).min(longest),
             grace_left_ms: self.grace_left_ms(),
         }
     }

@@ -128,6 +128,8 @@ fn a_time_before_a_dropped_expiry_stays_refused_when_the_clock_goes_back() {
         single.world.set_skew_ms(ip_of(A), -600_000);
         single.boot(A);
         single.world.run_for(2 * SECOND);
+        assert!(single.logged(A, "the clock was set back"));
+        assert_eq!(single.metric(A, "history_shortfall_seconds"), HOUR.as_secs());
         single.world.set_skew_ms(ip_of(A), 0);
         single.expect_error(A, &read, 410, "no_history");
     }
