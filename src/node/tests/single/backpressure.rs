@@ -1,9 +1,9 @@
 //! Tests of backpressure: clients that read slowly or not at all, and requests that exceed the memory or disk space.
 
 use super::*;
-use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::test_size::seeds;
+use crate::base::{bugs, checksummed};
 use crate::node::tests::client::POLL_PAUSE_MIN;
 
 #[test]
@@ -79,6 +79,7 @@ fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
 #[test]
 fn the_download_of_a_backup_outlasts_the_write_timeout() {
     let node = TestNode::new(3, 1, 1);
+    node.world.disk(SERVER).write("/data/NODE".as_ref(), &checksummed::encode(&serde_json::json!({"format": 1})));
     let mut rng = fastrand::Rng::with_seed(1);
     let value: String = (0..4 * OUTPUT_BYTES_HIGH).map(|_| rng.alphanumeric()).collect();
     node.client(async |client: &mut Client| {
