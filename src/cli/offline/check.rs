@@ -67,6 +67,10 @@ fn check_stream(path: &Path, json: bool, out: &mut dyn Write) -> Result<ExitCode
     let verified = match StreamReader::begin(open(path)?).and_then(|(stream, _)| stream.verify()) {
         Ok(files) => Ok(files),
         Err(StreamError::Damaged(why)) => Err(backups::lost_file(&path.to_string_lossy(), why)),
+        Err(StreamError::Packed(what)) if json => {
+            let StartError { error, hint, .. } = advise_unpacking(path, what);
+            Err(backups::lost_file(&path.to_string_lossy(), format!("{error}; {hint}")))
+        }
         Err(StreamError::Packed(what)) => return Err(advise_unpacking(path, what)),
         Err(StreamError::Io(error)) => return Err(backups::io_failure(Path::new(&name))(error)),
     };

@@ -67,8 +67,9 @@ fn a_file_is_restored_and_another_archive_is_not_called_damaged() {
         "cat ../own",
     ] {
         run(&format!("cd set && {repack} >../other"), 0);
+        node.run("check -json other").exits(1).says(r#""whole":false"#).says("unpack it");
         for line in ["check - <other", "restore other new"] {
-            assert!(run(&format!("kvstore {line}"), 3).contains("unpack it"), "{repack}: {line}");
+            assert!(run(&format!("kvstore {line}"), 1).contains("unpack it"), "{repack}: {line}");
         }
     }
     for line in ["export -dir b.tar", "salvage b.tar new", "reshard -shards 2 b.tar new"] {

@@ -10,7 +10,6 @@ use crate::cli::backups::io_failure;
 use crate::cli::backups::set::{self, BackupSet};
 use crate::cli::backups::tar_reader::{Piece, TarReader};
 use crate::cli::backups::unpack::Unpacker;
-use crate::cli::offline::offline_dir::with_failure_exit;
 use crate::rt::tree;
 
 /// The first bytes of gzip, zstd, xz, bzip2, lz4, zip, age, and of encrypted text.
@@ -59,10 +58,10 @@ impl From<io::Error> for StreamError {
 
 /// Returns the error for [`StreamError::Packed`].
 pub(in crate::cli) fn advise_unpacking(path: &Path, what: &str) -> StartError {
-    with_failure_exit(StartError::new(
+    StartError::new(
         format!("{} is {what}", name(path)),
         "unpack it, as with tar -xf FILE -C DIR, and name that directory",
-    ))
+    )
 }
 
 pub(in crate::cli) struct StreamReader<R> {
