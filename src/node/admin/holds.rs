@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::limits::{BACKUP_HOLD_LEASE, BACKUP_HOLDS_MAX};
 use crate::base::time::Instant;
-use crate::node::shared::backup_files::{BackupError, HoldStep, Holder};
+use crate::node::shared::backup_files::{BackupError, BackupName, HoldStep, Holder};
 
 #[derive(Default)]
 pub(crate) struct Holds(Vec<Hold>);
@@ -48,6 +48,11 @@ impl Holds {
         }
     }
 
+    /// True if the backup `name` has a hold that has not lapsed.
+    pub(crate) fn includes(&self, name: &BackupName, now: Instant) -> bool {
+        self.0.iter().any(|hold| now < hold.until && matches!(&hold.holder, Holder::Client(held) if held == name))
+    }
+
     /// Returns when the last hold lapses.
     pub(super) fn until(&self) -> Option<Instant> {
         self.0.iter().map(|hold| hold.until).max()
@@ -67,7 +72,6 @@ impl Holds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::shared::backup_files::BackupName;
     use HoldStep::{Begin, End, Renew};
 
     fn client(number: usize) -> Holder {

@@ -2,13 +2,18 @@
 
 use super::Coordinator;
 use crate::node::admin::holds::Holds;
-use crate::node::shared::backup_files::{BackupError, BackupReply};
+use crate::node::shared::backup_files::{BackupError, BackupName, BackupReply};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, Reply};
 
 impl Coordinator {
     pub(crate) fn backup_holds(&mut self) -> &mut Holds {
         &mut self.admin.backups.holds
+    }
+
+    /// True if this core holds its transactions for the backup `name`.
+    pub(crate) fn is_held_for(&self, name: &BackupName) -> bool {
+        self.admin.backups.holds.includes(name, self.shards.rt.now())
     }
 
     /// Aborts the pending transactions, and then sends `reply` or the failure.

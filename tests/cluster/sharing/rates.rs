@@ -73,7 +73,7 @@ fn an_overdrawn_token_does_not_prolong_a_hold() {
         ("POST /backup?name=RUN", false),
         ("POST /backup/hold?name=RUN&step=end", false),
         ("GET /backup?name=RUN", true),
-        ("POST /backup?name=other", true),
+        ("POST /backup?name=RUN", true),
     ] {
         let line = line.replace("RUN", "download-2026-12-26T031500.123Z-0a9f");
         let status = request(&mut node.connect(), LIMITED, &line, "").status;

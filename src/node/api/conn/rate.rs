@@ -5,7 +5,7 @@ use crate::base::limits::TOKEN_RATE_ITEMS_PER_REQUEST;
 use crate::node::api::auth::tokens::Grant;
 use crate::node::api::request::op::{DataOp, NodeOp, Op};
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupRequest, is_download};
+use crate::node::shared::backup_files::BackupRequest;
 
 impl Context<'_> {
     /// Counts a request, even an invalid one. If its token has no allowance left, replaces it with the refusal.
@@ -13,7 +13,7 @@ impl Context<'_> {
     pub(super) fn charge(&self, grant: &Grant, decoded: &mut Result<Op<'_>, ApiError>) {
         let counters = &self.encoder.counters.tokens;
         counters.count_request(grant.index);
-        if matches!(decoded, Ok(Op::Node(NodeOp::Backup(request))) if is_exempt(request)) {
+        if matches!(decoded, Ok(Op::Node(NodeOp::Backup(request))) if self.is_exempt(request)) {
             return;
         }
         let requests = if let Ok(Op::Data(op)) = decoded { cost(op) } else { 1 };
@@ -27,15 +27,15 @@ impl Context<'_> {
             *decoded = Err(ApiError::RateLimited { per_second: rate.per_second, seconds });
         }
     }
-}
 
-/// True for the requests of `kvstore backup` that must not wait: those during which the transactions of all tokens are
-/// held, and the reports without which its backup counts as a leftover.
-fn is_exempt(request: &BackupRequest) -> bool {
-    match request {
-        BackupRequest::Hold(..) | BackupRequest::Report(..) => true,
-        BackupRequest::Create(name) => is_download(&name.to_string()),
-        _ => false,
+    /// True for the requests of `kvstore backup` that must not wait: those during which the transactions of all tokens
+    /// are held, and the reports without which its backup counts as a leftover.
+    fn is_exempt(&self, request: &BackupRequest) -> bool {
+        match request {
+            BackupRequest::Hold(..) | BackupRequest::Report(..) => true,
+            BackupRequest::Create(name) => self.coordinator.is_held_for(name),
+            _ => false,
+        }
     }
 }
 
