@@ -198,6 +198,19 @@ fn a_task_runs_until_its_first_wait_within_spawn() {
 }
 
 #[test]
+fn a_large_task_does_not_overflow_the_stack() {
+    isolated("a_large_task_does_not_overflow_the_stack", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let (sender, lengths) = std::sync::mpsc::channel();
+            let state = [1_u8; 150_000];
+            rt.spawn(async move { sender.send(state.len()).expect("the test listens") });
+            assert_eq!(lengths.try_recv(), Ok(150_000));
+        });
+    });
+}
+
+#[test]
 fn a_panic_in_a_task_aborts_the_process() {
     let outputs = run_in_children("a_panic_in_a_task_aborts_the_process", || {
         let dir = data_dir();

@@ -237,7 +237,18 @@ impl Core {
         self.0.reactor_ran_at.set(self.now());
     }
 
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn<F: Future<Output = ()> + 'static>(&self, task: F) {
+        /// Each wrapper around a task doubles its size, and an unoptimised build copies it at each call, so a large
+        /// task would overflow the stack.
+        const UNBOXED_TASK_BYTES_MAX: usize = 16 << 10;
+        if const { size_of::<F>() > UNBOXED_TASK_BYTES_MAX } {
+            self.wrap_and_spawn(Box::pin(task));
+        } else {
+            self.wrap_and_spawn(task);
+        }
+    }
+
+    fn wrap_and_spawn(&self, task: impl Future<Output = ()> + 'static) {
         let task = reactor_yield::counted(panics::abort_on_panic(task));
         self.backend().spawn(task);
     }
