@@ -17,17 +17,20 @@ struct Dev {
 impl Dev {
     fn start(cwd: &Path, port: u16) -> Dev {
         let printed = cwd.join("printed");
-        let file = File::create(&printed).unwrap();
+        let file = File::create(&printed).expect("a scratch directory");
         let mut program = command(cwd);
         // The shell of a user may have the settings for another cluster.
         program.envs([("CLIENT_TOKEN", "0123456789abcdef"), ("KVSTORE_ADVERTISE", "localhost:1")]);
-        program.args(["dev", "-port", &port.to_string()]).stderr(file.try_clone().unwrap()).stdout(file);
-        Dev { child: program.spawn().unwrap(), printed }
+        program
+            .args(["dev", "-port", &port.to_string()])
+            .stderr(file.try_clone().expect("a free descriptor"))
+            .stdout(file);
+        Dev { child: program.spawn().expect("the program starts"), printed }
     }
 
     /// Waits until the command has printed `part`, and returns all that it has printed.
     fn wait_for(&self, part: &str) -> String {
-        let read = || std::fs::read_to_string(&self.printed).unwrap();
+        let read = || std::fs::read_to_string(&self.printed).expect("the process is ours");
         wait_until(part, || if read().contains(part) { Ok(()) } else { Err(read()) });
         read()
     }
@@ -36,7 +39,7 @@ impl Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         self.child.kill().unwrap_or_default();
-        self.child.wait().unwrap();
+        self.child.wait().expect("the output is text");
     }
 }
 

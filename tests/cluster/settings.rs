@@ -7,8 +7,8 @@ use crate::three_nodes::{peer_list, ports, start_member, wait_for_health, wait_f
 
 /// Returns the source and the value of a setting.
 fn setting(node: &Node, name: &str) -> String {
-    let report: Value = serde_json::from_slice(&node.request("GET /config", "", "").body).unwrap();
-    ["source", "value"].map(|field| report["settings"][name][field].as_str().unwrap()).join(" ")
+    let report: Value = serde_json::from_slice(&node.request("GET /config", "", "").body).expect("JSON");
+    ["source", "value"].map(|field| report["settings"][name][field].as_str().expect("the field is there")).join(" ")
 }
 
 #[test]

@@ -18,8 +18,8 @@ fn restore_the_oldest_entries(node: &Node) {
         let key = &format!("s/{field}");
         let good = stdout(node, &format!("scan {key}"));
         write(node, [set(key, "bad")]);
-        let entries: Value = serde_json::from_str(&get(node, &format!("/history?key={key}")).1).unwrap();
-        let time = entries[1][field].as_str().unwrap();
+        let entries: Value = serde_json::from_str(&get(node, &format!("/history?key={key}")).1).expect("JSON");
+        let time = entries[1][field].as_str().expect("the field is there");
         assert_eq!(stdout(node, &format!("get {key} -as-of {time}")), "good");
         run(node, &format!("revert {key} -to {time}"), 0);
         assert_eq!(stdout(node, &format!("scan {key}")), good);
