@@ -30,7 +30,7 @@ impl Dev {
 
     /// Waits until the command has printed `part`, and returns all that it has printed.
     fn wait_for(&self, part: &str) -> String {
-        let read = || std::fs::read_to_string(&self.printed).expect("the process is ours");
+        let read = || std::fs::read_to_string(&self.printed).expect("it prints text");
         wait_until(part, || if read().contains(part) { Ok(()) } else { Err(read()) });
         read()
     }
@@ -39,7 +39,7 @@ impl Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         self.child.kill().unwrap_or_default();
-        self.child.wait().expect("the output is text");
+        self.child.wait().expect("the process is ours");
     }
 }
 

@@ -222,7 +222,7 @@ fn scan_during_upgrade(program: &Path) {
     for upgraded in 1..=2 {
         mixed.stop(upgraded - 1);
         for key in live.drain(live.len() - 42..live.len() - 2) {
-            post(mixed.node(0), &format!("/delete?key={key}"), "");
+            post(mixed.running().next().expect("two run"), &format!("/delete?key={key}"), "");
         }
         mixed.start_node(upgraded - 1, None);
         mixed.wait_until_healthy();

@@ -162,7 +162,7 @@ mod tests {
             ("check --", "--json "),
             ("bench compare -", "-fail-if "),
             ("watch -", "-prefix -key -state -after -url -timeout -q -help "),
-            ("lock job -", "-ttl -wait -url -timeout -q -help "),
+            ("lock job -", "-ttl -wait -token-file -url -timeout -q -help "),
             ("lock job -- ls -", ""),
             ("get ", ""),
             ("-dir ", ""),

@@ -267,11 +267,13 @@ fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
 #[test]
 fn a_sudden_stall_of_the_preferred_peer_costs_a_read_about_a_millisecond() {
     let scene = Scene::new(1, false);
-    scene.percentiles(&[A], read);
+    // The delay of a hedged request starts from the first responses, and needs hundreds of reads to settle.
+    scene.load(&[A], read, Duration::from_secs(1), POLL_PAUSE_MIN);
+    let hedged = scene.cluster.metric(A, "hedged_requests");
     scene.cluster.world.pause(ip_of(B));
     let times = scene.load(&[A], read, Duration::from_millis(10), POLL_PAUSE_MIN).concat();
     assert!(times.iter().all(|time| *time < Duration::from_millis(5)), "{times:?}");
-    assert!(scene.cluster.metric(A, "hedged_requests") > 0);
+    assert!(scene.cluster.metric(A, "hedged_requests") > hedged);
 }
 
 #[test]
