@@ -68,6 +68,8 @@ fn a_silent_server_is_reported_as_down() {
     let [a, other] = ports();
     let listener = TcpListener::bind(("127.0.0.1", other)).expect("the port is free");
     let peers = peer_list(&[other]);
+    // Where `localhost` has an IPv6 address too, the node tries both.
+    let _second = TcpListener::bind(("::1", other));
     let node = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
     wait_for_log(&node, &format!("WARN peer localhost:{other} is down: it does not answer the handshake"));
     assert_serves_alone(&node);

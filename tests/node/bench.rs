@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
-use crate::process::{Ended, Node, command, output, scratch};
+use crate::process::{Ended, Node, command, output, scratch, signal};
 
 fn bench(cwd: &std::path::Path, words: &[&str]) -> (Ended, String) {
     let ended = output(command(cwd).arg("bench").args(words));
@@ -201,8 +201,7 @@ fn ctrl_c_does_not_keep_a_benchmark_from_cleaning_up() {
     let mut line = String::new();
     messages.read_line(&mut line).expect("text");
     assert!(line.starts_with("loaded 300 keys"), "{line}");
-    let mut kill = std::process::Command::new("kill");
-    output(kill.args(["-INT", &running.id().to_string()]));
+    signal(running.id(), "INT");
     assert_eq!(running.wait().expect("it ends").code(), Some(130));
     let rows = node.connect().get("/scan").expect("an answer").text();
     assert_eq!(json(&rows), json("{}"));

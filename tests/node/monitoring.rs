@@ -142,7 +142,7 @@ fn top_and_the_node_log_name_the_clients_and_the_status_does_not() {
     let tables = printed(&top(BILLING), 0);
     assert!(tables.contains("%  hot\n\n") && tables.ends_with("%  127.0.0.1 (billing)\n"), "{tables}");
     assert_eq!(top(SHOP).status.code(), Some(3));
-    let listing = ["del", "-prefix", "ho", "-r", "1", "-url", &url(&node)];
+    let listing = ["del", "-prefix", "ho", "-r", "1", "-url", &format!("127.0.0.1:{}", node.port)];
     printed(&output(command(dir.path()).env("CLIENT_TOKEN", BILLING).args(listing)), 0);
     for line in ["GET /cluster", "GET /metrics?format=prometheus"] {
         let mut client = node.connect();

@@ -88,6 +88,12 @@ pub(crate) fn finish(mut child: Child) -> Ended {
     Ended { status, stdout, stderr }
 }
 
+/// Sends a signal through the shell, because a minimal system has no program `kill`.
+pub(crate) fn signal(pid: u32, name: &str) {
+    let sent = Command::new("sh").args(["-c", &format!("kill -{name} {pid}")]).status().expect("there is a shell");
+    assert!(sent.success(), "kill -{name}");
+}
+
 fn read_in_thread(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
@@ -297,11 +303,7 @@ impl Node {
 
     /// Sends a signal by name.
     pub(crate) fn signal(&self, name: &str) {
-        let sent = Command::new("sh")
-            .args(["-c", &format!("kill -{name} {}", self.pid())])
-            .status()
-            .expect("there is a shell");
-        assert!(sent.success(), "kill -{name}");
+        signal(self.pid(), name);
     }
 
     /// Sends SIGTERM and returns the exit status.

@@ -43,7 +43,7 @@ impl Counter {
     }
 
     fn signal(&self, signal: i32) {
-        let sent = Command::new("kill").args([format!("-{signal}"), self.process.id().to_string()]).status();
+        let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {}", self.process.id())]).status();
         assert!(sent.expect("kill(1) exists").success());
     }
 
