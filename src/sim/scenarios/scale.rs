@@ -156,7 +156,7 @@ mod tests {
         let [small, large] =
             [(3, 1), (9, 4)].map(|(nodes, cores)| ScaleCluster::start(nodes, cores).scan_groups(48).unwrap());
         // The ratios vary with the order of tasks: 1.14 to 1.30 for the sends, and 1.09 to 1.11 for the bytes.
-        assert!(large.sends <= 1.4 * small.sends && large.bytes_sent <= 1.2 * small.bytes_sent, "{small:?} {large:?}");
+        assert!(large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.12 * small.bytes_sent, "{small:?} {large:?}");
     }
 
     #[test]
