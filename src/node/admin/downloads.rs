@@ -1,4 +1,4 @@
-//! Pure. The runs of `kvstore backup -to` and `-into` that use this node (docs/backup.md#failed-backups).
+//! Pure. The runs of `kvstore backup -to` and `-into` that use this node (docs/internals/backups.md).
 //!
 //! A run reports its state. Its backup is a leftover once it has failed, or its reports have stopped. The commands of
 //! 0.10.0 and older report nothing, but remove their backup only after they have verified it.

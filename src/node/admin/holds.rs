@@ -1,4 +1,4 @@
-//! Pure. The backups for which one core holds its transactions (docs/backup.md#transactions).
+//! Pure. The backups for which one core holds its transactions (docs/internals/backups.md).
 //!
 //! Each core keeps its own leases, so that it confirms only what it has done itself.
 

@@ -68,11 +68,12 @@ pub(super) const PAGES: &[Page] = &[
             prepare: "kvstore -port 9081 -dir data/other >other.out 2>&1 & retry is_settled 9081",
             ..recipe("export -dir monday | kvstore import", Procedure)
         },
-        recipe("> all.ndjson", Procedure),
     ]),
     page("docs/import.md", 1, &[
-        Recipe { prepare: "kvstore put a 1 && kvstore export >all.ndjson", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
+        Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
+        recipe("import -key id", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
     ]),
+    page("docs/metrics.md", 1, &[recipe("8081/metrics", Procedure).prints(&["wal_syncs", "kvstore_ready 1"])]),
     page("docs/bench.md", 3, &[
         Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("ycsb-b", Procedure) },
         Recipe { edits: &[("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
@@ -117,7 +118,7 @@ pub(super) const PAGES: &[Page] = &[
             prepare: "head -c 1000 /dev/urandom >photo.jpg",
             ..recipe("kvstore put greeting", Procedure).prints(&["hello", "photos/1.jpg", "1 key deleted"])
         },
-        recipe("while v=", Procedure),
+        recipe("add_one() {", Procedure),
         recipe("kvstore incr", Procedure),
         recipe("kvstore lock", Procedure).prints(&["my token is 0"]),
     ]),

@@ -1,5 +1,5 @@
 //! Holds the transactions of all members while they make their backups, so that together these have each transaction
-//! wholly or not at all (docs/backup.md#transactions).
+//! wholly or not at all (docs/internals/backups.md).
 
 use std::time::Duration;
 

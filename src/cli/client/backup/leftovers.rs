@@ -1,5 +1,5 @@
 //! Tells the nodes the state of a download, and removes the backups that failed downloads have left on them
-//! (docs/backup.md#failed-backups).
+//! (docs/internals/backups.md).
 //!
 //! No failure in here fails a backup. Older nodes refuse the reports, and name no leftovers.
 
