@@ -202,6 +202,10 @@ pub(super) const PAGES: &[Page] = &[
         recipe("rclone rcat", NotRun(S3)),
         recipe("rclone cat", NotRun(S3)),
         Recipe { prepare: STOPPED_NODE, ..recipe("chmod o-rwx", Procedure) },
+        Recipe {
+            prepare: "umask 077; openssl rand -hex 32 >kvstore.token; CLIENT_TOKEN_FILE=kvstore.token start_node 1",
+            ..recipe("Authorization: Bearer", Procedure).prints(&["hello"])
+        },
     ]),
     page("docs/status-page.md", 1, &[recipe("jq -r", Procedure).prints(&["up"])]),
     page("docs/tls.md", 0, &[
