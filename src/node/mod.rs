@@ -19,8 +19,9 @@
 //! | event_loop  | shared shards peer repair reconfig replica admin watch coordinator api | | startup, the loop of one core, shutdown
 //! ```
 //!
-//! Every core has its own sockets, HTTP server, coordinator and shards. Cores communicate only by messages, through the
-//! mesh.
+//! Every core has its own sockets, HTTP server, coordinator and shards. Requests and rows pass between cores only as
+//! messages, through the mesh. What must hold for the whole node is shared through types of `rt`, behind an atomic or a
+//! lock: for example the rates of tokens, the memory budget of requests, and the content of reloaded files.
 //!
 //! # A write
 //!

@@ -13,6 +13,7 @@ mod edge_cases;
 mod export_backup;
 mod file_systems;
 mod framing;
+mod front_page;
 mod generated;
 mod held_calls;
 mod install;
