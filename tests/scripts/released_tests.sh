@@ -65,6 +65,12 @@ for other in "${@:2}"; do
 done
 unpack "$commit"
 
+# Some tests run the examples of the manual, and look for them on the pages of their own release.
+if [ -n "$run" ]; then
+    rm -rf "$place/docs"
+    git archive "$commit" docs | tar -xm -C "$place"
+fi
+
 # The list of benches is that of the release. Under a name of its own the package shares the dependencies in target/debug.
 benches='/^\[\[bench\]\]/'
 paragraphs() { awk -v RS= -v ORS='\n\n' "$1"; }
