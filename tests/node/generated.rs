@@ -22,7 +22,7 @@ fn a_generated_python_client_puts_gets_pages_and_decodes_errors() {
         command.envs([("PATH", &*format!("{programs}:/usr/bin:/bin")), ("PYTHONPATH", ".")]);
         output(&mut command).exits(0).out()
     };
-    let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));
+    let manual = include_str!("../../docs/clients.md").replace(":8081", &format!(":{}", node.port));
     let (_, section) = manual.split_once("## Generated clients").expect("the section");
     let block = |language: &str| {
         let (_, rest) = section.split_once(&format!("```{language}\n")).expect(language);

@@ -1,4 +1,4 @@
-//! Checks the API descriptions against a real node: `/openapi.json`, and the example programs in `docs/api.md`.
+//! Checks the API descriptions against a real node: `/openapi.json`, and the example programs in `docs/clients.md`.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -252,7 +252,7 @@ fn mget_has_the_documented_limits() {
 fn the_documented_example_programs_run() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));
+    let manual = include_str!("../../docs/clients.md").replace(":8081", &format!(":{}", node.port));
     for (language, program, probe, arguments) in [
         ("python", "python3", &["--version"][..], &["kv.py"][..]),
         ("js", "node", &["-e", "fetch"], &["kv.mjs"]),

@@ -25,6 +25,8 @@ pub(super) struct Block {
     pub(super) line: usize,
     /// The commands, without the prompts and the output of a transcript.
     pub(super) script: String,
+    /// The output that a transcript shows.
+    pub(super) output: String,
 }
 
 /// Returns the shell blocks of all pages below `docs` and `deploy`.
@@ -62,27 +64,27 @@ fn of_page(page: &str, text: &str) -> Vec<Block> {
         };
         if is_shell {
             let page = page.to_owned();
-            let script = commands(&body);
-            blocks.push(Block { page, line, script });
+            let (script, output) = commands_and_output(&body);
+            blocks.push(Block { page, line, script, output });
         }
     }
     blocks
 }
 
 /// In a transcript, only the lines with a prompt and their continuations are commands.
-fn commands(body: &[&str]) -> String {
+fn commands_and_output(body: &[&str]) -> (String, String) {
     let is_transcript = body.iter().any(|line| line.starts_with("$ "));
     let mut script = String::new();
+    let mut output = String::new();
     for line in body {
         let continues = ["\\\n", "&&\n", "|\n"].iter().any(|ending| script.ends_with(ending));
         match line.strip_prefix("$ ") {
-            Some(command) => script += command,
-            None if is_transcript && !continues => continue,
-            None => script += line,
+            Some(command) => script.extend([command, "\n"]),
+            None if is_transcript && !continues => output.extend([line, "\n"]),
+            None => script.extend([line, "\n"]),
         }
-        script += "\n";
     }
-    script
+    (script, output)
 }
 
 #[test]

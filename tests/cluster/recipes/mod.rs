@@ -5,6 +5,7 @@ mod blocks;
 mod pages;
 mod recipe;
 mod sandbox;
+mod tutorial;
 
 use self::pages::PAGES;
 use self::recipe::{Kind, Recipe, find};

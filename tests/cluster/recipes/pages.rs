@@ -9,6 +9,7 @@ const ROOT: &str = "changes the host, as root";
 const KUBERNETES: &str = "needs Kubernetes; deploy/k8s-test tries the manifests";
 const INTEGRATION: &str = "needs another program; tests/cluster/integrations.rs runs it";
 const S3: &str = "needs an S3 server; tests/cluster/sharing/streams.rs runs it";
+const TUTORIAL: Kind = NotRun("builds on the blocks before it; tutorial.rs runs them all");
 const STOPPED_NODE: &str = "start_node 1; kvstore put a 1; stop_port 8081";
 
 const fn page(path: &'static str, nodes: u16, recipes: &'static [Recipe]) -> Page {
@@ -39,6 +40,7 @@ pub(super) const PAGES: &[Page] = &[
         },
     ]),
     page("docs/api.md", 3, &[
+        recipe("/kv/greeting", Procedure).prints(&["OK", "hello"]),
         recipe("8081/put -H", Procedure).prints(&["OK"]),
         recipe("8081/get?key=user:1001", Procedure).prints(&["Alice Smith"]),
         recipe("8081/mget", Procedure).prints(&["Alice Smith"]),
@@ -47,7 +49,11 @@ pub(super) const PAGES: &[Page] = &[
         recipe("/delete?key=", Procedure).prints(&["Deleted"]),
         recipe("/delete?prefix=", Procedure).prints(&["\"more\":false"]),
         recipe("sample.bin", Procedure).prints(&["OK", "Deleted"]),
+        recipe("/incr?", Procedure),
+        recipe("/expire?", Procedure),
         recipe("/put?w=2", Procedure).prints(&["OK", "Alice Smith"]),
+    ]),
+    page("docs/clients.md", 1, &[
         Recipe { needs: "openapi-python-client", ..recipe("openapi-python-client generate", Procedure) },
         recipe("npx openapi-typescript", Stubbed("needs the npm registry")),
     ]),
@@ -208,6 +214,22 @@ pub(super) const PAGES: &[Page] = &[
         },
     ]),
     page("docs/status-page.md", 1, &[recipe("jq -r", Procedure).prints(&["up"])]),
+    page("docs/tutorial.md", 0, &[
+        recipe("kvstore dev", TUTORIAL),
+        recipe("shop/pen 2", TUTORIAL),
+        recipe("kvstore scan shop/", TUTORIAL),
+        recipe("/kv/shop/pen", TUTORIAL),
+        recipe("seen=", TUTORIAL),
+        recipe("shop/book 9", TUTORIAL),
+        recipe("kill -9", TUTORIAL),
+        recipe("consistency=all", TUTORIAL),
+        recipe("-consistency one", TUTORIAL),
+        recipe("debit=", TUTORIAL),
+        recipe("account/\n", TUTORIAL),
+        recipe("before=", TUTORIAL),
+        recipe("kvstore history", TUTORIAL),
+        recipe("kvstore revert", TUTORIAL),
+    ]),
     page("docs/tls.md", 0, &[
         Recipe { undo: "stop_started", repair: "stop_started", ..recipe("TLS_MODE=require", Procedure).prints(&["\"status\":\"ok\""]) },
         recipe("CN=kvstore-ca", Procedure),
