@@ -81,8 +81,10 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/metrics.md", 1, &[recipe("8081/metrics", Procedure).prints(&["wal_syncs", "kvstore_ready 1"])]),
     page("docs/bench.md", 3, &[
-        Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("ycsb-b", Procedure) },
-        Recipe { edits: &[("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
+        recipe("mixed -load -clean", Procedure),
+        recipe("ycsb-b", Procedure),
+        Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("user:1001", Procedure) },
+        Recipe { edits: &[("-n 1000 ", "-n 2 -c 2 "), ("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
         Recipe { edits: &[("-z 10s", "-z 1s")], ..recipe("-workload queue", Procedure) },
         Recipe { edits: &[("-z 10s", "-n 20"), ("-c 16", "-c 2")], ..recipe("-workload transfer", Procedure) },
         // Short runs on a busy machine differ by chance.
@@ -129,6 +131,8 @@ pub(super) const PAGES: &[Page] = &[
         recipe("kvstore lock", Procedure).prints(&["my token is 0"]),
     ]),
     page("docs/conditions.md", 1, &[
+        Recipe { undo: "kvstore del seats/12A", ..recipe("seats/12A", Procedure).prints(&["OK"]) },
+        recipe("Idempotency-Key", Procedure).prints(&["OK"]),
         recipe("session?ttl=30m", Procedure).prints(&["OK", "OK", "X-KV-TTL: 1"]),
         recipe("allow() {", Procedure).prints(&["admitted"]),
         recipe("sessions/7", Procedure).prints(&["X-KV-TTL: 1", "cart=book", "Deleted"]),
@@ -144,6 +148,7 @@ pub(super) const PAGES: &[Page] = &[
         recipe(".ci/run", NotRun("runs these tests")),
         recipe("cargo test --test tidy", NotRun("runs these tests")),
     ]),
+    page("docs/errors.md", 1, &[Recipe { errors: &[404], ..recipe("/kv/nobody", Tour).prints(&["not_found"]) }]),
     page("docs/guarantees.md", 3, &[recipe("kvstore verify", Procedure).prints(&["all promises kept"])]),
     page("docs/history.md", 0, &[
         Recipe {
@@ -167,6 +172,7 @@ pub(super) const PAGES: &[Page] = &[
         },
     ]),
     page("docs/install.md", 0, &[
+        recipe("cargo install", Stubbed("is a release build, which .ci/run makes")),
         recipe("systemctl enable", Stubbed(ROOT)),
         recipe("deploy/arm64.sh", NotRun("installs a cross compiler, as root")),
     ]),
@@ -175,17 +181,24 @@ pub(super) const PAGES: &[Page] = &[
         recipe("SCCACHE_WEBDAV", NotRun(INTEGRATION)),
         recipe("rclone copyto", NotRun(INTEGRATION)),
     ]),
+    page("docs/key-groups.md", 0, &[recipe("-group-separator", NODE)]),
     page("docs/key-groups.md", 1, &[
         Recipe {
             prepare: "kvstore put a::1 1; kvstore -port 9081 -dir data/other -group-separator :: >other.out 2>&1 & retry is_settled 9081",
             ..recipe("rows.ndjson", Procedure)
         },
     ]),
+    page("docs/machines.md", 0, &[recipe("-memory-limit", NODE)]),
     page("docs/members.md", 3, &[
         Recipe { undo: WITHOUT_NODE_4, repair: WITHOUT_NODE_4, ..recipe("cluster add", Procedure).prints(&["4 members"]) },
         Recipe {
             prepare: "start_node 4 -join",
             ..recipe("dry_run", Procedure).prints(&["transfers"])
+        },
+        Recipe {
+            prepare: "kvstore cluster add localhost:8084",
+            undo: "stop_port 8084; rm -r data/node4 node4.out; start_node 4 -join; kvstore cluster add localhost:8084",
+            ..recipe("cluster remove", Procedure).prints(&["may be stopped"])
         },
     ]),
     page("docs/operating.md", 0, &[

@@ -6,10 +6,9 @@ use super::blocks::Block;
 use super::sandbox::{RunResult, Sandbox};
 
 /// Sizes and durations in the manual, and what the tests use instead.
-const SCALED_DOWN: [(&str, &str); 5] = [
+const SCALED_DOWN: [(&str, &str); 4] = [
     ("-n 10000 ", "-n 100 "),
     ("-z 10s", "-z 200ms -keys 100"),
-    ("{0..999}", "{0..1}"),
     ("-duration 60s", "-duration 1s"),
     ("wait=30s", "wait=1s"),
 ];
