@@ -391,8 +391,8 @@ impl Network {
         let in_flight = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
         let size = self.socket_bytes.unwrap_or(SOCKET_BYTES);
         let free = size.saturating_sub(waiting + in_flight);
-        // Like TCP, a small buffer avoids the silly window syndrome, in which a busy link ends up sending single bytes.
-        if size < SOCKET_BYTES && free < size / 2 { 0 } else { free }
+        // Like TCP, this avoids the silly window syndrome, in which a busy link ends up sending single bytes.
+        if free < size.min(SOCKET_BYTES) / 2 { 0 } else { free }
     }
 
     fn readiness(&self, id: u64, end: &Endpoint) -> Option<Event> {

@@ -104,21 +104,24 @@ fn streams_arrive_intact_and_in_order_through_small_buffers() {
     }
 }
 
+/// Seed 4583448: a page of history took seconds, and so did the replies behind it.
 #[test]
-fn a_shrunk_buffer_does_not_break_a_stream_into_single_bytes() {
-    let (world, server, client) = pair(1);
-    world.resize_sockets(2 << 10);
-    echo(&server);
-    let sent = vec![7; SOCKET_BYTES];
-    world.run(&client, async {
-        let mut net = client.net(&[]).unwrap();
-        let token = net.connect(address(1)).unwrap();
-        write_all(&mut net, token, &sent).await;
-        net.shutdown_write(token);
-        assert!(drain(&mut net, token).await == (sent, None));
-    });
-    let counters = world.net_counters();
-    assert!(counters.bytes > 200 * counters.deliveries, "{counters:?}");
+fn a_full_buffer_does_not_break_a_stream_into_single_bytes() {
+    for buffer_bytes in [2 << 10, SOCKET_BYTES] {
+        let (world, server, client) = pair(1);
+        world.resize_sockets(buffer_bytes);
+        echo(&server);
+        let sent = vec![7; 32 * buffer_bytes];
+        world.run(&client, async {
+            let mut net = client.net(&[]).unwrap();
+            let token = net.connect(address(1)).unwrap();
+            write_all(&mut net, token, &sent).await;
+            net.shutdown_write(token);
+            assert!(drain(&mut net, token).await == (sent, None));
+        });
+        let counters = world.net_counters();
+        assert!(counters.bytes / counters.deliveries > buffer_bytes as u64 / 10, "{counters:?}");
+    }
 }
 
 #[test]
