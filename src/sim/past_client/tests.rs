@@ -122,6 +122,22 @@ fn with_delays(seed: u64) -> Result<Report, Violation> {
     run.check()
 }
 
+/// Seed 9007333: a member that was cut off took an upgraded one for old, and a read then blamed a clock.
+#[test]
+fn a_time_within_a_transaction_without_a_commit_version_has_no_history() {
+    let mut run = Run::new(1, 3);
+    let put = |value| (MIXED_KEY + 1..WEAK_KEY).map(|key| Action::Put(value).on(key)).collect();
+    bugs::inject(Some(Bug::LockBallotAsVersion));
+    run.start_write(1, Operation::Transaction(put(1)));
+    run.wait_for_clients();
+    bugs::inject(None);
+    let CallResult::Done(states) = run.recorder.past_calls.borrow().writes[0].result.clone() else {
+        panic!("the transaction has failed");
+    };
+    run.read(2, states.iter().filter_map(|state| state.version).min().unwrap());
+    assert_eq!(run.check().unwrap().past_refused, 1);
+}
+
 /// A write through node 1 reaches the other replicas after one with a higher version.
 fn with_late_write(seed: u64) -> Result<Report, Violation> {
     let mut run = Run::new(seed, 3);

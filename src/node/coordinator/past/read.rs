@@ -139,8 +139,16 @@ impl PastReader<'_> {
         let has_written = record.locks.iter().filter_map(|lock| lock.new_row).any(|row| row.visible_version() <= at);
         match lock.new_row {
             Some(new_row) if new_row.visible_version() <= at => Ok(Some(new_row.to_owned())),
-            // This key has kept a ballot from the future, so its older value would show half of the transaction.
-            Some(_) if has_written && !bugs::is_active(Bug::LockBallotAsVersion) => Err(Failure::FutureVersion),
+            // This key has kept the ballot of its lock, so its older value would show half of the transaction.
+            Some(new_row) if has_written && !bugs::is_active(Bug::LockBallotAsVersion) => {
+                let ballot = new_row.visible_version();
+                if ballot.is_marked_ahead() || selection != Selection::State {
+                    return Err(Failure::FutureVersion);
+                }
+                // The coordinator had not yet heard that the last older member was upgraded. No history is complete
+                // before such a transaction has ended.
+                Err(Failure::NoHistory { since_ms: ballot.wall_ms() + 1 })
+            }
             // The transaction has only read the key, or has committed later.
             _ => Ok(row),
         }
