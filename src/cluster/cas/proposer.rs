@@ -37,8 +37,10 @@ pub(crate) struct Proposer<A, F> {
     row: Option<OwnedEntry>,
     /// The highest version or ballot seen for the key. The next ballot must exceed it.
     seen: Version,
-    /// The number of consecutive lost rounds, which determines the backoff.
+    /// The number of consecutive lost rounds, which determines the backoff. A slow round counts as several.
     lost_rounds: u32,
+    /// When the latest prepare phase began.
+    prepared_at: Instant,
 }
 
 /// The action in progress, to which the next event belongs.
@@ -114,6 +116,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             row: None,
             seen: Version::ZERO,
             lost_rounds: 0,
+            prepared_at: Instant::default(),
         }
     }
 
@@ -199,7 +202,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             }
             (Event::Done, _) => self.begin_attempt(self.queue.is_in_doubt(), now),
             (Event::Found(state), _) => self.on_found(state, now),
-            (Event::Reserved(version), _) if self.uses_paxos => self.prepare(version.with_meta(true), now.epoch),
+            (Event::Reserved(version), _) if self.uses_paxos => self.prepare(version.with_meta(true), now),
             // A standalone node has no competing proposer, and so needs no promise.
             (Event::Reserved(version), _) => self.accept(row.as_ref(), version, now),
             (Event::Preempted(by), phase) => {
@@ -207,6 +210,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
                 match phase {
                     // A row may still be stored under the open promise. Only a round with a higher ballot settles that.
                     Phase::Read => self.begin_attempt(true, now),
+                    _ if by.has_meta() && self.lost_rounds > 0 => self.yield_to_other_proposer(now),
                     // Plain writes never back off, so a longer wait does not help against them.
                     _ => self.back_off(by.has_meta()),
                 }
@@ -262,9 +266,10 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         Action::ReserveVersions { above: self.seen, count: self.queue.versions_needed() }
     }
 
-    fn prepare(&mut self, ballot: Version, epoch: u64) -> Action<'static> {
+    fn prepare(&mut self, ballot: Version, now: Now) -> Action<'static> {
         self.seen = ballot;
-        self.phase = Phase::Prepare { ballot, epoch };
+        self.prepared_at = now.instant;
+        self.phase = Phase::Prepare { ballot, epoch: now.epoch };
         Action::Prepare { ballot, only_adds_data: self.queue.only_adds_data() }
     }
 
@@ -276,8 +281,22 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         Action::Accept { row, needed }
     }
 
+    /// Backs off for long enough that a competitor can finish both of its phases. With slow disks or links, the two
+    /// would otherwise preempt each other until the doubling has caught up, and their requests would time out.
+    fn yield_to_other_proposer(&mut self, now: Now) -> Action<'static> {
+        let two_phases = 2 * now.instant.since(self.prepared_at);
+        while self.backoff() < two_phases && self.lost_rounds < BACKOFF_DOUBLINGS_MAX {
+            self.lost_rounds += 1;
+        }
+        self.back_off(true)
+    }
+
+    fn backoff(&self) -> Duration {
+        BACKOFF_INITIAL * (1 << self.lost_rounds.min(BACKOFF_DOUBLINGS_MAX))
+    }
+
     fn back_off(&mut self, doubles_next: bool) -> Action<'static> {
-        let max = BACKOFF_INITIAL * (1 << self.lost_rounds.min(BACKOFF_DOUBLINGS_MAX));
+        let max = self.backoff();
         self.lost_rounds += u32::from(doubles_next);
         self.enter(Phase::Backoff, Action::Backoff { max })
     }

@@ -222,3 +222,15 @@ fn a_standalone_node_holds_plain_writes_until_its_row_goes_to_the_log() {
     assert!(!driver.proposer.is_reading());
     assert_eq!(driver.finish(Done), written(plain(10)));
 }
+
+/// Seed 9003738: two proposers whose phases took 20 to 50 ms preempted each other eight times in a row.
+#[test]
+fn a_proposer_that_loses_again_waits_in_proportion_to_its_round() {
+    let mut driver = Driver::preparing(put_if(Condition::Is(plain(5))));
+    driver.expect(Preempted(ballot(11)), "wait 1ms");
+    driver.expect(Done, "Read");
+    driver.expect(Preempted(ballot(11)), "reserve 1 above 11");
+    driver.expect(Reserved(plain(12)), "prepare 12");
+    driver.now.instant = driver.now.instant + Duration::from_millis(25);
+    driver.expect(Preempted(ballot(13)), "wait 64ms");
+}
