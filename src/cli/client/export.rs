@@ -54,6 +54,8 @@ struct Output {
     file: Option<(PathBuf, AppendFile)>,
     /// What the file already had.
     beginning: Beginning,
+    /// What the rows show, if that is known.
+    moment: Option<Moment>,
     progress: Progress,
 }
 
@@ -87,8 +89,11 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
             Ok(Some(page)) if output.add(page.text.as_bytes(), page.rows)? => {}
             Ok(Some(_)) => return Ok(()),
             Ok(None) => return output.end(),
-            Err(error) if output.progress.rows == 0 => return Err(error.into()),
-            Err(error) => return Err(prepend_hint("-continue FILE completes what was written", error.into())),
+            Err(error) if output.beginning.rows + output.progress.rows == 0 => return Err(error.into()),
+            Err(error) => {
+                output.break_off();
+                return Err(prepend_hint("-continue FILE completes what was written", error.into()));
+            }
         }
     }
 }
@@ -278,17 +283,18 @@ impl Output {
             export.range.start = beginning.next_key().max(std::mem::take(&mut export.range.start));
             file = Some((path, opened));
         }
-        Ok(Output { file, beginning, progress: Progress::start(quiet) })
+        Ok(Output { file, moment: beginning.moment, beginning, progress: Progress::start(quiet) })
     }
 
     /// Says nothing about the rows that the file already has, whose moment may be unknown.
-    fn record_present(&self) {
+    fn record_present(&mut self) {
         if self.beginning.rows == 0 {
             self.record(Some(Moment::Present));
         }
     }
 
-    fn record(&self, moment: Option<Moment>) {
+    fn record(&mut self, moment: Option<Moment>) {
+        self.moment = moment;
         match &self.file {
             Some((_, file)) => Moment::record(moment, file.descriptor()),
             None => Moment::record(moment, std::io::stdout().as_fd()),
@@ -300,13 +306,23 @@ impl Output {
         match &mut self.file {
             None if print(text)? => {}
             None => return Ok(false),
-            Some((path, file)) => file.append(text).map_err(|error| {
-                not_done(StartError::new(format!("{}: {error}", path.display()), "is the disk full?"))
-            })?,
+            Some((path, file)) => {
+                let written = self.beginning.drop_unfinished_line(file).and_then(|()| file.append(text));
+                written.map_err(|error| {
+                    not_done(StartError::new(format!("{}: {error}", path.display()), "is the disk full?"))
+                })?;
+            }
         };
         let last = text.rsplit(|byte| *byte == b'\n').nth(1).and_then(ndjson::key);
         self.progress.add(rows, text.len(), &last.unwrap_or_default());
         Ok(true)
+    }
+
+    /// Ends an incomplete snapshot with its time. The caller reports the failure that has interrupted it.
+    fn break_off(&mut self) {
+        if let Some(Moment::Snapshot(at)) = self.moment {
+            self.add(resume::unfinished_line(at).as_bytes(), 0).ok();
+        }
     }
 
     fn end(mut self) -> Result<(), StartError> {

@@ -21,7 +21,8 @@ fn restore_the_oldest_entries(node: &Node) {
         let entries: Value = serde_json::from_str(&get(node, &format!("/history?key={key}")).1).expect("JSON");
         let time = entries[1][field].as_str().expect("the field is there");
         assert_eq!(stdout(node, &format!("get {key} -as-of {time}")), "good");
-        run(node, &format!("revert {key} -to {time}"), 0);
+        let [_, notes] = run(node, &format!("revert {key} -to {time}"), 0);
+        assert!(!notes.contains("only a majority"), "{notes}");
         assert_eq!(stdout(node, &format!("scan {key}")), good);
         run(node, &format!("get s/other -as-of {time}"), 3);
         run(node, &format!("revert -prefix s/ -to {time}"), 3);
@@ -191,7 +192,7 @@ fn an_export_continues_at_its_own_time() {
     // The limit on the size of files interrupts the second export.
     let export = format!("\"$0\" export -as-of {at} localhost:{}", node.port);
     let script = format!("{export} >other && trap '' XFSZ && ulimit -f 2 && {export} >direct");
-    output(command_of("sh", dir.path()).args(["-c", &script, env!("CARGO_BIN_EXE_kvstore")])).exits(3);
+    output(command_of("sh", dir.path()).args(["-c", &script]).arg(node.command().get_program())).exits(3);
     for copy in ["copied", "other"] {
         std::fs::write(dir.path().join(copy), content("direct")).unwrap();
     }
@@ -204,4 +205,28 @@ fn an_export_continues_at_its_own_time() {
     node.run("export -q -continue other").exits(0).says("no snapshot");
     run(node, "export -continue direct", 0);
     assert_eq!(content("direct"), snapshot);
+}
+
+#[test]
+fn a_piped_export_that_has_lost_its_node_continues_at_its_own_time() {
+    let dir = scratch();
+    let node = start_with_rules(dir.path(), "");
+    // These rows need two pages, of which the first fills the pipe.
+    write(&node, (0..10_001).map(|number| set(&format!("s/{number:05}"), "old")));
+    let snapshot = stdout(&node, "export");
+    let mut command = node.command();
+    command.args(["export", "-as-of", &now(&node), "-timeout", "2s"]);
+    write(&node, ["s/00000", "s/10000"].map(|key| set(key, "new")));
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut pipe = BufReader::new(child.stdout.take().unwrap());
+    assert!(!pipe.fill_buf().unwrap().is_empty());
+    let mut too_soon = node.command();
+    node.kill();
+    let file = dir.path().join("piped");
+    std::fs::write(&file, std::io::read_to_string(pipe).unwrap()).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(3));
+    too_soon.run("export -continue piped -timeout 100ms").exits(3);
+
+    run(&start_with_rules(dir.path(), ""), "export -continue piped", 0);
+    assert!(std::fs::read_to_string(file).unwrap() == snapshot);
 }

@@ -1,7 +1,8 @@
 //! Reads the file of an interrupted export, and makes sure that its rest will show the same moment.
 //!
 //! The lines of an export do not name its time, and older programs refuse to import further fields. The time is
-//! therefore an extended attribute of the file, where the output can have one.
+//! therefore an extended attribute of the file, where the output can have one. An export that fails also ends
+//! with an unfinished line that has the time, which survives a pipe or a copy. Older programs take it for a cut line.
 
 use std::ffi::CStr;
 use std::io::{self, BufReader};
@@ -22,6 +23,16 @@ use crate::rt::xattr;
 
 const ATTRIBUTE: &CStr = c"user.kvstore.as-of";
 const PRESENT: &str = "present";
+const UNFINISHED_LINE_START: &str = r#"{"end":false,"as_of":""#;
+
+/// Returns the end of a snapshot that could not be completed.
+pub(super) fn unfinished_line(at: Version) -> String {
+    format!("{UNFINISHED_LINE_START}{at}\"")
+}
+
+fn time_of_unfinished_line(line: &[u8]) -> Option<Version> {
+    Version::parse(line.strip_prefix(UNFINISHED_LINE_START.as_bytes())?.strip_suffix(b"\"")?)
+}
 
 /// What the rows of an export show.
 #[derive(Clone, Copy)]
@@ -55,7 +66,9 @@ pub(super) struct Beginning {
     last_key: String,
     /// A hash of all keys and versions.
     digest: u64,
-    moment: Option<Moment>,
+    pub moment: Option<Moment>,
+    /// The length of the complete lines, until the file has been cut to it.
+    complete_bytes: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -65,7 +78,7 @@ struct KeyVersion {
 }
 
 impl Beginning {
-    /// Reads a file, and truncates an incomplete last line.
+    /// Reads a file without changing it, so that it keeps its time if this run fails too.
     pub(super) fn read(file: &AppendFile) -> io::Result<Beginning> {
         let mut beginning = Beginning { moment: Moment::of_file(file.descriptor()), ..Beginning::default() };
         let mut input = BufReader::new(file.content());
@@ -85,8 +98,16 @@ impl Beginning {
             };
             return Err(io::Error::other(format!("line {}: {why}", beginning.rows + 1)));
         }
-        file.truncate(bytes)?;
+        if let Some(at) = time_of_unfinished_line(&line) {
+            beginning.moment = Some(Moment::Snapshot(at));
+        }
+        beginning.complete_bytes = Some(bytes);
         Ok(beginning)
+    }
+
+    /// Prepares the file for its next line. Only the first call does anything.
+    pub(super) fn drop_unfinished_line(&mut self, file: &AppendFile) -> io::Result<()> {
+        self.complete_bytes.take().map_or(Ok(()), |bytes| file.truncate(bytes))
     }
 
     fn add(&mut self, key: String, version: Option<Value>) {
