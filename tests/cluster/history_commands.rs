@@ -1,5 +1,6 @@
 //! `-as-of`, `kvstore history` and `kvstore revert`, and the other commands on nodes with history.
 
+mod scripted;
 mod undo;
 
 use std::io::{BufRead, BufReader, Read};

@@ -9,6 +9,7 @@ use fastrand::Rng;
 
 use super::{TestShard, options, world};
 use crate::base::condition::record::{Lock, Record, RecordState, record_key};
+use crate::base::history::key_times::KeyTimes;
 use crate::base::history::windows::Windows;
 use crate::base::history::{NEVER, PageEnd, PastView, Selection};
 use crate::base::limits::TOMBSTONE_AGE_MIN;
@@ -434,5 +435,20 @@ fn a_filling_disk_takes_what_a_grace_keeps_first_and_leaves_a_small_history() {
         assert_eq!(shard.value_at("a", older).await, Ok(Some("v".into())));
         assert_eq!(shard.value_at("a", latest).await, Ok(Some("vv".into())));
         assert!(shard.value_at("b", newer).await.is_err());
+    });
+}
+
+#[test]
+fn a_member_that_delays_expiry_after_its_start_has_no_longer_history() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let window = Duration::from_secs(10);
+        let shard = open(&rt, options(), Windows::uniform(window)).await;
+        shard.pass(2 * window).await;
+        for (minutes, is_shorter) in [(10, false), (30, true)] {
+            let theirs = KeyTimes::uniform(rt.wall_ms() - minutes * 60_000);
+            assert_eq!(shard.store.history.is_shorter_than(&theirs), is_shorter, "{minutes} minutes");
+        }
     });
 }

@@ -124,3 +124,14 @@ fn a_sampled_prefix_is_overwritten_below_its_limit_and_counted_exactly_once_it_h
     cluster.world.run_for(2 * LAG);
     assert_eq!([A, B, C].map(|node| cluster.used(node, "k/")), [10; 3]);
 }
+
+#[test]
+fn a_shrinking_write_whose_read_fails_does_not_blame_the_limit() {
+    let (cluster, _) = start(3, limits(&[("k", 5)]));
+    let version = cluster.expect(A, "PUT /kv/k?w=3", "too long", "200");
+    cluster.world.run_for(LAG);
+    cluster.expect(A, "PUT /kv/k", "v", "507");
+    (B..=C).for_each(|node| cluster.world.partition(ip_of(node), ip_of(A)));
+    let (response, _) = cluster.send_line(A, &format!("PUT /kv/k?if={version} | Accept: application/json"), "v");
+    assert!(response.starts_with("504 ") && response.contains("not_applied"), "{response}");
+}

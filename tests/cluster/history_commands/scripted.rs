@@ -1,0 +1,84 @@
+//! `kvstore revert` against a scripted node, for answers that real replicas give only by chance.
+
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
+
+use super::*;
+use crate::process::Ended;
+
+/// The times of the key `k`, in order.
+const WRITTEN: &str = "01a2c9dd91000000.00000000";
+const TO: &str = "01a2c9dd92000000.00000000";
+const UNTIL: &str = "01a2c9dd93000000.00000000";
+const DELETED: &str = "01a2c9dd94000000.00000000";
+const NOW: &str = "01a2c9dd95000000.00000000";
+
+/// Returns the response for a request target, or `None` for the usual one.
+type Script = fn(&str) -> Option<String>;
+
+fn response(status: u16, header: &str, body: &str) -> String {
+    format!("HTTP/1.1 {status} \r\nServer: kvstore\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+}
+
+fn error(status: u16, code: &str) -> String {
+    response(status, "Content-Type: application/json", &json!({"error": code, "message": code}).to_string())
+}
+
+/// Answers as a node on which `k` has been deleted, and its tombstone purged.
+fn usual_response(target: &str) -> String {
+    if target.starts_with("/get") {
+        return error(404, "not_found");
+    }
+    let at = [TO, UNTIL].into_iter().find(|time| target.contains(time)).unwrap_or(NOW);
+    let row = format!("{{\"key\":\"k\",\"value\":\"good\",\"version\":\"{WRITTEN}\"}}\n");
+    let count = usize::from(at != NOW);
+    response(200, &format!("X-KV-At: {at}"), &format!("{}{{\"end\":true,\"count\":{count}}}\n", row.repeat(count)))
+}
+
+fn serve(mut stream: &TcpStream, script: Script) {
+    for line in BufReader::new(stream).lines().map_while(Result::ok) {
+        if line.starts_with("GET ") {
+            let target = word_after(&line, "GET ");
+            stream.write_all(script(target).unwrap_or_else(|| usual_response(target)).as_bytes()).unwrap();
+        }
+    }
+}
+
+fn dry_run(flags: &str, script: Script) -> Ended {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            std::thread::spawn(move || serve(&stream, script));
+        }
+    });
+    command(scratch().path()).env("KVSTORE_URL", address.to_string()).run(&format!("revert k -dry-run {flags}"))
+}
+
+#[test]
+fn a_later_deletion_is_found_behind_an_empty_page_of_history() {
+    let ended = dry_run(&format!("-to {TO} -until {UNTIL}"), |target| {
+        if target.contains("cursor=second") {
+            let deletion = json!([{"deleted": true, "version": DELETED}]);
+            return Some(response(200, "Content-Type: application/json", &deletion.to_string()));
+        }
+        target.starts_with("/history").then(|| response(200, "X-KV-Cursor: second", "[]"))
+    });
+    assert_eq!(ended.exits(0).out(), "spare k\n");
+}
+
+#[test]
+fn a_deletion_that_only_a_minority_has_is_undone() {
+    let ended = dry_run(&format!("-to {TO}"), |target| {
+        target.starts_with("/get").then(|| response(200, &format!("X-KV-Version: {WRITTEN}"), "good"))
+    });
+    assert_eq!(ended.exits(0).out(), "restore k\n");
+}
+
+#[test]
+fn a_revert_says_if_it_has_read_only_a_majority() {
+    let ended = dry_run(&format!("-q -to {TO}"), |target| {
+        (target.starts_with("/scan") && target.contains(TO)).then(|| error(410, "no_history"))
+    });
+    assert_eq!(ended.exits(0).says("only a majority").out(), "restore k\n");
+}
