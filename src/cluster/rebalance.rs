@@ -97,6 +97,10 @@ pub(crate) struct Leftovers {
 }
 
 impl Leftovers {
+    pub(crate) fn slices(&self) -> &Slices {
+        &self.slices
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
@@ -113,6 +117,18 @@ impl Leftovers {
         self.slices.union(&change.given_up());
         self.slices.subtract(&change.gained());
     }
+}
+
+/// The slices that a start must search for rows, which this node may have although it was not their replica.
+#[derive(Default)]
+pub(crate) struct ForeignSlices {
+    /// The node replicates these from now on, and has no record of [`Leftovers`] in them. A backup and version 0.11.0
+    /// keep no such record.
+    pub gained: Slices,
+    /// These belong to other members, but the node may have taken writes for them while it ran without a cluster.
+    pub served_alone: Slices,
+    /// A value from before this time may have missed a deletion whose tombstone is gone.
+    pub purged_ms: u64,
 }
 
 #[cfg(test)]

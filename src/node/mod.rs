@@ -252,7 +252,7 @@ async fn serve(
     announce: Announce,
 ) -> Result<(), NodeError> {
     if config.cluster.is_none() {
-        event_loop::start::hold_tombstones_of_former_member(rt, &coordinator.shards, &config.store.dir).await;
+        event_loop::changed_list::prepare_to_run_alone(rt, &mut coordinator.shards, &config.store.dir).await;
     }
     let clock_floor = load_cluster_state(rt, coordinator).await?;
     let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;

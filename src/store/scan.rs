@@ -27,8 +27,10 @@ use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::tunables::Tunables;
+use crate::base::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::Row;
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
+use crate::base::slices::Slices;
 
 /// The fewest entries that are read ahead from a memtable at a time.
 const REFILL_MIN: usize = 16;
@@ -84,6 +86,36 @@ impl TableFilter {
         if self.last.as_ref().is_none_or(|last| before < *last) {
             self.last = Some(before);
         }
+    }
+}
+
+/// Visits the newest row of each key in `slices`, including tombstones, but without the values in blob files. It skips
+/// gaps and corrupt blocks, and ends early if the store is closing.
+pub(crate) async fn visit_rows(
+    store: &Store,
+    slices: &Slices,
+    mut visit: impl FnMut(Row<'_>),
+) -> Result<(), ReadError> {
+    let mut range = ScanRange {
+        slices: Some(Box::new(slices.clone())),
+        with_tombstones: true,
+        is_background: true,
+        skips_gaps: true,
+        ..ScanRange::default()
+    };
+    loop {
+        range.after = match store.scan_without_blobs(&range, SCAN_PAGE_ROWS, SCAN_PAGE_BYTES).await {
+            Ok(page) => {
+                page.rows.iter().for_each(&mut visit);
+                page.resume
+            }
+            Err(error) if error.upto.is_some() => error.upto,
+            Err(error) => return Err(error),
+        };
+        if range.after.is_none() || store.closing.get() {
+            return Ok(());
+        }
+        store.rt.yield_now().await;
     }
 }
 

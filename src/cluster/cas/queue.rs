@@ -226,20 +226,20 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// Builds the row to propose under `ballot`, given the newest row `state` from the prepare phase. The row is the
     /// change of one request, that of several increments or, if no request may write now, `state` again.
     ///
-    /// `uses_paxos` is false on a node without a cluster, where no row is ever in doubt and rows need no lineage.
+    /// `stores_lineage` may be false on a node without a cluster, where no row is ever in doubt.
     pub(crate) fn build_proposal(
         &mut self,
         state: Option<&OwnedEntry>,
         ballot: Version,
         now_ms: u64,
-        uses_paxos: bool,
+        stores_lineage: bool,
     ) -> ProposedRow {
         if bugs::is_active(Bug::ConditionFailsOnMinorityRow) {
             self.on_chosen(state, now_ms);
         }
         let current = CurrentRow::of(state, now_ms);
         let Lineage { first, base } = current.lineage;
-        let lineage_from = |first| uses_paxos.then_some(Lineage { first, base });
+        let lineage_from = |first| stores_lineage.then_some(Lineage { first, base });
         let newest = current.stored;
         let row = match self.next_writer(&current) {
             Some(at) if self.active[at].is_increment() => {

@@ -20,6 +20,7 @@
 
 mod accept;
 mod bulk;
+pub(super) mod changed_list;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;

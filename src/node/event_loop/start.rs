@@ -11,20 +11,18 @@
 //! At shutdown, each core tells the others that it will send them no more requests.
 
 use std::future::poll_fn;
-use std::path::Path;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::base::limits::RETAINED_SETTINGS_TIME;
+use super::changed_list;
 use crate::base::member::NodeId;
-use crate::base::units::show_bytes;
+use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::cluster::rebalance::Leftovers;
 use crate::node::NodeError;
 use crate::node::coordinator::{ClusterState, Coordinator};
 use crate::node::peer::clock_bound;
-use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
@@ -38,7 +36,6 @@ use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::format::initial_current;
-use crate::store::history::coverage::Coverage;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{OpenError, Opened, Store};
@@ -75,43 +72,11 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     }
     let epoch_file = EpochFile::open(rt, &members.dir).await?;
     if !members.config.changes.reforms && epoch_file.epoch.is_none() {
-        members.check_leftovers(&stored_members).await?;
+        members.foreign_slices = members.check_leftovers(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
     cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
-}
-
-/// Purges no tombstone for a day if a standalone node runs in a member's directory. `-peers` may be missing by mistake,
-/// and members that lack a tombstone would then bring its key back.
-pub(in crate::node) async fn hold_tombstones_of_former_member(rt: &Rt, shards: &Shards, dir: &Path) {
-    let last_start = MembersFile::open(rt, dir).await.ok().and_then(|file| file.last_start);
-    let Some((topology, _)) = last_start.filter(|(topology, _)| topology.members().len() > 1) else {
-        return;
-    };
-    if rt.core() == 0 {
-        let names: Vec<&str> = topology.members().iter().map(|member| member.name.as_str()).collect();
-        shards.logger.warn(&format!(
-            "this node runs alone, although its directory is that of a member, and so purges no tombstone for a day; \
-             restart it with -peers {}, or remove the file MEMBERS if it is to stay alone",
-            names.join(",")
-        ));
-        if topology.replication_factor() < names.len() {
-            shards.logger.warn(
-                "the cluster will not get the writes that this node takes for keys of which it is no replica; \
-                 kvstore export -dir reads them once it has stopped",
-            );
-        }
-    }
-    shards.shared.limit_purging(0);
-    let shared = Rc::downgrade(&shards.shared);
-    let task_rt = rt.clone();
-    rt.spawn(async move {
-        task_rt.sleep(RETAINED_SETTINGS_TIME).await;
-        if let Some(shared) = shared.upgrade() {
-            shared.limit_purging(u64::MAX);
-        }
-    });
 }
 
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
@@ -173,6 +138,7 @@ pub(in crate::node) async fn open_shards(
     let shards = &mut coordinator.shards;
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
+        let mut written_alone = Slices::NONE;
         let has_rows = match opening? {
             Ok((store, opened)) => {
                 if opened.torn_tail {
@@ -181,7 +147,8 @@ pub(in crate::node) async fn open_shards(
                     ));
                 }
                 if let Some(cluster) = &coordinator.cluster {
-                    suspend_history_if_keys_moved(shards, &cluster.members, shard, &store).await;
+                    written_alone = changed_list::check_foreign_rows(shards, &cluster.members, shard, &store).await?;
+                    changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
                 }
                 started.tables += opened.tables;
                 started.wal_entries += opened.wal_entries;
@@ -202,28 +169,11 @@ pub(in crate::node) async fn open_shards(
             }
         };
         if let Some(cluster) = &mut coordinator.cluster {
-            open_hints(shards, cluster, options, (shard, has_rows)).await?;
+            open_hints(shards, cluster, options, (shard, has_rows), &written_alone).await?;
         }
     }
     started.newest = shards.clock.current();
     Ok(started)
-}
-
-/// Treats the past of a shard as lost if the settings have given its keys other replicas, because only current rows
-/// move to those. If this member alone had other settings, it gets its past back from the others.
-async fn suspend_history_if_keys_moved(shards: &Shards, members: &Membership, shard: u16, store: &Store) {
-    let is_new = members.bootstrap.is_fresh() && store.newest_version() == Version::ZERO;
-    if !members.has_new_replica_sets || is_new || !store.history.is_active() {
-        return;
-    }
-    store.history.update_coverage(Coverage::on_current_rows_lost);
-    store.history.save(store).await.ok();
-    let line = format!(
-        "history of shard {shard}: {} cannot be read, because the settings have changed the replicas of its keys; it returns \
-         only if the other members have kept their settings",
-        show_bytes(store.history.stats(store, shards.wall_ms).bytes)
-    );
-    shards.logger.warn(&line);
 }
 
 /// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the
@@ -288,11 +238,13 @@ async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> OpenResult {
 }
 
 /// Opens the log of the hints that this shard holds for other members. `has_rows` is true if the shard has any rows.
+/// The slices in `written_alone` are sent to their replicas.
 async fn open_hints(
     shards: &Shards,
     cluster: &mut ClusterState,
     options: &Options,
     (shard, has_rows): (u16, bool),
+    written_alone: &Slices,
 ) -> Result<(), NodeError> {
     let members = &cluster.members;
     let names = members.peers.member_table.names();
@@ -305,6 +257,7 @@ async fn open_hints(
     for (at, pending) in pending.iter_mut().enumerate() {
         let node = NodeId(at as u16);
         let mut slices = members.slices_to_send_in_full(node, has_rows);
+        slices.union(&written_alone.iter().filter(|slice| members.placement.is_replica(*slice, node)).collect());
         if pending.lost && node != members.config.me {
             slices.union(&members.shared_slices(node));
         }

@@ -88,26 +88,33 @@ impl SmallFile {
     /// Starts a background write if one is due and none is in flight. An error is that of the previous write, which is
     /// then scheduled for a retry.
     pub(crate) fn write_if_due(&mut self, rt: &Rt, bytes: impl FnOnce() -> Vec<u8>) -> Result<(), String> {
+        if self.poll_due(rt)? {
+            self.start_write(rt, bytes());
+        }
+        Ok(())
+    }
+
+    /// The first half of [`SmallFile::write_if_due`]. Returns true if the caller must start a write.
+    pub(crate) fn poll_due(&mut self, rt: &Rt) -> Result<bool, String> {
         let mut write = self.write.borrow_mut();
         match &*write {
-            WriteState::InFlight => return Ok(()),
-            WriteState::Failed(_) => {
+            WriteState::InFlight => Ok(false),
+            WriteState::Idle => Ok(self.due.is_some_and(|due| due <= rt.now())),
+            WriteState::Failed(why) => {
+                let error = format!("{} cannot be written: {why}", self.path.display());
                 self.due = Some(rt.now() + RETRY_DELAY);
-                let WriteState::Failed(why) = std::mem::replace(&mut *write, WriteState::Idle) else {
-                    return Ok(());
-                };
-                return Err(format!("{} cannot be written: {why}", self.path.display()));
+                *write = WriteState::Idle;
+                Err(error)
             }
-            WriteState::Idle if self.due.is_none_or(|due| due > rt.now()) => return Ok(()),
-            WriteState::Idle => {}
         }
+    }
+
+    /// Starts a background write. No other may be in flight.
+    pub(crate) fn start_write(&mut self, rt: &Rt, bytes: Vec<u8>) {
         self.due = None;
-        *write = WriteState::InFlight;
-        // The task starts to run at once, so the borrow must be released first.
-        drop(write);
+        *self.write.borrow_mut() = WriteState::InFlight;
         let task_rt = rt.clone();
         let path = self.path.clone();
-        let bytes = bytes();
         let outcome = Rc::clone(&self.write);
         rt.spawn(async move {
             *outcome.borrow_mut() = match task_rt.replace(&path, &bytes).await {
@@ -115,7 +122,6 @@ impl SmallFile {
                 Err(error) => WriteState::Failed(error.to_string()),
             };
         });
-        Ok(())
     }
 
     /// Waits until no other write is in flight, and then writes the file.

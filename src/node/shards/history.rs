@@ -50,8 +50,6 @@ impl Shards {
             }
             Ok(())
         };
-        // An unoptimised build copies a future many times to spawn it, and this one would overflow the stack.
-        let keep = Box::pin(keep);
         self.reply_later(reply_to, async { Reply::Applied(keep.await) });
     }
 

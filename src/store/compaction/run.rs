@@ -126,11 +126,11 @@ impl<'a> Compactor<'a> {
             // An expired value leaves a tombstone, because an older value may lie in another table or replica.
             let expired = stored.entry.tombstone_if_expired(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
-            if expired.is_some() {
-                self.store.history.on_expired(entry.begin().wall_ms());
-            }
             let purges = self.may_purge(key, &entry, purge_before)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
+            if purges || expired.is_some() {
+                self.store.history.note_expiry(entry);
+            }
             // The upper tables stay until the end, so a step would uncover their older rows. If space is low, the
             // tombstone is kept instead.
             let needed = purges && merge.has_older_in(self.plan.upper.len());

@@ -3,6 +3,7 @@
 use super::clock::ExpiryClock;
 use crate::base::history::NEVER;
 use crate::base::history::key_times::KeyTimes;
+use crate::base::history::list_change::{ListChange, PastLocation, Suspension};
 use crate::base::history::windows::Windows;
 use crate::base::limits::READ_AHEAD_MS_MAX;
 use crate::store::format::history::Index;
@@ -41,8 +42,11 @@ pub(crate) struct Coverage {
     since: KeyTimes,
     /// What was written before the shard was created. It is everything in the first `INDEX`.
     unreceived: Missing,
-    /// What was lost to a gap or with a disk. It is everything while the shard also lacks current rows.
+    /// What was lost to a gap, with a disk or by another member list. It is everything while the shard also lacks
+    /// current rows.
     lost: Missing,
+    /// Where the lost part is. It outlasts a refill, because a crash may store it and leave the earlier `INDEX`.
+    suspension: Suspension,
     /// The latest time that has been given up within its window, for lack of space or after an error.
     shortened_to_ms: u64,
 }
@@ -51,17 +55,24 @@ impl Coverage {
     /// Returns the coverage of a shard without an `INDEX`. An empty one has dropped no row.
     pub(super) fn new(is_empty: bool) -> Coverage {
         let (since_ms, unreceived) = if is_empty { (0, Missing::Everything) } else { (NEVER, Missing::Nothing) };
-        Coverage { since: KeyTimes::uniform(since_ms), unreceived, lost: Missing::Nothing, shortened_to_ms: 0 }
+        Coverage {
+            since: KeyTimes::uniform(since_ms),
+            unreceived,
+            lost: Missing::Nothing,
+            suspension: Suspension::default(),
+            shortened_to_ms: 0,
+        }
     }
 
-    pub(super) fn of_index(index: &Index) -> Coverage {
+    pub(super) fn of_index(index: &Index, stored: Suspension) -> Coverage {
         let [unreceived, lost] = [index.created_ms, index.lost_ms].map(Missing::before);
-        Coverage { since: index.since.clone(), unreceived, lost, shortened_to_ms: index.shortened_to_ms }
+        let suspension = if lost == Missing::Nothing { Suspension::default() } else { stored };
+        Coverage { since: index.since.clone(), unreceived, lost, suspension, shortened_to_ms: index.shortened_to_ms }
     }
 
     /// Returns an `INDEX` that lists no run yet.
     pub(super) fn to_index(&self, owner: u64, stamps: [u64; 2]) -> Index {
-        let Coverage { since, unreceived, lost, shortened_to_ms } = self.clone();
+        let Coverage { since, unreceived, lost, shortened_to_ms, .. } = self.clone();
         let [created_ms, lost_ms] = [unreceived, lost].map(Missing::end_ms);
         Index { owner, stamps, created_ms, lost_ms, shortened_to_ms, since, runs: Vec::new() }
     }
@@ -74,6 +85,18 @@ impl Coverage {
     /// Returns the earliest time at which each key can be read.
     pub(super) fn readable(&self) -> KeyTimes {
         self.since.at_least(self.unreceived.max(self.lost).end_ms())
+    }
+
+    /// Returns, for each key, the time from which the shard has the rows that were written to it as a replica.
+    pub(super) fn received_since(&self) -> KeyTimes {
+        match self.suspension.current {
+            PastLocation::Unknown => self.readable(),
+            _ => self.since.at_least(self.unreceived.end_ms()),
+        }
+    }
+
+    pub(crate) fn suspension(&self) -> Suspension {
+        self.suspension
     }
 
     /// Returns the earliest time at which all keys between two inclusive bounds can be read.
@@ -120,13 +143,36 @@ impl Coverage {
 
     pub(crate) fn on_current_rows_lost(&mut self) {
         self.lost = Missing::Everything;
+        self.suspension = Suspension::default();
+    }
+
+    /// Records that the shard waits for current rows, which after a change of the member list is no further loss.
+    pub(crate) fn on_bootstrapping(&mut self) {
+        if self.lost == Missing::Nothing {
+            self.suspension = Suspension::default();
+        }
+        self.lost = Missing::Everything;
+    }
+
+    /// Applies the member list of a start. Only current rows move to new replicas, so the past must then be fetched.
+    pub(crate) fn on_start(&mut self, change: ListChange) {
+        if change.has_new_replica_sets {
+            if self.lost == Missing::Nothing {
+                self.suspension = Suspension::IN_PLACE;
+            }
+            self.lost = Missing::Everything;
+        }
+        self.suspension = self.suspension.after(change);
     }
 
     /// Records that the past before `before_ms` has been fetched. That is void if rows were lost again meanwhile.
     pub(crate) fn on_refilled(&mut self, before_ms: u64) {
         if self.lost == Missing::Before(before_ms) {
             self.lost = Missing::Nothing;
-            self.on_past_streamed();
+            // After a change of the list, the shard counts on its own rows, which begin with its creation.
+            if self.suspension.current == PastLocation::Unknown {
+                self.on_past_streamed();
+            }
         }
     }
 
@@ -153,29 +199,19 @@ impl Coverage {
         self.since = self.since.combined(&windows.ms, |since, window| if window == 0 { NEVER } else { since });
     }
 
-    /// Begins the history that has been turned on at `start_ms`, which is later than every row. Returns true if there
-    /// is any.
+    /// Begins the history that has been turned on at `start_ms`, which is later than every row.
     ///
     /// A time far ahead of that comes from a clock that has since been set back. It is lowered too, but not below
     /// `last_expiry_ms`, because a value that was dropped on its expiry has left no later version.
-    pub(super) fn begin(
-        &mut self,
-        windows: &Windows,
-        start_ms: u64,
-        last_expiry_ms: u64,
-        has_current_rows: bool,
-    ) -> bool {
+    pub(super) fn begin(&mut self, windows: &Windows, start_ms: u64, last_expiry_ms: u64, has_current_rows: bool) {
         let settled = |ms: u64| match ms {
             NEVER => start_ms,
             _ if ms > start_ms + READ_AHEAD_MS_MAX => last_expiry_ms.clamp(start_ms, ms),
             _ => ms,
         };
-        let is_turned_on =
-            self.since.combined(&windows.ms, |since, window| if window == 0 { 0 } else { since }).max() == NEVER;
         self.since = self.since.combined(&windows.ms, |since, window| if window == 0 { NEVER } else { settled(since) });
         self.unreceived = Missing::before(settled(self.unreceived.end_ms()));
         self.lost = if has_current_rows { Missing::before(settled(self.lost.end_ms())) } else { Missing::Everything };
-        is_turned_on
     }
 
     /// Gives up what has left its window.

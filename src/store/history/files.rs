@@ -60,6 +60,8 @@ impl History {
             unlinking_bytes: Cell::new(0),
             clock: Cell::default(),
             last_expiry_ms: Cell::new(0),
+            expiry_search: Cell::default(),
+            has_warned_ahead: Cell::new(false),
             space_loss: RefCell::default(),
             windows_file: RefCell::default(),
             failed_writes: Cell::new(0),
@@ -96,7 +98,7 @@ impl History {
         };
         let fingerprint = index.runs.last().map(|(times, _)| times.windows);
         let retention = Retention::of_unknown_windows(&index.since, fingerprint, settings);
-        Ok(StoredWindows { last_expiry_ms: index.since.max_finite(), retention })
+        Ok(StoredWindows { last_expiry_ms: index.since.max_finite(), retention, ..StoredWindows::default() })
     }
 
     async fn read_or_empty(&self, name: &str) -> Result<Vec<u8>, FileError> {
@@ -172,7 +174,8 @@ impl History {
     }
 
     async fn open_runs(&self, store: &Store, index: Index) -> Result<(), FileError> {
-        self.coverage.replace(Coverage::of_index(&index));
+        let stored = StoredWindows::decode(&self.read_or_empty(WINDOWS).await?).unwrap_or_default();
+        self.coverage.replace(Coverage::of_index(&index, stored.suspension));
         if self.coverage().is_past_streamed() {
             self.awaits_first_sender.set(false);
         }
@@ -248,7 +251,8 @@ impl History {
     /// Writes `WINDOWS`, unless it is up to date.
     async fn write_windows(&self) -> io::Result<()> {
         let retention = self.retention.borrow().clone();
-        let bytes = StoredWindows { last_expiry_ms: self.last_expiry_ms.get(), retention }.encode();
+        let suspension = self.coverage().suspension();
+        let bytes = StoredWindows { last_expiry_ms: self.last_expiry_ms.get(), retention, suspension }.encode();
         if self.windows_file.take() != bytes {
             self.rt.replace(&self.dir.join(WINDOWS), &bytes).await?;
         }

@@ -40,6 +40,7 @@ async fn maintain(rt: Rt, store: Weak<Store>) {
         let pace = Pace::new(&rt, store.shared.tunables.job_quantum);
         store.scheduler.job_started();
         store.history.prune(&store).await;
+        store.history.search_expiries(&store).await;
         while rt.now() >= merge_at
             && let Some(inputs) = store.history.runs_to_rewrite()
         {

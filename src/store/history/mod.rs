@@ -15,6 +15,7 @@ pub(super) mod archive;
 mod clock;
 pub(crate) mod coverage;
 pub(super) mod displaced;
+mod expiries;
 mod files;
 mod grace;
 mod maintenance;
@@ -30,6 +31,7 @@ use std::rc::Rc;
 
 use self::clock::ExpiryClock;
 use self::coverage::Coverage;
+use self::expiries::ExpirySearch;
 use self::grace::Countdown;
 use self::run::Run;
 use self::space::SpaceLoss;
@@ -44,7 +46,6 @@ use crate::rt::Rt;
 use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::format::Owner;
-use crate::store::format::row_format::RowFormat;
 use crate::store::shared::Shared;
 
 /// The runs of one shard, with their coverage and their `INDEX`. A method that needs the tree borrows the store.
@@ -67,8 +68,11 @@ pub(crate) struct History {
     unlinking_bytes: Cell<u64>,
     /// The time by which windows have been applied to the coverage.
     clock: Cell<ExpiryClock>,
-    /// The latest expiry time of a value that may have been dropped.
+    /// The latest known expiry time of a value that may have been dropped.
     last_expiry_ms: Cell<u64>,
+    expiry_search: Cell<ExpirySearch>,
+    /// True while history begins in the future, and the log has said so.
+    has_warned_ahead: Cell<bool>,
     space_loss: RefCell<SpaceLoss>,
     /// The content of `WINDOWS`, as last written.
     windows_file: RefCell<Vec<u8>>,
@@ -146,33 +150,12 @@ impl History {
     /// clock, and `start_ms` must be later than every row.
     pub(crate) fn advance(&self, store: &Store, now_ms: u64, start_ms: u64, has_current_rows: bool) {
         let windows = self.windows();
-        let last_expiry_ms = self.last_expiry_ms.get();
-        let has_begun =
-            self.update_coverage(|coverage| coverage.begin(&windows, start_ms, last_expiry_ms, has_current_rows));
-        // Nothing says which values have expired before, but a shard with only plain rows has never had any.
-        if has_begun && store.row_format.get() > RowFormat::Plain {
-            self.on_expired(start_ms);
-        }
+        let last_expiry_ms = self.request_expiry_bound_ms(store, start_ms);
+        self.update_coverage(|coverage| coverage.begin(&windows, start_ms, last_expiry_ms, has_current_rows));
         self.warn_if_ahead(now_ms);
         self.clock.update(|clock| clock.advanced(self.rt.now(), now_ms));
         // This need not be stored until a row is dropped, and `INDEX` is written then.
         self.coverage.borrow_mut().expire(&windows, self.clock.get());
-    }
-
-    /// Warns if history begins in the future, once after a start or after the clock has gone back.
-    fn warn_if_ahead(&self, now_ms: u64) {
-        let since_ms = self.coverage().kept_since().max_finite();
-        let is_ahead_of = |ms: u64| since_ms > ms + READ_AHEAD_MS_MAX;
-        let last_ms = self.clock.get().wall_ms;
-        if is_ahead_of(now_ms) && (last_ms == 0 || !is_ahead_of(last_ms)) {
-            let since = show_time(since_ms);
-            self.warn(&format!("the clock was set back, so none is kept until {since}; set it to off and on again"));
-        }
-    }
-
-    /// Records that values may have been dropped which expired up to `expiry_ms`.
-    pub(super) fn on_expired(&self, expiry_ms: u64) {
-        self.last_expiry_ms.update(|ms| ms.max(expiry_ms));
     }
 
     /// Records and logs that rows within their window have been lost, which reads may need up to `until_ms`.

@@ -41,6 +41,13 @@ pub(crate) const END_POSITION: [u8; 64] = {
     position[0] = IN_HISTORY;
     position
 };
+/// Like [`END_POSITION`], for a reader that asks all members. The page says since when the shard has what it received,
+/// although a changed member list may keep it from answering reads. Version 0.11.0 treats both positions alike.
+pub(crate) const RECEIVED_POSITION: [u8; 64] = {
+    let mut position = END_POSITION;
+    position[63] = 0;
+    position
+};
 /// The number of rows that are read ahead in each part of history.
 const READ_AHEAD_ROWS: usize = 64;
 /// With this many runs, a shard takes no further page until it has merged some.
@@ -84,13 +91,18 @@ impl Store {
         if self.history.coverage().lacks_current_rows(self.has_gaps()) {
             return Err(PastError::Incomplete);
         }
-        let end = resume.map_or_else(|| PageEnd::Since(self.history.coverage().readable()), PageEnd::Resume);
+        let end = match resume {
+            Some(position) => PageEnd::Resume(position),
+            None if after == RECEIVED_POSITION => PageEnd::Since(self.history.coverage().received_since()),
+            None => PageEnd::Since(self.history.coverage().readable()),
+        };
         debug_assert_eq!(export.rows.len(), export.until_ms.len(), "each row has its time");
         Ok(DisplacedPage { rows: export.rows, until_ms: export.until_ms, end })
     }
 
     /// Makes the rows of a page durable. The shard needs its sender only for the times
-    /// before `needed_before_ms`, and for those its history reaches no further back than the sender's.
+    /// before `needed_before_ms`, and for those its history reaches no further back than the sender's. With 0, the
+    /// sender's reach does not matter.
     pub(crate) async fn keep_displaced(&self, page: &DisplacedPage, needed_before_ms: u64) -> io::Result<()> {
         let history = &self.history;
         if self.closing.get() || history.runs.borrow().len() >= RUNS_MAX {
@@ -104,7 +116,9 @@ impl Store {
             keeper.keep(&mut kept, &windows, row, *until_ms);
         }
         let written = Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
-        if let PageEnd::Since(theirs) = &page.end {
+        if let PageEnd::Since(theirs) = &page.end
+            && needed_before_ms > 0
+        {
             let before_ms = history.update_coverage(|coverage| coverage.limit_to_sender(theirs, needed_before_ms));
             // Expiry is delayed after a start, so the shard may have had more than its window.
             let before_ms = before_ms.max(self.rt.wall_ms().saturating_sub(windows.ms.max()));

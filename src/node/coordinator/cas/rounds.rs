@@ -107,7 +107,7 @@ impl Cas {
             ticket: self.rounds.reserve(),
             hash: core.shards.partitioner().hash(&cas.key),
             key: cas.key,
-            proposer: Proposer::new(core.cluster.is_some()),
+            proposer: Proposer::new(core.cluster.is_some()).with_lineage(core.shards.serves_foreign_keys),
             has_timer: false,
         });
         debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");
@@ -306,7 +306,7 @@ impl Cas {
 fn is_ahead(core: &RequestContext<'_>, ballot: Version) -> bool {
     let shards = &core.shards;
     ballot.wall_ms() > shards.now_ms() + CLOCK_SPREAD_MS
-        && core.replicas().replication_factor() > 1
+        && core.cluster.is_some()
         && (shards.shared.clock_is_trusted() || shards.skew_ms.is_some())
 }
 

@@ -54,8 +54,10 @@ impl Facts {
         if self.has_older_member {
             store.history.restart(store, "a member has version 0.10.0 or an earlier one");
         }
-        if !has_current_rows {
+        if store.has_gaps() {
             store.history.update_coverage(Coverage::on_current_rows_lost);
+        } else if self.is_bootstrapping {
+            store.history.update_coverage(Coverage::on_bootstrapping);
         }
         if self.is_joining {
             store.history.update_coverage(Coverage::on_past_streamed);

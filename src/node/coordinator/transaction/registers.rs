@@ -163,6 +163,10 @@ impl Registers {
                     .with_meta(true),
                 );
             }
+            if coordinator.cluster.is_none() {
+                // All versions come from this node's own cores, so none is too far ahead to be followed.
+                coordinator.shards.clock.observe(seen.iter().copied().fold(Version::ZERO, Version::max));
+            }
             let fastest_clock = Version::end_of_ms(coordinator.shards.now_ms() + CLOCK_SPREAD_MS);
             let horizon = coordinator.shards.horizon().max(fastest_clock);
             let within_horizon = seen.into_iter().filter(|version| *version <= horizon);

@@ -69,6 +69,8 @@ pub(crate) struct MembersFile {
     pub leftovers: Leftovers,
     /// The last confirmed list, while that of the last start is unconfirmed.
     pub confirmed: Option<ConfirmedList>,
+    /// True if a node without a cluster has used the directory since its last start as a member.
+    pub ran_alone: bool,
 }
 
 /// A member list that a majority has had, with this node's name and leftovers under it. Leftovers are computed from
@@ -110,6 +112,8 @@ struct MembersJson {
     leftovers: Leftovers,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed: Option<ConfirmedList>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ran_alone: bool,
 }
 
 impl MembersFile {
@@ -163,6 +167,7 @@ impl MembersFile {
             replaced: self.replaced.clone(),
             leftovers: self.leftovers.clone(),
             confirmed: self.confirmed.clone(),
+            ran_alone: self.ran_alone,
         })
     }
 
@@ -192,6 +197,7 @@ impl MembersFile {
             replaced: json.replaced,
             leftovers: json.leftovers,
             confirmed: json.confirmed,
+            ran_alone: json.ran_alone,
             protocol_versions: json.protocol_versions,
         })
     }

@@ -33,12 +33,13 @@ use super::small_file::SmallFile;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::list_change::ListChange;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
-use crate::cluster::rebalance::Leftovers;
+use crate::cluster::rebalance::{ForeignSlices, Leftovers};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
@@ -79,8 +80,8 @@ pub(crate) struct Membership {
     /// The slices that must be sent to each member because the member list in the settings has changed with this start,
     /// indexed by [`NodeId`].
     pub rebalanced_slices: Vec<Slices>,
-    /// True if the settings of this start have changed the replicas of a slice that this node replicates.
-    pub has_new_replica_sets: bool,
+    pub list_change: ListChange,
+    pub foreign_slices: ForeignSlices,
     /// The slices that changes of the settings have taken from this node.
     pub leftovers: Leftovers,
     /// The last list that was confirmed before this start.
@@ -124,7 +125,8 @@ impl Membership {
             rollback_guard: RollbackGuard::default(),
             members_file_changed: false,
             rebalanced_slices: Vec::new(),
-            has_new_replica_sets: false,
+            list_change: ListChange::default(),
+            foreign_slices: ForeignSlices::default(),
             leftovers: Leftovers::default(),
             confirmed: None,
             dir: dir.to_owned(),
@@ -145,7 +147,7 @@ impl Membership {
             self.restore_members(members_file, &ring, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
             self.rebalanced_slices = self.reform(&ring);
-            self.has_new_replica_sets = true;
+            self.list_change.has_new_replica_sets = true;
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;

@@ -4,34 +4,49 @@
 use std::rc::Rc;
 
 use super::Membership;
-use super::identities::{Identities, KnownMembers};
+use super::identities::Identities;
 use super::members_file::{ConfirmedList, MembersFile, OUTDATED_ROWS};
-use super::serving_state::ServingGate;
+use crate::base::hash::KeyHash;
+use crate::base::history::list_change::PastLocation;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::{millis, timestamp};
-use crate::cluster::bootstrap::{Bootstrap, PendingRows};
-use crate::cluster::rebalance::{Leftovers, Rebalance};
+use crate::cluster::bootstrap::PendingRows;
+use crate::cluster::rebalance::{ForeignSlices, Leftovers, Rebalance};
 use crate::cluster::ring::{Ring, Topology};
-use crate::node::peer::link::peers::Peers;
 use crate::node::peer::purge_file;
 use crate::node::peer::small_file::BadFile;
 
 impl Membership {
     /// Refuses a member list in the settings that gives this node slices back, if its rows of them may have missed
-    /// deletions whose tombstones are gone.
-    pub(crate) async fn check_leftovers(&self, stored: &MembersFile) -> Result<(), BadFile> {
-        let Some(confirmed) = stored.last_confirmed().filter(|list| !list.leftovers.is_empty()) else {
-            return Ok(());
-        };
-        let Some(change) = self.change_since(&confirmed) else {
-            return Ok(());
-        };
+    /// deletions whose tombstones are gone. Otherwise returns what only the shards can tell.
+    pub(crate) async fn check_leftovers(&self, stored: &MembersFile) -> Result<ForeignSlices, BadFile> {
+        let mut foreign = ForeignSlices::default();
+        let is_same_list = stored.last_start == Some((self.config.topology.clone(), self.own_name()));
+        if is_same_list && !stored.unconfirmed && !stored.ran_alone {
+            return Ok(foreign);
+        }
         // `PURGE` does not record what was purged by age alone, and `GC_GRACE` may have been shorter than it is now.
         let recorded_ms = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default().purged_ms;
         let by_age_ms = self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace));
-        if !confirmed.leftovers.would_resurrect(&change, recorded_ms.max(by_age_ms)) {
-            return Ok(());
+        foreign.purged_ms = recorded_ms.max(by_age_ms);
+        if stored.ran_alone {
+            let is_foreign = |slice: &Slice| !self.placement.ring.is_replica(*slice, self.config.me);
+            foreign.served_alone = Slice::all().filter(is_foreign).collect();
+        }
+        let Some(confirmed) = stored.last_confirmed() else {
+            return Ok(foreign);
+        };
+        let Some(change) = self.change_since(&confirmed) else {
+            return Ok(foreign);
+        };
+        // After an earlier start with this list, the gained slices have rows that other members have sent.
+        if !is_same_list {
+            foreign.gained = change.gained();
+            foreign.gained.subtract(confirmed.leftovers.slices());
+        }
+        if !confirmed.leftovers.would_resurrect(&change, foreign.purged_ms) {
+            return Ok(foreign);
         }
         let why = format!(
             "{OUTDATED_ROWS}: this node would use rows again that it has not updated since {:.0}; the cluster last had {}",
@@ -53,6 +68,25 @@ impl Membership {
         let mut leftovers = confirmed.leftovers.clone();
         leftovers.apply(&self.change_since(confirmed)?, self.rt.wall_ms());
         Some(leftovers)
+    }
+
+    /// Returns where the past of this node's keys is, if it was in place under the last confirmed list. Returns
+    /// `None` if that is unknown.
+    fn past_since_confirmed(&self) -> Option<PastLocation> {
+        let confirmed = self.confirmed.as_ref()?;
+        let before = Topology::of_fields(&confirmed.topology)?;
+        let is_unchanged = before == self.config.topology && confirmed.me == self.config.own_name();
+        if is_unchanged || !self.change_since(confirmed)?.changes_own_replicas() {
+            return Some(PastLocation::InPlace);
+        }
+        // A name that was never met, such as a mistyped one, has no rows.
+        let has_left =
+            |name: &str| self.config.topology.find(name).is_none() && self.known_members.identities.has_met(name);
+        match before.members().iter().filter(|member| has_left(&member.name)).count() {
+            0 => Some(PastLocation::Spread),
+            left if 2 * left < before.replication_factor() => Some(PastLocation::SpreadOverRest),
+            _ => None,
+        }
     }
 
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
@@ -91,6 +125,11 @@ impl Membership {
         let now = (self.config.topology.clone(), self.own_name());
         self.members_file_changed = stored.last_start.as_ref() != Some(&now);
         self.serving.is_list_confirmed = !self.members_file_changed && !stored.unconfirmed;
+        self.members_file_changed |= stored.ran_alone;
+        let fingerprint = |fields: &str| KeyHash::of(fields.as_bytes()).fingerprint();
+        self.list_change.list = fingerprint(&config.topology.fields());
+        self.list_change.confirmed_list = self.confirmed.as_ref().map(|list| fingerprint(&list.topology));
+        self.list_change.since_confirmed = self.past_since_confirmed().unwrap_or_default();
         // Without an earlier list, either this node ran without a cluster and held all slices, or its directory is new
         // and has nothing to send.
         let alone = || {
@@ -137,7 +176,7 @@ impl Membership {
         let now = &self.config.topology;
         let me = self.config.me;
         let moves = Rebalance::new(before, old_name, now, ring, me);
-        self.has_new_replica_sets = moves.changes_own_replicas();
+        self.list_change.has_new_replica_sets = moves.changes_own_replicas();
         match self.leftovers_since_confirmed() {
             Some(leftovers) => self.leftovers = leftovers,
             None => self.leftovers.apply(&moves, self.rt.wall_ms()),
@@ -202,68 +241,50 @@ impl Membership {
 
     /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        let content = to_members_file(
-            &self.peers,
-            &self.known_members,
-            &self.bootstrap,
-            &self.serving,
-            &self.leftovers,
-            self.confirmed.as_ref(),
-        );
+        let content = self.to_members_file();
         self.members_file.write_now(&self.rt, &content.encode()).await
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
     pub(super) fn write_members_file_if_due(&mut self) -> Result<(), String> {
-        self.members_file.write_if_due(&self.rt, || {
-            to_members_file(
-                &self.peers,
-                &self.known_members,
-                &self.bootstrap,
-                &self.serving,
-                &self.leftovers,
-                self.confirmed.as_ref(),
-            )
-            .encode()
-        })
+        if self.members_file.poll_due(&self.rt)? {
+            let content = self.to_members_file();
+            self.members_file.start_write(&self.rt, content.encode());
+        }
+        Ok(())
     }
-}
 
-/// Returns the state that the next process needs, as the content of `MEMBERS`.
-fn to_members_file(
-    peers: &Peers,
-    known: &KnownMembers,
-    bootstrap: &Bootstrap,
-    serving: &ServingGate,
-    leftovers: &Leftovers,
-    confirmed: Option<&ConfirmedList>,
-) -> MembersFile {
-    let with = |pending: PendingRows| {
-        let nodes = peers.others();
-        let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);
-        of.map(|node| peers.member_table.name(node))
-    };
-    let mut identities = known.identities.clone();
-    identities.forget(with(PendingRows::Unheard));
-    let versions = peers
-        .member_table
-        .names()
-        .iter()
-        .zip(&peers.peers)
-        .filter_map(|(name, peer)| Some((name.clone(), peer.protocol_version?)));
-    let mut unlisted = known.unlisted_protocol_versions.clone();
-    unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
-    MembersFile {
-        identities,
-        last_start: Some((peers.config.topology.clone(), peers.config.own_name().to_owned())),
-        pending_senders: with(PendingRows::Owing).map(str::to_owned).collect(),
-        missing_slices: bootstrap.incomplete_slices().cloned().unwrap_or(Slices::NONE),
-        fresh: bootstrap.is_fresh(),
-        unconfirmed: !serving.is_list_confirmed,
-        decided: false,
-        protocol_versions: unlisted.into_iter().chain(versions).collect(),
-        replaced: known.replaced.clone(),
-        leftovers: leftovers.clone(),
-        confirmed: confirmed.filter(|_| !serving.is_list_confirmed).cloned(),
+    /// Returns the state that the next process needs, as the content of `MEMBERS`.
+    fn to_members_file(&self) -> MembersFile {
+        let Membership { peers, known_members: known, bootstrap, serving, leftovers, confirmed, .. } = self;
+        let with = |pending: PendingRows| {
+            let nodes = peers.others();
+            let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);
+            of.map(|node| peers.member_table.name(node))
+        };
+        let mut identities = known.identities.clone();
+        identities.forget(with(PendingRows::Unheard));
+        let versions = peers
+            .member_table
+            .names()
+            .iter()
+            .zip(&peers.peers)
+            .filter_map(|(name, peer)| Some((name.clone(), peer.protocol_version?)));
+        let mut unlisted = known.unlisted_protocol_versions.clone();
+        unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
+        MembersFile {
+            identities,
+            last_start: Some((peers.config.topology.clone(), peers.config.own_name().to_owned())),
+            pending_senders: with(PendingRows::Owing).map(str::to_owned).collect(),
+            missing_slices: bootstrap.incomplete_slices().cloned().unwrap_or(Slices::NONE),
+            fresh: bootstrap.is_fresh(),
+            unconfirmed: !serving.is_list_confirmed,
+            decided: false,
+            protocol_versions: unlisted.into_iter().chain(versions).collect(),
+            replaced: known.replaced.clone(),
+            leftovers: leftovers.clone(),
+            confirmed: confirmed.clone().filter(|_| !serving.is_list_confirmed),
+            ran_alone: false,
+        }
     }
 }

@@ -16,7 +16,9 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
 use crate::cluster::purge::Watermarks;
+use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Ring;
+use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
 use crate::node::tests::client::{get, post};
 
@@ -519,4 +521,74 @@ fn a_mistaken_start_does_not_make_leftover_rows_younger() {
     for (nodes, n, refusals) in [(&[A, B, C][..], 2, 0), (&[C], 3, 0), (&[C], 2, 0), (&[A, B, C], 3, 3)] {
         assert_eq!(restart_with(&mut cluster, nodes, n), refusals, "{nodes:?} with N = {n}");
     }
+}
+
+#[test]
+fn leftover_rows_are_found_without_a_record_of_them() {
+    let mut cluster = TestCluster::new(1);
+    cluster.gc_grace = Some(Duration::from_secs(10));
+    let mut cluster = cluster.started();
+    write(&cluster, A, ("k", Some("v")), 3);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
+    cluster.world.run_for(Duration::from_secs(10));
+    // This is what version 0.11.0 or a backup leaves.
+    for node in A..=C {
+        let rt = cluster.world.boot(ip_of(node), 1).remove(0);
+        cluster.world.run(&rt, async {
+            let dir = Path::new("/data");
+            let mut stored = MembersFile::open(&rt, dir).await.unwrap();
+            stored.leftovers = Leftovers::default();
+            rt.replace(&dir.join("MEMBERS"), &stored.encode()).await.unwrap();
+        });
+    }
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 1, "only one member has given up the key");
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
+}
+
+#[test]
+fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_deletion() {
+    let mut cluster = TestCluster::new(1);
+    cluster.replication_factor = 1;
+    cluster.gc_grace = Some(Duration::from_secs(10));
+    cluster.repair_every = Some(Duration::from_secs(2));
+    let cluster = cluster.started();
+    let write_all = |value| (0..DELETED_KEYS).for_each(|at| write(&cluster, A, (&format!("gone{at}"), value), 1));
+    boot_standalone(&cluster, 64 << 20);
+    write_all(Some("old"));
+    cluster.boot(A);
+    cluster.world.run_for(Duration::from_secs(5));
+    assert_eq!(keys_found(&cluster, B), DELETED_KEYS);
+    assert!(!cluster.file(A, "MEMBERS").contains("ran_alone"));
+
+    // A keeps its copies, which a second such start must not send again.
+    write_all(None);
+    cluster.world.run_for(SETTLE_TIME);
+    for node in B..=C {
+        cluster.request(node, &post("/compact", ""));
+    }
+    boot_standalone(&cluster, 64 << 20);
+    cluster.boot(A);
+    cluster.world.run_for(Duration::from_secs(5));
+    assert_eq!(keys_found(&cluster, B), 0);
+    assert!(cluster.logged(A, "could bring deleted keys back"));
+}
+
+#[test]
+fn an_increment_during_a_start_without_peers_resets_no_counter() {
+    let mut cluster = TestCluster::new(1);
+    cluster.replication_factor = 1;
+    let cluster = cluster.started();
+    let keys: Vec<String> = (0..8).map(|at| format!("k{at}")).collect();
+    keys.iter().for_each(|key| write(&cluster, A, (key, Some("1000")), 1));
+    boot_standalone(&cluster, 64 << 20);
+    for key in &keys {
+        let version = cluster.expect(A, &format!("POST /incr?key={key}"), "", "200");
+        assert_eq!(cluster.expect(A, &format!("GET /kv/{key}"), "", "200"), version);
+    }
+    cluster.boot(A);
+    cluster.world.run_for(Duration::from_secs(5));
+    for key in &keys {
+        assert!(["200 1000", "200 1001"].contains(&read_local(&cluster, B, key).as_str()), "{key}");
+    }
+    assert!(cluster.logged(A, "are not sent"));
 }

@@ -120,6 +120,30 @@ fn a_transaction_on_a_value_from_the_future_never_shows_in_half() {
 }
 
 #[test]
+fn a_transaction_on_a_value_from_the_future_never_shows_in_half_with_one_replica() {
+    let mut cluster = TestCluster::new(1);
+    cluster.replication_factor = 1;
+    cluster.keep_history(HOUR);
+    let cluster = cluster.started();
+    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.world.set_skew_ms(ip_of(A), 30_000);
+    cluster.boot(A);
+    cluster.world.run_for(Duration::from_secs(3));
+    let is_stored = |key: &String| cluster.request(A, &put(key, "100")).starts_with("200");
+    let (of_a, of_others): (Vec<_>, Vec<_>) = (0..16).map(|number| format!("k{number}")).partition(is_stored);
+    let (from, to) = (&of_a[0], &of_others[0]);
+    cluster.world.set_skew_ms(ip_of(A), 0);
+    (B..=C).for_each(|node| cluster.boot(node));
+    cluster.world.run_for(Duration::from_secs(5));
+    let items = format!(r#"{{"items":[{{"key":"{from}","by":-30}},{{"key":"{to}","by":30}}]}}"#);
+    cluster.expect(B, "POST /txn", &items, "200");
+    let at_ms = cluster.mark_ms() + 2000;
+    cluster.world.run_for(Duration::from_secs(35));
+    cluster.expect_error(B, &format!("/mget?key={from}&key={to}&at={at_ms}"), 409, "future_version");
+    cluster.expect(B, &format!("GET /kv/{from}?at=-2s"), "", "200 70");
+}
+
+#[test]
 fn history_moves_at_the_move_rate_even_if_one_core_has_all_of_it() {
     const RATE: u64 = 4_000;
     const SECONDS: u64 = 8;

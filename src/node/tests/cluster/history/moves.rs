@@ -98,22 +98,80 @@ fn a_single_node_keeps_its_history_while_it_grows() {
     assert_all_old(&cluster, B, at, "quorum");
 }
 
-#[test]
-fn other_settings_erase_history_only_if_all_members_have_them() {
+/// Starts three members with W = R = 2 and history.
+fn with_history() -> TestCluster {
     let mut cluster = with_majorities(1);
     cluster.keep_history(HOUR);
-    let mut cluster = cluster.started();
+    cluster.started()
+}
+
+/// Stops all nodes, starts the members of the settings, and gives them time to fetch their past.
+fn restart_members(cluster: &TestCluster) {
+    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
+    for node in 0..cluster.members {
+        cluster.launch(node);
+    }
+    cluster.world.run_for(Duration::from_secs(12));
+}
+
+#[test]
+fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
+    let (mut cluster, _) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
-    for replication_factor in [2, 3] {
-        cluster.replication_factor = replication_factor;
-        cluster.boot(C);
+    for members in [2, 4] {
+        cluster.members = members;
+        cluster.boot(B);
         cluster.world.run_for(Duration::from_secs(8));
     }
-    assert_all_old(&cluster, C, at, "all");
-    cluster.replication_factor = 2;
-    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
-    let cluster = cluster.started();
-    cluster.world.run_for(Duration::from_secs(8));
-    cluster.expect_error(A, &format!("/scan?prefix=k&at={at}"), 410, "no_history");
-    assert!(cluster.logged(A, "the settings have changed the replicas of its keys"));
+    assert_all_old(&cluster, A, at, "quorum");
+}
+
+#[test]
+fn history_follows_its_keys_when_all_members_have_other_settings() {
+    let mut cluster = with_history();
+    let before = overwrite_all(&cluster);
+    (cluster.replication_factor, cluster.quorum) = (1, 1);
+    restart_members(&cluster);
+    assert_all_old(&cluster, A, before, "all");
+    // Only one member has each of these rows, so B and C must fetch those of A.
+    let between = overwrite_all(&cluster);
+    cluster.replication_factor = 3;
+    restart_members(&cluster);
+    cluster.world.kill(ip_of(A));
+    cluster.world.run_for(Duration::from_secs(5));
+    for at in [before, between] {
+        assert_all_old(&cluster, B, at, "quorum");
+    }
+}
+
+#[test]
+fn history_outlasts_a_list_that_omits_fewer_than_half_of_the_replicas() {
+    let mut cluster = with_history();
+    let at = overwrite_all(&cluster);
+    cluster.members = 2;
+    restart_members(&cluster);
+    assert_all_old(&cluster, A, at, "all");
+}
+
+#[test]
+fn other_settings_show_no_past_of_which_one_member_has_lost_its_part() {
+    for is_omitted in [true, false] {
+        let mut cluster = TestCluster::new(1);
+        cluster.replication_factor = 1;
+        cluster.keep_history(HOUR);
+        let mut cluster = cluster.started();
+        let at = overwrite_all(&cluster);
+        if is_omitted {
+            cluster.members = 2;
+        } else {
+            cluster.keep_history(Duration::ZERO);
+            cluster.boot(C);
+            cluster.world.run_for(Duration::from_secs(2));
+            cluster.keep_history(HOUR);
+            cluster.replication_factor = 3;
+        }
+        restart_members(&cluster);
+        cluster.expect_error(A, &format!("/scan?prefix=k&at={at}"), 410, "no_history");
+        assert!(cluster.logged(A, "the settings have changed the replicas of its keys"));
+    }
 }

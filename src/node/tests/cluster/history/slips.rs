@@ -134,3 +134,46 @@ fn a_time_before_a_dropped_expiry_stays_refused_when_the_clock_goes_back() {
         single.expect_error(A, &read, 410, "no_history");
     }
 }
+
+#[test]
+fn history_that_was_turned_on_under_a_fast_clock_begins_once_that_is_right() {
+    for restarts in [false, true] {
+        let (single, latest) = standalone(only(&[]));
+        // One value has been dropped on its expiry, and another has yet to expire.
+        single.expect(A, "PUT /kv/gone?ttl=1s", "v", "200");
+        single.expect(A, "PUT /kv/shop/k?ttl=24h", "v", "200");
+        single.world.run_for(3 * SECOND);
+        single.compact_a();
+        single.world.set_skew_ms(ip_of(A), 7_200_000);
+        latest.set(rules(HOUR));
+        single.boot(A);
+        single.world.run_for(3 * SECOND);
+        single.world.set_skew_ms(ip_of(A), 0);
+        if restarts {
+            single.boot(A);
+        }
+        single.world.run_for(2 * SECOND);
+        single.expect(A, &format!("GET {}", single.overwrite()), "", "200 old");
+        assert!(!single.logged(A, "the clock was set back"));
+    }
+}
+
+#[test]
+fn a_single_node_shows_no_half_of_a_transaction_on_a_value_from_the_future() {
+    // Only the core of `a` has a clock that is ahead, and either core may coordinate.
+    for other in 0..6 {
+        let (single, _) = standalone(rules(HOUR));
+        single.world.set_skew_ms(ip_of(A), 4000);
+        single.expect(A, "PUT /kv/a", "100", "200");
+        single.world.set_skew_ms(ip_of(A), 0);
+        for _ in 0..other {
+            single.request(A, &get("/health"));
+        }
+        let items = format!(r#"{{"items":[{{"key":"a","by":-30}},{{"key":"b{other}","by":30}}]}}"#);
+        single.expect(A, "POST /txn", &items, "200");
+        let at_ms = single.mark_ms() + 1000;
+        single.world.run_for(6 * SECOND);
+        single.expect(A, &format!("GET /scan?end=c&at={at_ms}"), "", "200 {}\n");
+        single.expect(A, "GET /scan?end=c&at=-1s", "", &format!("200 {{\"a\":\"70\",\"b{other}\":\"30\"}}\n"));
+    }
+}
