@@ -13,7 +13,7 @@ import json
 import random
 import selectors
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
@@ -134,26 +134,34 @@ class Client:
             if query["cursor"] is None:
                 return
 
-    def watch(self, prefix: str, after: str | None = None) -> Iterator[Json]:
+    def watch(
+        self,
+        prefix: str,
+        after: str | None = None,
+        failover: str | None = None,
+        on_break: Callable[[], None] = lambda: None,
+    ) -> Iterator[Json]:
         """Yields the lines of a watch (docs/watch.md) for ever, and resumes it after a failure.
 
         The line {"state": "begin"} may come at any time. The whole state follows it, and replaces what came before.
+        `on_break` is called before the watch goes back to its last token.
         """
         while True:
             pause = random.uniform(0, LONGEST_PAUSE_SECONDS)
             try:
-                for line in self._watch_one_node(prefix, after):
+                for line in self._watch_one_node({"prefix": prefix, "after": after, "failover": failover}):
                     after = line.get("next", after)
                     yield line
             except Unavailable as error:
                 pause += error.retry_after
+            on_break()
             self._fail_over()
             time.sleep(pause)
 
-    def _watch_one_node(self, prefix: str, after: str | None) -> Iterator[Json]:
+    def _watch_one_node(self, query: Query) -> Iterator[Json]:
         try:
             with closing(self._new_connection(WATCH_SILENCE_SECONDS)) as connection:
-                connection.request("GET", _target("/watch", {"prefix": prefix, "after": after}), None, self._headers)
+                connection.request("GET", _target("/watch", query), None, self._headers)
                 response = connection.getresponse()
                 if response.status != 200:
                     raise _error(response, response.read(), is_write=False)

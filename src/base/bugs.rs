@@ -87,6 +87,20 @@ pub(crate) enum Bug {
     ResumedLate,
     /// A watch drops the changes of one shard.
     ShardUnwatched,
+    /// A shard does not remember a row that arrives below the floor of a watch's position.
+    LateArrivalIgnored,
+    /// A restart forgets the rows that have arrived below the floor of a watch's position.
+    LateArrivalLostInCrash,
+    /// A watch catches up although a tombstone that it has not seen was purged.
+    PurgeIgnoredByWatch,
+    /// A catch-up omits an expired value that a compaction has turned into a tombstone.
+    CompactedExpirySkipped,
+    /// A token has the shard's latest position although earlier changes are still in the feed.
+    PositionOvertakesBacklog,
+    /// A token has the position at the end of a catch-up that is still running.
+    PositionOvertakesCatchUp,
+    /// A watch continues from a position of another replica.
+    TokenUsedWithOtherReplica,
     /// An expired row is dropped without leaving a tombstone, so an older value reappears.
     ExpiredWithoutTombstone,
     /// The epoch fence is never raised, so requests that were routed by an older epoch are served indefinitely.

@@ -6,6 +6,8 @@
 //! response with a row that carries its clock. A member before 0.9.0 takes such an id for an unknown feed, and responds
 //! with `lost` and no rows.
 
+pub(crate) mod durable;
+
 use super::hash::partitioner::{Partitioner, PlacementHash};
 use super::record::{Entry, RESERVED_KEY_BYTE, Row, State};
 use super::rows::Rows;

@@ -396,10 +396,14 @@ pub(crate) const WATCH_HEARTBEAT_CHANGES: u64 = 1024;
 pub const WATCH_EXPIRIES_MAX: usize = 65_536;
 /// The minimum delay before a watch stream that has exceeded `WATCH_EXPIRIES_MAX` sends the current state again.
 pub const WATCH_RESYNC_PAUSE: Duration = Duration::from_secs(60);
+/// The maximum length of a resume token with durable positions. A longer one is replaced by one without them.
+pub(crate) const WATCH_TOKEN_BYTES_MAX: usize = 4000;
+/// The maximum `failover` of a watch stream. A longer one gets 400.
+pub(crate) const WATCH_FAILOVER_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The maximum `wait` of a long poll. A longer one gets 400.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(600);
-/// The maximum number of changed keys in a shard's change feed. A watch stream that is further behind sends the current
-/// state instead.
+/// The maximum number of changed keys in a shard's change feed. A watch stream that is further behind catches up from
+/// the tables.
 pub const FEED_KEYS_MAX: usize = 65_536;
 /// The maximum memory of all change feeds of one core.
 pub const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
@@ -493,6 +497,8 @@ const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));
 const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 // A key percent-encoded byte by byte fits the target.
 const _: () = assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
+// So does a resume token beside it.
+const _: () = assert!(3 * KEY_BYTES_MAX + 64 + WATCH_TOKEN_BYTES_MAX <= TARGET_BYTES_MAX);
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
 // The sizes of all prefixes fit a member's status. Each takes two numbers and a boolean.

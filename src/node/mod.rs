@@ -75,7 +75,7 @@ pub(crate) mod shared;
 mod sources;
 #[cfg(test)]
 mod tests;
-mod watch;
+pub(crate) mod watch;
 
 use std::io;
 use std::net::SocketAddr;

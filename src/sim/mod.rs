@@ -55,7 +55,7 @@ use self::recorder::Recorder;
 use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
 use self::scenarios::upgrade::Upgrade;
-use self::scenarios::{backup, large_data, restore};
+use self::scenarios::{backup, large_data, mirrors, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -100,7 +100,14 @@ pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     if large_data::is_selected(seed) {
         large_data::run(&plan, variation.history)?;
     }
-    run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())
+    let mut report =
+        run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())?;
+    if mirrors::is_selected(seed) {
+        let mirrored = mirrors::run(&plan)?;
+        report.watches_resumed += mirrored.watches_resumed;
+        report.watch_states += mirrored.watch_states;
+    }
+    Ok(report)
 }
 
 /// Returns the plan that [`run_seed`] runs, with its variation and its scenarios.
@@ -180,7 +187,7 @@ fn run_phases(
     counter_client::start(cluster, plan, recorder);
     transaction_client::start(cluster, plan, recorder, added.transaction_clients);
     past_client::start(cluster, plan, recorder);
-    let watcher = watcher::start(cluster, plan, recorder);
+    let watcher = watcher::start(cluster, plan, recorder, watcher::MIRRORS);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
     if added.has_retries {

@@ -49,6 +49,12 @@ pub struct Report {
     pub excused_skipped_write: u64,
     /// Reads of the past whose keys were checked one by one, because of wrong clocks or older members.
     pub excused_unordered_keys: u64,
+    /// Watches that continued from a token without the state.
+    #[serde(default)]
+    pub watches_resumed: u64,
+    /// Whole states that were sent although the watcher had a token.
+    #[serde(default)]
+    pub watch_states: u64,
     /// Reads that got an error or no response.
     pub unread: u64,
     /// Reads of a single replica that must have received all its hints.
@@ -157,6 +163,8 @@ impl Report {
         self.excused_preempted_attempt += other.excused_preempted_attempt;
         self.excused_skipped_write += other.excused_skipped_write;
         self.excused_unordered_keys += other.excused_unordered_keys;
+        self.watches_resumed += other.watches_resumed;
+        self.watch_states += other.watch_states;
         self.unread += other.unread;
         self.healed += other.healed;
         self.cuts += other.cuts;

@@ -46,6 +46,8 @@ enum Limit {
     TableMemory,
     MaintenanceIntervals,
     ChangeFeed,
+    /// Each reply of a feed is followed by a token.
+    WatchTokens,
     /// Only large data fills even the small index.
     ExpiryIndex,
     HintSpace,
@@ -137,6 +139,14 @@ impl Variation {
         }
     }
 
+    pub(super) fn for_mirrors() -> Variation {
+        Variation {
+            shrunk: vec![Limit::WatchTokens, Limit::MaintenanceIntervals],
+            faults_added: vec![AddedFault::Compact],
+            ..Variation::default()
+        }
+    }
+
     /// Sets the limits of a node that has been started `starts` times before.
     pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
@@ -208,6 +218,7 @@ impl Limit {
                 tunables.stale_memtable_interval = Duration::ZERO;
                 tunables.verification_interval = Duration::from_secs(2);
             }
+            Limit::WatchTokens => tunables.changes_per_watch_token = 1,
             Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
             Limit::ExpiryIndex => tunables.expiry_index_bytes_per_core_max = 8 << 10,
             Limit::HintSpace => tunables.hint_bytes_per_member_max = 256,

@@ -235,7 +235,7 @@ impl Manifest {
         let guard = self.lock().await;
         let contents = &guard.inner.contents;
         let sum_after = contents.sum_after(edit).unwrap_or(contents.sum);
-        [contents.sum ^ contents.flushed_seq, sum_after ^ contents.flushed_seq.max(edit.flushed_seq.unwrap_or(0))]
+        [contents.stamp(), sum_after ^ contents.flushed_seq.max(edit.flushed_seq.unwrap_or(0))]
     }
 
     /// Returns the last WAL group that was in tables when the manifest was read.
@@ -409,6 +409,11 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    /// Returns a checksum of the tables and the flushed WAL groups.
+    pub(crate) fn stamp(&self) -> u64 {
+        self.sum ^ self.flushed_seq
+    }
+
     /// Returns the checksum that the state would have after `edit`, or the reason why the edit contradicts the state.
     fn sum_after(&self, edit: &Edit) -> Result<u64, &'static str> {
         let mut sum = self.sum;

@@ -38,6 +38,8 @@ pub struct Shared {
     /// True once the operator has been warned that the tables exceed their memory.
     warned_of_memory_limit: Cell<bool>,
     partitioner: Cell<Partitioner>,
+    /// Identifies the placement of the replicas by which this core routes. It is 0 without a cluster.
+    pub(crate) placement: Cell<u64>,
     compression: Cell<Compression>,
     blob_threshold: Cell<Option<usize>>,
     /// `None` outside a node, where a shard's history is left as it is.
@@ -85,6 +87,7 @@ impl Shared {
             table_memory: TableMemory::new(rt, cache_bytes),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
+            placement: Cell::new(0),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
             history_windows: RefCell::default(),

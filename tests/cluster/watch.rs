@@ -65,6 +65,24 @@ fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
 }
 
 #[test]
+fn with_failover_a_rolling_restart_costs_the_command_no_state() {
+    let mut cluster = ThreeNodes::start(&[]);
+    let dir = scratch();
+    let arguments = ["watch", "-failover", "5m", "-url", &peer_list(&cluster.ports)];
+    let ours = BackgroundProcess::start(command(dir.path()).args(arguments), dir.path().join("ours")).unwrap();
+    ours.wait_for_output("{\"state\":\"end\"", 1);
+    for node in 0..3 {
+        cluster.stop(node);
+        ours.wait_for_output(&format!(":{}\",\"next\"", cluster.port(0)), 1);
+        cluster.put((node + 1) % 3, &format!("key{node}"), "1");
+        cluster.start_node(node);
+        ours.wait_for_output(&format!("{{\"key\":\"key{node}\""), 1);
+    }
+    let printed = std::fs::read_to_string(&ours.1).unwrap();
+    assert_eq!(printed.matches("\"begin\"").count(), 1, "{printed}");
+}
+
+#[test]
 #[ignore = "long run"]
 fn an_event_source_resumes_by_itself_after_a_restart() {
     let Some(mut browser) = Browser::start() else {
@@ -88,9 +106,9 @@ fn an_event_source_resumes_by_itself_after_a_restart() {
     put(&node, "/put", "p/b", "2");
     browser.wait_for_text(lines, "id p/b=2");
     node.kill();
-    let _node = start();
+    let node = start();
+    put(&node, "/put", "p/c", "3");
     // Only its `Last-Event-ID` tells the node that this stream has missed something.
-    browser.wait_for_text(lines, "id p/b=2 begin");
-    browser.wait_for_text(lines, "p/a=1");
-    browser.wait_for_text(lines, "end");
+    browser.wait_for_text(lines, "p/c=3");
+    browser.wait_for_text("`states: ${lines.includes('begin')}`", "states: false");
 }

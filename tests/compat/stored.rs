@@ -18,6 +18,7 @@ mod history;
 mod key_groups;
 mod reshard;
 mod transactions;
+mod watch;
 
 /// The names of the members are in their data, so these ports are fixed.
 const PORTS: [u16; 3] = [7351, 7352, 7353];

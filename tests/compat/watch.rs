@@ -11,7 +11,7 @@ use crate::process::{Node, WAIT_TIMEOUT, command, command_of, scratch};
 use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 
 /// The lines of a stream, once its first line has arrived.
-fn watch(node: &Node, query: &str) -> impl Iterator<Item = Value> + use<> {
+pub(super) fn watch(node: &Node, query: &str) -> impl Iterator<Item = Value> + use<> {
     let mut socket = node.connect().socket;
     write!(socket, "GET /watch?{query} HTTP/1.0\r\n\r\n").expect("it is open");
     let lines = BufReader::new(socket).lines();

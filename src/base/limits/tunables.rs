@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX,
     PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX, ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX,
-    SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX,
+    SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX, WATCH_HEARTBEAT_CHANGES,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -47,6 +47,8 @@ pub(crate) struct Tunables {
     pub rows_per_apply_step: usize,
     pub l0_files_wait_min: usize,
     pub feed_bytes_per_core_max: usize,
+    /// A watch stream gets a token after this many writes.
+    pub changes_per_watch_token: u64,
     pub hint_bytes_per_member_max: u64,
     pub promises_open_max: usize,
     pub mesh_in_flight_max: usize,
@@ -76,6 +78,7 @@ impl Default for Tunables {
             rows_per_apply_step: ROWS_PER_APPLY_STEP,
             l0_files_wait_min: L0_FILES_WAIT_MIN,
             feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
+            changes_per_watch_token: WATCH_HEARTBEAT_CHANGES,
             hint_bytes_per_member_max: HINT_BYTES_PER_MEMBER_MAX,
             promises_open_max: PROMISES_OPEN_MAX,
             mesh_in_flight_max: MESH_IN_FLIGHT_MAX,

@@ -356,6 +356,12 @@ fn watch() -> Syntax {
             flag("state", "yes|no", "yes", "whether to print the current keys first"),
             flag("after", "token", "", "resume from the last \"next\" token that an earlier run printed")
                 .single_valued(),
+            flag(
+                "failover",
+                "duration",
+                "",
+                "how long to wait for a replica that is down, before starting over with another",
+            ),
             URLS_IN_TURN,
             flag("timeout", "duration", "5s", "how long to wait for an overdue line before reconnecting"),
             switch("q", "print no warnings, errors or hints"),

@@ -1,5 +1,7 @@
 //! `kvstore watch`: prints the lines of `/watch`. Whenever the stream breaks, it resumes from the last `next` token.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::ndjson::escape_separators;
@@ -16,6 +18,8 @@ pub(super) struct Watch {
     pub(super) with_state: bool,
     /// The resume token, or empty if there is none.
     pub(super) after: Vec<u8>,
+    /// How long the stream waits for a replica that is down.
+    pub(super) failover: Option<Duration>,
 }
 
 /// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
@@ -48,6 +52,9 @@ impl Watch {
         put_parameter(&mut target, if self.exact { "key" } else { "prefix" }, &self.prefix);
         put_parameter(&mut target, "state", if self.with_state { b"yes" } else { b"no" });
         put_parameter(&mut target, "after", &self.after);
+        if let Some(failover) = self.failover {
+            put_parameter(&mut target, "failover", format!("{}ms", failover.as_millis()).as_bytes());
+        }
         target
     }
 

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse};
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::wire::protocol::watch::WatchMessage as Current;
 
@@ -19,8 +20,10 @@ impl<'a> WatchMessage<'a> {
         match self.clone() {
             Self::Tell => Current::StatusRequest,
             Self::Told { vitals } => Current::Status { json: vitals },
-            Self::Follow(request) => Current::FeedRequest(request),
-            Self::Followed(response) => Current::FeedResponse(response),
+            Self::Follow(request) => Current::FeedRequest(Box::new(ChangesRequest { feed: *request, durable: None })),
+            Self::Followed(response) => {
+                Current::FeedResponse(Cow::Owned(ChangesResponse { feed: response.into_owned(), durable: None }))
+            }
         }
     }
 
@@ -28,9 +31,11 @@ impl<'a> WatchMessage<'a> {
         Some(match message {
             Current::StatusRequest => Self::Tell,
             Current::Status { json: vitals } => Self::Told { vitals },
-            Current::FeedRequest(request) => Self::Follow(request),
-            Current::FeedResponse(response) => Self::Followed(response),
-            Current::TopRequest | Current::Top { .. } | Current::SizesRequest(_) => return None,
+            Current::FeedRequest(request) if request.durable.is_none() => Self::Follow(Box::new(request.feed)),
+            Current::FeedResponse(response) if response.durable.is_none() => {
+                Self::Followed(Cow::Owned(response.into_owned().feed))
+            }
+            _ => return None,
         })
     }
 }

@@ -289,7 +289,8 @@ impl EventLoop<'_> {
         if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead, finished))
             == Some(true)
         {
-            self.coordinator.watches().0.reset_sources();
+            let (watches, core) = self.coordinator.watches();
+            watches.on_placement_change(&core);
             self.share_view();
         }
     }

@@ -75,6 +75,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
         members.foreign_slices = members.check_leftovers(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
+    coordinator.shards.shared.placement.set(members.placement_id());
     cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
 }

@@ -12,6 +12,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Shards;
+use crate::base::changefeed::durable::ChangesRequest;
 use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
@@ -34,7 +35,7 @@ const EXPIRED_KEYS_PER_POLL: usize = 2048;
 /// A request for changes.
 struct Subscriber {
     reply_to: ReplyTo,
-    request: Box<FeedRequest>,
+    request: Box<ChangesRequest>,
     /// True if the request subscribes to expiries.
     subscribes: bool,
 }
@@ -71,12 +72,12 @@ struct ShardQueue {
 
 fn bytes_of(request: &FeedRequest) -> usize {
     let slices = request.slices.as_ref().map_or(0, |_| SLICES_BYTES);
-    size_of::<Subscriber>() + size_of::<FeedRequest>() + 2 * request.keys.prefix.len() + slices
+    size_of::<Subscriber>() + size_of::<ChangesRequest>() + 2 * request.keys.prefix.len() + slices
 }
 
 impl ShardQueue {
     fn add(&mut self, subscriber: Subscriber) {
-        let request = &subscriber.request;
+        let request = &subscriber.request.feed;
         if self.by_prefix.is_empty() {
             self.seen = request.from;
         }
@@ -103,8 +104,9 @@ impl ShardQueue {
             }
         }
         for Subscriber { request, .. } in &mut taken {
-            if request.from.feed == from.feed {
-                request.from.number = request.from.number.max(from.number);
+            let position = &mut request.feed.from;
+            if position.feed == from.feed {
+                position.number = position.number.max(from.number);
             }
         }
         taken
@@ -114,7 +116,7 @@ impl ShardQueue {
         for length in self.lengths.range(..key.len()).chain([&key.len()]) {
             if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
                 taken.extend(some.extract_if(.., |subscriber| {
-                    subscriber.request.from.number <= number && subscriber.request.selects(partitioner, key)
+                    subscriber.request.feed.from.number <= number && subscriber.request.feed.selects(partitioner, key)
                 }));
             }
         }
@@ -123,22 +125,23 @@ impl ShardQueue {
 
 impl Shards {
     /// Requests the changes of a shard from the core that owns it.
-    pub(crate) fn read_changes(&mut self, mut request: Box<FeedRequest>, reply_to: ReplyTo) {
-        if !self.owns(request.shard) {
-            let core = self.owners.core_of(request.shard);
+    pub(crate) fn read_changes(&mut self, mut request: Box<ChangesRequest>, reply_to: ReplyTo) {
+        let shard = request.feed.shard;
+        if !self.owns(shard) {
+            let core = self.owners.core_of(shard);
             return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Changes(request)));
         }
         let now = self.rt.now();
-        self.subscribers.queues.entry(request.shard).or_default().last_request_at = now;
+        self.subscribers.queues.entry(shard).or_default().last_request_at = now;
         self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
-        let may_wait = request.waits;
-        let subscribes = request.from.take_subscription();
+        let may_wait = request.feed.waits;
+        let subscribes = request.feed.from.take_subscription();
         self.serve_subscriber(Subscriber { reply_to, request, subscribes }, may_wait);
     }
 
     fn serve_subscriber(&mut self, mut subscriber: Subscriber, may_wait: bool) {
         let reply_to = subscriber.reply_to;
-        let request = &mut subscriber.request;
+        let request = &mut subscriber.request.feed;
         let now = self.rt.now();
         let store = self.local(request.shard).filter(|_| !self.rt.stop().is_raised());
         let Some(store) = store.map(Rc::clone) else {
@@ -146,8 +149,11 @@ impl Shards {
         };
         let mut feed = self.feed_of(&store);
         let clock_ms = subscriber.subscribes.then(|| feed.subscribe(request, now)).flatten();
-        let page = feed.page(self.partitioner(), request);
         drop(feed);
+        if clock_ms.is_some() && subscriber.request.durable.is_some() {
+            store.feed.mark_if_due(&store);
+        }
+        let page = self.feed_of(&store).page(self.partitioner(), request);
         if clock_ms.is_some() && page.response.lost {
             // The subscription may be new, and need a scan.
             let soon = now + EXPIRY_POLL_MIN;
@@ -165,9 +171,8 @@ impl Shards {
         }
         let mailbox = Rc::clone(&self.mailbox);
         let logger = self.logger.clone();
-        let is_small = request.waits;
         self.rt.start(async move {
-            let answer = store.feed.fill_page(&store, page, is_small, clock_ms).await;
+            let answer = store.feed.respond(&store, &subscriber.request, page, clock_ms).await;
             let answer = answer.map(Box::new).map_err(|error| logger.unreadable(&error));
             mailbox.push((reply_to, Reply::Changes(answer)));
         });
@@ -225,12 +230,12 @@ impl Shards {
             }
         }
         for subscriber in taken {
-            self.subscribers.bytes -= bytes_of(&subscriber.request);
+            self.subscribers.bytes -= bytes_of(&subscriber.request.feed);
             self.serve_subscriber(subscriber, false);
         }
     }
 
-    /// Adds expired keys to the feeds, starts the scans that are needed, and schedules the next poll.
+    /// Adds expired keys to the feeds, starts the scans and marks that are needed, and schedules the next poll.
     fn poll_expiries(&mut self, now: Instant) {
         let shards = self.subscribers.queues.keys();
         let keys_max = EXPIRED_KEYS_PER_POLL.div_ceil(shards.len().max(1));
@@ -247,6 +252,10 @@ impl Shards {
                 to_scan.push(Rc::downgrade(store));
             }
             bytes += feed.expiry_bytes();
+            if feed.has_marks() {
+                drop(feed);
+                store.feed.mark_if_due(store);
+            }
         }
         self.count_expiry_bytes(bytes);
         self.subscribers.expiries_at = (bytes > 0).then(|| now + delay.max(EXPIRY_POLL_MIN));

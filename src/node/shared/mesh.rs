@@ -19,7 +19,7 @@ use super::top::Top;
 use super::waits::Waits;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::changefeed::{FeedRequest, FeedResponse};
+use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::retention::Grace;
@@ -138,7 +138,7 @@ pub(crate) enum LocalRequest {
     /// Advance the core's clock past this version, and return a version that none of its earlier ones exceeds.
     AdvanceClock(Version),
     /// Read a shard's change feed.
-    Changes(Box<FeedRequest>),
+    Changes(Box<ChangesRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
     Compaction { starts: bool },
 }
@@ -214,7 +214,7 @@ pub(crate) enum Reply {
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
     Page(Result<Page, Failure>),
-    Changes(Result<Box<FeedResponse>, Failure>),
+    Changes(Result<Box<ChangesResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Timeline(Result<Timeline, Failure>),
     Displaced(Result<Box<DisplacedPage>, Failure>),

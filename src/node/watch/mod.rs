@@ -9,6 +9,7 @@
 //! a page, and thus a value of 8 MiB, so a core has only a few of them in flight. After any failure of a source, the
 //! watch chooses all its sources again.
 
+mod cursor;
 mod expiry_queue;
 pub(crate) mod resume_token;
 mod sources;
@@ -17,8 +18,10 @@ pub(crate) mod state_machine;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::resume_token::ResumeToken;
-use self::state_machine::{CursorStep, ExpiryContext, SourceCursor, WatchEvent, WatchState};
+use self::cursor::{CursorStep, SourceCursor};
+use self::resume_token::WatchStart;
+use self::sources::{Choice, SourceChooser};
+use self::state_machine::{ExpiryContext, WatchEvent, WatchState};
 use super::peer::link::peers::NotSent;
 use super::peer::link::state::{PeerResponse, RequestKind};
 use super::peer::membership::Membership;
@@ -29,6 +32,7 @@ use super::shared::mesh::{Failure, Reply};
 use super::sources::page_request;
 use super::sources::planner::SourcePlanner;
 use crate::base::changefeed::WatchedKeys;
+use crate::base::changefeed::durable::ChangesResponse;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, WATCH_HEARTBEAT,
@@ -40,11 +44,23 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
+use crate::wire::hello::PROTOCOL_VERSION_DURABLE_WATCH;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
 /// The interval at which watches are polled for timeouts, expired values and retries, while any watch exists.
 const TICK: Duration = Duration::from_millis(250);
+/// The time from the first tick after a change until a token is sent. A client may commit rows only with a token.
+const TOKEN_DELAY: Duration = Duration::from_millis(500);
+
+/// What a client watches, and from where on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WatchOptions {
+    pub keys: WatchedKeys,
+    pub start: WatchStart,
+    /// How long the watch waits for a source that is down.
+    pub failover: Duration,
+}
 
 /// The parts of a core that its watches use.
 pub(crate) struct WatchContext<'a> {
@@ -60,6 +76,11 @@ impl WatchContext<'_> {
     fn may_serve_reads(&self) -> bool {
         let members = self.members.as_ref();
         members.is_none_or(|members| members.may_serve(false).is_ok())
+    }
+
+    fn has_durable_positions(&self, node: NodeId) -> bool {
+        let members = self.members.as_ref();
+        members.is_some_and(|members| members.peers.has_protocol_version(node, PROTOCOL_VERSION_DURABLE_WATCH))
     }
 
     fn send(
@@ -98,8 +119,9 @@ struct Watch {
     until: Option<Instant>,
     /// When the client is next sent its position, as a heartbeat.
     heartbeat_at: Instant,
-    /// The nodes that have refused a request since the last heartbeat, where `None` is this node.
-    excluded: Vec<(Option<NodeId>, Failure)>,
+    /// When the client is sent its position because of a change.
+    token_at: Option<Instant>,
+    chooser: SourceChooser,
     /// True if the watch sends no requests before the next tick.
     is_paused: bool,
     is_queued: bool,
@@ -132,8 +154,8 @@ impl Watches {
         }
     }
 
-    /// Starts a watch and returns its id, or `None` if there are too many. Without `after`, the watch begins at the
-    /// present. The connection is added to [`WatchContext::writable`] when there are events, and from `until` on.
+    /// Starts a watch and returns its id, or `None` if there are too many. The connection is added to
+    /// [`WatchContext::writable`] when there are events, and from `until` on.
     ///
     /// A watch with `until` serves a blocking read. It tracks the expiry of its one key itself, so that it wakes by the
     /// same clock that the read uses to test the expiry.
@@ -142,8 +164,7 @@ impl Watches {
         core: &mut WatchContext<'_>,
         connection: Token,
         tenant: Tenant,
-        keys: WatchedKeys,
-        after: Option<ResumeToken>,
+        options: WatchOptions,
         until: Option<Instant>,
     ) -> Option<u64> {
         let now = core.shards.rt.now();
@@ -153,13 +174,15 @@ impl Watches {
         self.quota.acquire(tenant);
         self.last_id += 1;
         let id = self.last_id;
+        let changes_per_token = core.shards.shared.tunables.changes_per_watch_token;
         let watch = Watch {
-            state: WatchState::new(keys, after, until.is_none()),
+            state: WatchState::new(options.keys, options.start, until.is_none(), changes_per_token),
             connection,
             tenant,
             until,
             heartbeat_at: now + WATCH_HEARTBEAT,
-            excluded: Vec::new(),
+            token_at: None,
+            chooser: SourceChooser::new(options.failover),
             is_paused: false,
             is_queued: false,
             accounted_bytes: (0, 0),
@@ -192,9 +215,16 @@ impl Watches {
         event
     }
 
-    /// Makes all watches of this core choose their sources again, as they must after the ring has changed. A watch that
-    /// gets different shards or slices sends the state again.
-    pub(crate) fn reset_sources(&mut self) {
+    /// Tells this core's shards of the new placement, and makes its watches choose their sources again.
+    pub(crate) fn on_placement_change(&mut self, core: &WatchContext<'_>) {
+        if let Some(members) = &core.members {
+            core.shards.shared.placement.set(members.placement_id());
+        }
+        self.reset_sources();
+    }
+
+    /// Makes all watches choose their sources again. One that gets different shards or slices sends the state again.
+    fn reset_sources(&mut self) {
         for watch in self.all.values_mut() {
             watch.state.close();
         }
@@ -205,24 +235,10 @@ impl Watches {
         let Some(watch) = self.all.get_mut(&id) else {
             return;
         };
-        let state = &mut watch.state;
-        if state.needs_sources() && !watch.is_paused {
-            let chosen = if core.may_serve_reads() {
-                sources::choose(
-                    core.members.as_deref(),
-                    core.planner,
-                    core.shards.owners.shards(),
-                    state.keys.placement(core.shards.partitioner()),
-                    &watch.excluded,
-                )
-            } else {
-                Err(Failure::Lost)
-            };
-            match chosen {
-                Ok(sources) => state.open(sources),
-                Err(failure) => state.fail(failure),
-            }
+        if watch.state.needs_sources() && !watch.is_paused {
+            watch.choose_sources(core);
         }
+        let state = &mut watch.state;
         let (events, expiries) = std::mem::replace(&mut watch.accounted_bytes, (state.bytes, state.expiries.bytes));
         core.shards.memory.scans.update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
         self.expiry_bytes = self.expiry_bytes + state.expiries.bytes - expiries;
@@ -248,7 +264,7 @@ impl Watches {
             return;
         };
         let cursor = &mut watch.state.cursors[at];
-        let is_large = matches!(cursor.step, CursorStep::Page | CursorStep::CatchUp);
+        let is_large = matches!(cursor.step, CursorStep::Page | CursorStep::CatchUp | CursorStep::Backlog);
         if cursor.in_flight.is_some() || cursor.step == CursorStep::Idle {
             return;
         }
@@ -279,8 +295,11 @@ impl Watches {
                 core.send(node, hash, ticket, &page_request(shard, &range, SCAN_PAGE_ROWS, false))
             }
             (Some(node), _) => {
-                let message = Message::Watch(WatchMessage::FeedRequest(state.changes_request(at)));
-                core.send(node, hash, ticket, &message)
+                let mut request = state.changes_request(at);
+                if !core.has_durable_positions(node) {
+                    request.durable = None;
+                }
+                core.send(node, hash, ticket, &Message::Watch(WatchMessage::FeedRequest(request)))
             }
         };
         let failure = match sent {
@@ -296,6 +315,7 @@ impl Watches {
             PeerResponse::Page(page) => Reply::Page(Ok(page)),
             PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
             PeerResponse::Refused(RefusalReason::Busy) => Reply::Changes(Err(Failure::Busy)),
+            PeerResponse::Refused(RefusalReason::Unreadable) => Reply::Changes(Err(Failure::Unreadable)),
             PeerResponse::Lost => Reply::Changes(Err(Failure::Lost)),
             _ => Reply::Changes(Err(Failure::Closed)),
         };
@@ -315,8 +335,8 @@ impl Watches {
         {
             match reply {
                 Reply::Page(Ok(page)) => watch.state.on_page(at, page, context),
-                Reply::Changes(Ok(answer)) => watch.state.on_changes(at, *answer, context),
-                Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => watch.on_failure(at, failure),
+                Reply::Changes(Ok(answer)) => watch.on_changes(at, *answer, context),
+                Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => watch.on_failure(core, at, failure),
                 _ => {}
             }
         }
@@ -377,24 +397,61 @@ impl Watches {
 }
 
 impl Watch {
-    fn on_failure(&mut self, at: usize, failure: Failure) {
-        self.is_paused = true;
-        match failure {
-            Failure::Busy => return,
-            // The link may be back at once.
-            Failure::Lost => {}
-            _ => self.excluded.push((self.state.cursors[at].source.node, failure)),
+    fn choose_sources(&mut self, core: &mut WatchContext<'_>) {
+        if !core.may_serve_reads() {
+            return self.state.fail(Failure::Lost);
         }
+        match self.chooser.choose(core, &self.state.keys, self.state.named_sources()) {
+            Ok(Choice::Read(ids, sources)) => self.state.open(ids, sources),
+            Ok(Choice::Wait(node)) => self.wait_for(core, node),
+            Err(failure) => self.state.fail(failure),
+        }
+    }
+
+    fn wait_for(&mut self, core: &WatchContext<'_>, node: NodeId) {
+        self.is_paused = true;
+        let members = core.members.as_ref().expect("only a member has peers");
+        self.state.wait_for(members.peers.member_table.name(node));
+    }
+
+    fn on_changes(&mut self, at: usize, response: ChangesResponse, context: ExpiryContext) {
+        let cursor = &self.state.cursors[at];
+        if let Some(node) = cursor.source.node {
+            // A member that answers only the first request of each attempt still counts as down.
+            if cursor.step != CursorStep::Locate {
+                self.chooser.on_answer(node);
+            }
+            if response.durable.as_ref().is_some_and(|durable| durable.refuses_writes) && self.chooser.leave_token() {
+                return self.state.close();
+            }
+        }
+        self.state.on_changes(at, response, context);
+    }
+
+    fn on_failure(&mut self, core: &WatchContext<'_>, at: usize, failure: Failure) {
+        self.is_paused = true;
+        if matches!(failure, Failure::Busy) {
+            return;
+        }
+        let node = self.state.cursors[at].source.node;
         self.state.close();
+        let can_resume = self.state.named_sources().is_some();
+        if let Some(node) = self.chooser.on_failure(node, failure, can_resume, core.shards.rt.now()) {
+            self.wait_for(core, node);
+        }
     }
 
     fn tick(&mut self, now: Instant, context: ExpiryContext) {
         self.state.poll_expiries(context);
         if !std::mem::take(&mut self.is_paused) && self.heartbeat_at <= now {
-            self.excluded.clear();
+            self.chooser.forget_refusals();
         }
         if self.heartbeat_at <= now {
             self.heartbeat_at = now + WATCH_HEARTBEAT;
+            self.state.heartbeat();
+        }
+        self.token_at = self.state.needs_token().then(|| self.token_at.unwrap_or(now + TOKEN_DELAY));
+        if self.token_at.take_if(|at| *at <= now).is_some() {
             self.state.heartbeat();
         }
     }

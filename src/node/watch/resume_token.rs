@@ -1,52 +1,160 @@
 //! Pure. The token with which a watch resumes, which clients see as `next`.
 //!
-//! Its text is `1`, followed by the base64url encoding of the fingerprint (u64), `passed_ms` (varint) and one varint
-//! for each source. The token `0` matches no watch.
+//! ```text
+//! token  = "0" | "1" base64url(short) | "2" base64url(full)
+//! short  = fingerprint of the feeds u64, passed_ms varint, (number varint)*
+//! full   = keys u32, fingerprint u64, count varint, (member u32)*, passed_ms varint, source*
+//! source = flags u8, feed u64, number varint, [durable position]       flags = 1 REPORTS_EXPIRIES, 2 DURABLE
+//! ```
+//!
+//! The token `0` matches no watch. The short form is that of releases up to 0.11.0, and is still used where the full
+//! one would be too long. The leading digit also keeps a token from looking like a command line flag.
+//!
+//! A token is not signed, so any of its numbers may be forged. It never says which keys are read.
 
 use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::base::codec::{Cursor, put_varint};
+use crate::base::changefeed::FeedPosition;
+use crate::base::changefeed::durable::{DurablePosition, StateReason};
+use crate::base::codec::{Cursor, Short, put_varint};
+use crate::base::limits::{MEMBERS_MAX, WATCH_TOKEN_BYTES_MAX};
 
-/// The position of a watch in all its sources. The default matches no watch, so it causes the state to be sent again.
+const REPORTS_EXPIRIES: u8 = 1;
+const DURABLE: u8 = 2;
+
+/// Where a watch begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WatchStart {
+    /// With the changes from now on.
+    Present,
+    /// With the whole state.
+    State(StateReason),
+    After(ResumeToken),
+}
+
+/// The position of a watch in all its sources. The default is the token `0`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResumeToken {
-    /// A hash of the watched keys, and of the feed and slices of each source.
-    pub(super) fingerprint: u64,
+    /// `None` in a token of the short form, whose positions have only their sequence numbers.
+    pub(super) sources: Option<SourceIds>,
+    /// For the short form: a hash of the watched keys, and of the feed and slices of each source.
+    pub(super) feeds_fingerprint: u64,
     /// The latest expiry time that the client knows to have passed.
     pub(super) passed_ms: u64,
-    /// The sequence number reached in each feed.
-    pub(super) numbers: Vec<u64>,
+    pub(super) positions: Vec<SourcePosition>,
+}
+
+/// Identifies the sources of a watch in the same way on every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SourceIds {
+    /// A hash of the watched keys.
+    pub keys: u32,
+    /// A hash of the watched keys, and of which member is read for which slices.
+    pub fingerprint: u64,
+    /// The hashes of the members' names. Each slice is read from the first of them that is one of its replicas.
+    pub members: Vec<u32>,
+}
+
+/// How far one source has been sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SourcePosition {
+    pub feed: FeedPosition,
+    pub reports_expiries: bool,
+    pub durable: Option<DurablePosition>,
+}
+
+impl WatchStart {
+    /// Parses a token. An invalid one is no error, because another release may have written it.
+    pub(crate) fn parse(text: &[u8]) -> WatchStart {
+        if text == b"0" {
+            return WatchStart::State(StateReason::Start);
+        }
+        ResumeToken::parse(text).map_or(WatchStart::State(StateReason::BadToken), WatchStart::After)
+    }
 }
 
 impl ResumeToken {
-    /// Parses a token. An invalid one yields the default, because another release may have written it.
-    pub(crate) fn parse(text: &[u8]) -> ResumeToken {
-        let read = |bytes: Vec<u8>| {
-            let mut cursor = Cursor::new(&bytes);
-            let fingerprint = cursor.u64().ok()?;
-            let passed_ms = cursor.varint().ok()?;
-            let mut numbers = Vec::new();
-            while !cursor.is_empty() {
-                numbers.push(cursor.varint().ok()?);
-            }
-            Some(ResumeToken { fingerprint, passed_ms, numbers })
+    fn parse(text: &[u8]) -> Option<ResumeToken> {
+        let (form, encoded) = text.split_first()?;
+        let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let token = match form {
+            b'1' => ResumeToken::read_short(&mut Cursor::new(&bytes)),
+            b'2' if text.len() <= WATCH_TOKEN_BYTES_MAX => ResumeToken::read_full(&mut Cursor::new(&bytes)),
+            _ => return None,
         };
-        URL_SAFE_NO_PAD.decode(text.strip_prefix(b"1").unwrap_or_default()).ok().and_then(read).unwrap_or_default()
+        token.ok().filter(|token| !token.positions.is_empty())
+    }
+
+    fn read_short(cursor: &mut Cursor<'_>) -> Result<ResumeToken, Short> {
+        let feeds_fingerprint = cursor.u64()?;
+        let passed_ms = cursor.varint()?;
+        let mut positions = Vec::new();
+        while !cursor.is_empty() {
+            let feed = FeedPosition { feed: 0, number: cursor.varint()? };
+            positions.push(SourcePosition { feed, ..SourcePosition::default() });
+        }
+        Ok(ResumeToken { sources: None, feeds_fingerprint, passed_ms, positions })
+    }
+
+    fn read_full(cursor: &mut Cursor<'_>) -> Result<ResumeToken, Short> {
+        let mut sources = SourceIds { keys: cursor.u32()?, fingerprint: cursor.u64()?, members: Vec::new() };
+        let count = cursor.varint()?;
+        if count > MEMBERS_MAX as u64 {
+            return Err(Short);
+        }
+        for _ in 0..count {
+            sources.members.push(cursor.u32()?);
+        }
+        let passed_ms = cursor.varint()?;
+        let mut positions = Vec::new();
+        while !cursor.is_empty() {
+            let flags = cursor.u8()?;
+            let feed = FeedPosition { feed: cursor.u64()?, number: cursor.varint()? };
+            let durable = if flags & DURABLE == 0 { None } else { Some(DurablePosition::read(cursor)?) };
+            positions.push(SourcePosition { feed, reports_expiries: flags & REPORTS_EXPIRIES != 0, durable });
+        }
+        Ok(ResumeToken { sources: Some(sources), feeds_fingerprint: 0, passed_ms, positions })
+    }
+
+    fn short_text(&self) -> String {
+        let mut bytes = self.feeds_fingerprint.to_le_bytes().to_vec();
+        put_varint(&mut bytes, self.passed_ms);
+        for position in &self.positions {
+            put_varint(&mut bytes, position.feed.number);
+        }
+        format!("1{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    fn full_text(&self, sources: &SourceIds) -> String {
+        let mut bytes = sources.keys.to_le_bytes().to_vec();
+        bytes.extend(sources.fingerprint.to_le_bytes());
+        put_varint(&mut bytes, sources.members.len() as u64);
+        bytes.extend(sources.members.iter().flat_map(|member| member.to_le_bytes()));
+        put_varint(&mut bytes, self.passed_ms);
+        for position in &self.positions {
+            let flags = if position.reports_expiries { REPORTS_EXPIRIES } else { 0 };
+            bytes.push(flags | if position.durable.is_some() { DURABLE } else { 0 });
+            bytes.extend(position.feed.feed.to_le_bytes());
+            put_varint(&mut bytes, position.feed.number);
+            if let Some(durable) = &position.durable {
+                durable.put(&mut bytes);
+            }
+        }
+        format!("2{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
 impl fmt::Display for ResumeToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.numbers.is_empty() {
+        if self.positions.is_empty() {
             return out.write_str("0");
         }
-        let mut bytes = self.fingerprint.to_le_bytes().to_vec();
-        put_varint(&mut bytes, self.passed_ms);
-        self.numbers.iter().for_each(|number| put_varint(&mut bytes, *number));
-        // The leading digit also keeps the token from looking like a command line flag.
-        write!(out, "1{}", URL_SAFE_NO_PAD.encode(bytes))
+        match self.sources.as_ref().map(|sources| self.full_text(sources)) {
+            Some(full) if full.len() <= WATCH_TOKEN_BYTES_MAX => out.write_str(&full),
+            _ => out.write_str(&self.short_text()),
+        }
     }
 }

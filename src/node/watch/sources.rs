@@ -1,9 +1,21 @@
-//! Chooses the shards that a watch reads: one replica for each slice, preferably this node. During a membership change,
-//! the replica is one of the old configuration.
+//! Chooses the shards that a watch reads: one replica for each slice. A resumed watch stays with the replicas of its
+//! token if it can, and any other prefers this node. During a membership change, the replicas are those of the old
+//! configuration.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::WatchContext;
+use super::resume_token::SourceIds;
+use crate::base::bugs::{self, Bug};
+use crate::base::changefeed::WatchedKeys;
+use crate::base::codec::put_prefixed;
+use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
-use crate::base::slices::Slices;
+use crate::base::slices::{Slice, Slices};
+use crate::base::time::Instant;
+use crate::cluster::scan_plan::NodeSlices;
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
@@ -11,50 +23,209 @@ use crate::node::shared::mesh::Failure;
 use crate::node::sources::planner::SourcePlanner;
 use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
 
-/// Chooses the sources of a watch. `members` is `None` on a standalone node. `only` is set if it places all watched
-/// keys. `excluded` lists the nodes that have failed this watch, and how.
-pub(super) fn choose(
-    members: Option<&Membership>,
-    planner: &mut SourcePlanner,
-    local_shards: u16,
-    only: Option<PlacementHash>,
-    excluded: &[(Option<NodeId>, Failure)],
-) -> Result<Vec<ScanSource>, Failure> {
-    let Some(members) = members else {
-        let all = standalone_sources(local_shards, only);
-        return excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
-    };
-    let unavailable = Failure::Unavailable { alive: 0, needed: 1 };
-    let me = members.config.me;
-    let peers = &members.peers;
-    let placement = &members.placement;
-    let is_usable = |node: NodeId| {
-        (node == me || peers.supports_watch(node))
-            && !placement.lost.contains(&node)
-            && excluded.iter().all(|source| source.0.unwrap_or(me) != node)
-    };
-    if let Some(hash) = only {
-        let slice = hash.slice();
+/// What a watch without sources does next.
+pub(super) enum Choice {
+    Read(SourceIds, Vec<ScanSource>),
+    /// Wait for a member that the token names.
+    Wait(NodeId),
+}
+
+/// Chooses the sources of one watch, and remembers which have failed it.
+#[derive(Default)]
+pub(super) struct SourceChooser {
+    /// How long the watch waits for a source that is down.
+    failover: Duration,
+    /// The nodes that have refused a request since the last heartbeat, where `None` is this node.
+    excluded: Vec<(Option<NodeId>, Failure)>,
+    /// Since when each member has been failing to answer.
+    down_since: BTreeMap<NodeId, Instant>,
+    /// True if the sources were chosen because a token names them.
+    follows_token: bool,
+    /// True if the next choice is made as for a new watch.
+    ignores_token: bool,
+}
+
+impl SourceChooser {
+    pub(super) fn new(failover: Duration) -> SourceChooser {
+        SourceChooser { failover, ..SourceChooser::default() }
+    }
+
+    /// `named` are the sources of the token from which the watch resumes.
+    pub(super) fn choose(
+        &mut self,
+        core: &mut WatchContext<'_>,
+        keys: &WatchedKeys,
+        named: Option<&SourceIds>,
+    ) -> Result<Choice, Failure> {
+        let local_shards = core.shards.owners.shards();
+        let only = keys.placement(core.shards.partitioner());
+        let Some(members) = core.members.as_deref() else {
+            let all = Choice::Read(source_ids(keys, Vec::new()), standalone_sources(local_shards, only));
+            return self.excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
+        };
+        let now = core.shards.rt.now();
+        let ignores_token = std::mem::take(&mut self.ignores_token) || bugs::is_active(Bug::TokenUsedWithOtherReplica);
+        let mut named = named.filter(|_| !ignores_token).and_then(|ids| plan_of_token(members, keys, only, ids));
+        if let Some(down) = named.iter().flatten().find(|part| members.peers.state(part.node) == PeerState::Down)
+            && self.waits_for(down.node, now)
+        {
+            return Ok(Choice::Wait(down.node));
+        }
+        named.take_if(|plan| !plan.iter().all(|part| self.may_stay_with(members, part, now)));
+        self.follows_token = named.is_some();
+        let plan = named.or_else(|| self.new_plan(members, core.planner, only));
+        let mut plan = plan.ok_or(Failure::Unavailable { alive: 0, needed: 1 })?;
+        self.down_since.retain(|node, _| plan.iter().any(|part| part.node == *node));
+        let ids = ids_of_plan(members, keys, &plan);
+        // The positions in a token must have the same order on every node.
+        plan.sort_by_key(|part| members.peers.member_table.name(part.node));
+        Ok(Choice::Read(ids, sources_of_plan(members, local_shards, &plan, only)))
+    }
+
+    /// Handles a failed request. `can_resume` is false if the state must be sent anyway. Returns the member if the
+    /// watch waits for it.
+    pub(super) fn on_failure(
+        &mut self,
+        node: Option<NodeId>,
+        failure: Failure,
+        can_resume: bool,
+        now: Instant,
+    ) -> Option<NodeId> {
+        let may_return = can_resume && matches!(failure, Failure::Closed | Failure::Lost);
+        let awaited = node.filter(|node| may_return && self.waits_for(*node, now));
+        // A link that was lost may be back at once.
+        if awaited.is_none() && !matches!(failure, Failure::Lost) {
+            self.excluded.push((node, failure));
+        }
+        awaited
+    }
+
+    pub(super) fn on_answer(&mut self, node: NodeId) {
+        self.down_since.remove(&node);
+    }
+
+    /// Makes the next choice that of a new watch. Returns false instead if the last one was, or if the client has asked
+    /// to stay with its sources.
+    pub(super) fn leave_token(&mut self) -> bool {
+        self.ignores_token = self.follows_token && self.failover.is_zero();
+        self.ignores_token
+    }
+
+    pub(super) fn forget_refusals(&mut self) {
+        self.excluded.clear();
+    }
+
+    /// Notes that a member does not answer, and returns true until that has lasted for `failover`.
+    fn waits_for(&mut self, node: NodeId, now: Instant) -> bool {
+        now.since(*self.down_since.entry(node).or_insert(now)) < self.failover
+    }
+
+    fn is_usable(&self, members: &Membership, node: NodeId) -> bool {
+        let me = members.config.me;
+        (node == me || members.peers.supports_watch(node))
+            && !members.placement.lost.contains(&node)
+            && self.excluded.iter().all(|source| source.0.unwrap_or(me) != node)
+    }
+
+    fn may_stay_with(&self, members: &Membership, part: &NodeSlices, now: Instant) -> bool {
+        let latencies = &members.peers.latencies;
+        let (state, missing) = members.peers.scan_candidate(part.node, members.bootstrap.incomplete_slices(), now);
+        // A delay that is too small to be reported to the operator is not worth a whole state.
+        let is_slow =
+            latencies.is_persistently_slow(part.node) && latencies.reports()[part.node.index()].slow.is_some();
+        let is_near = !is_slow && !latencies.is_in_other_zone(part.node);
+        let is_good_enough =
+            if self.failover.is_zero() { state == PeerState::Up && is_near } else { state != PeerState::Down };
+        let is_complete = !missing.is_some_and(|missing| missing.intersects(&part.slices));
+        is_good_enough && is_complete && self.is_usable(members, part.node)
+    }
+
+    /// Chooses the nearest replicas. `only` is set if it places all watched keys.
+    fn new_plan(
+        &self,
+        members: &Membership,
+        planner: &mut SourcePlanner,
+        only: Option<PlacementHash>,
+    ) -> Option<Vec<NodeSlices>> {
+        let Some(slice) = only.map(|hash| hash.slice()) else {
+            let plan = planner.plan_watch(members, |node| self.is_usable(members, node)).ok()?;
+            return Some(in_order_of_choice(members, plan.to_vec()));
+        };
         let mut replicas = [NO_TARGET; REPLICAS_MAX];
         let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
         let replicas = replicas[..count].iter().filter(|replica| {
             replica.state != PeerState::Down
-                && is_usable(replica.node)
-                && !(is_local_bootstrapping && replica.node == me)
-                && placement.ring.is_replica(slice, replica.node)
+                && self.is_usable(members, replica.node)
+                && !(is_local_bootstrapping && replica.node == members.config.me)
+                && members.placement.ring.is_replica(slice, replica.node)
         });
-        let node = replicas.min_by_key(|replica| replica.state != PeerState::Up).ok_or(unavailable)?.node;
-        let node = (node != me).then_some(node);
-        let mut slices = Slices::NONE;
-        slices.insert(slice);
-        let shards = node.map_or(local_shards, |node| peers.shards(node));
-        return Ok(vec![ScanSource {
-            node,
-            shard: hash.shard(shards),
-            shards,
-            slices: node.map(|_| Box::new(slices)),
-        }]);
+        let node = replicas.min_by_key(|replica| replica.state != PeerState::Up)?.node;
+        Some(vec![NodeSlices { node, slices: [slice].into_iter().collect() }])
     }
-    let plan = planner.plan_watch(members, is_usable).map_err(|_| unavailable)?;
-    Ok(sources_of_plan(members, local_shards, plan, None))
+}
+
+/// Orders a plan so that each slice is read from the first of its replicas, which lets a token omit the slices. The
+/// planner chooses members in such an order, unless a replica is incomplete.
+fn in_order_of_choice(members: &Membership, mut plan: Vec<NodeSlices>) -> Vec<NodeSlices> {
+    if plan.len() == 1 {
+        return plan;
+    }
+    let ring = &members.placement.ring;
+    let replicated = |node| Slice::all().filter(|slice| ring.is_replica(*slice, node)).collect::<Slices>();
+    let mut passed_over: Vec<Slices> = plan.iter().map(|part| replicated(part.node)).collect();
+    for (slices, part) in passed_over.iter_mut().zip(&plan) {
+        slices.subtract(&part.slices);
+    }
+    let mut unread = Slices::ALL;
+    for first in 0..plan.len() {
+        let next = (first..plan.len()).find(|at| !passed_over[*at].intersects(&unread)).unwrap_or(first);
+        plan.swap(first, next);
+        passed_over.swap(first, next);
+        unread.subtract(&plan[first].slices);
+    }
+    plan
+}
+
+/// Returns the plan that a token names, unless its members no longer replicate the same slices.
+fn plan_of_token(
+    members: &Membership,
+    keys: &WatchedKeys,
+    only: Option<PlacementHash>,
+    ids: &SourceIds,
+) -> Option<Vec<NodeSlices>> {
+    let placement = &members.placement;
+    let mut unread = only.map_or(Slices::ALL, |hash| [hash.slice()].into_iter().collect());
+    let mut plan = Vec::new();
+    for id in &ids.members {
+        let node = members.peers.member_table.nodes().find(|node| member_id(members, *node) == *id)?;
+        let slices: Slices = unread.iter().filter(|slice| placement.ring.is_replica(*slice, node)).collect();
+        if slices.is_empty() || placement.lost.contains(&node) {
+            return None;
+        }
+        unread.subtract(&slices);
+        plan.push(NodeSlices { node, slices });
+    }
+    (unread.is_empty() && ids_of_plan(members, keys, &plan) == *ids).then_some(plan)
+}
+
+fn member_id(members: &Membership, node: NodeId) -> u32 {
+    KeyHash::of(members.peers.member_table.name(node).as_bytes()).fingerprint() as u32
+}
+
+fn ids_of_plan(members: &Membership, keys: &WatchedKeys, plan: &[NodeSlices]) -> SourceIds {
+    source_ids(keys, plan.iter().map(|part| (member_id(members, part.node), &part.slices)).collect())
+}
+
+/// `parts` has the id of each member that is read, with its slices.
+fn source_ids(keys: &WatchedKeys, mut parts: Vec<(u32, &Slices)>) -> SourceIds {
+    let members = parts.iter().map(|(member, _)| *member).collect();
+    let mut bytes = vec![u8::from(keys.exact)];
+    put_prefixed(&mut bytes, &keys.prefix);
+    let keys = KeyHash::of(&bytes).fingerprint() as u32;
+    parts.sort_by_key(|(member, _)| *member);
+    for (member, slices) in parts {
+        bytes.extend(member.to_le_bytes());
+        bytes.extend(slices.to_bytes());
+    }
+    SourceIds { keys, fingerprint: KeyHash::of(&bytes).fingerprint(), members }
 }

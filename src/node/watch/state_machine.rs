@@ -2,7 +2,8 @@
 //!
 //! 1. The watch asks every source for the current position of its change feed.
 //! 2. If the client's resume token does not match these sources, the watch sends the current state, page by page.
-//! 3. The watch then waits for changes, and catches up whenever it is behind.
+//! 3. The watch then waits for changes, and reads a backlog without waiting. If a feed does not reach back far enough,
+//!    the watch catches up from that source's durable position.
 //!
 //! Each key has one source, and a source has one request in flight at a time, so each row sent for a key was read after
 //! the previous one. The feed position is taken before the first page, so no write falls between the state and the
@@ -15,68 +16,44 @@
 
 use std::collections::VecDeque;
 
+use super::cursor::{CursorStep, SourceCursor};
 use super::expiry_queue::ExpiryQueue;
-use super::resume_token::ResumeToken;
+use super::resume_token::{ResumeToken, SourceIds, WatchStart};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
+use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse, StateReason};
+use crate::base::changefeed::{FeedPosition, WatchedKeys};
 use crate::base::hash::KeyHash;
-use crate::base::limits::{SCAN_PAGE_BYTES, WATCH_HEARTBEAT_CHANGES};
+use crate::base::limits::{CLOCK_SKEW_MAX, FEED_WAIT, SCAN_PAGE_BYTES};
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
-use crate::base::time::Instant;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::ScanSource;
+
+/// A source's clock has jumped if it advances by more than this between two replies.
+const CLOCK_JUMP_MS: u64 = FEED_WAIT.as_millis() as u64 + 1000;
 
 /// An event for the client.
 #[derive(Debug)]
 pub(crate) enum WatchEvent {
     /// The current state follows. A key that is not listed before `End` has no value.
-    Begin,
+    Begin(StateReason),
     /// The state is complete.
     End(ResumeToken),
     /// Rows, with the time against which their expiries are tested. That time is set when the event is taken.
     Rows(Rows, u64),
     /// The position from which the client can resume.
     Next(ResumeToken),
+    /// Like `Next`, while the watch waits for the member with this name.
+    Waiting(ResumeToken, String),
     /// The watch has failed. No event follows.
     Failed(Failure),
 }
 
-/// The next request to one source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CursorStep {
-    /// Get the current position of the feed.
-    Locate,
-    /// Send nothing until the other sources have reported their positions.
-    Idle,
-    /// Read a page of the current state.
-    Page,
-    /// Read changes, without waiting.
-    CatchUp,
-    /// Wait for changes.
-    Wait,
-}
-
-/// How far one source has been read.
-pub(super) struct SourceCursor {
-    pub source: ScanSource,
-    pub step: CursorStep,
-    /// The ticket of the request in flight, and when it was sent.
-    pub in_flight: Option<(u64, Instant)>,
-    position: FeedPosition,
-    /// The key after which the source's state continues.
-    after: Option<Box<[u8]>>,
-    /// If the source reports expiries, its clock in its latest reply. It may have reported any expiry up to that time.
-    clock_ms: Option<u64>,
-    /// The time at which the watch began. Set only while the source's keys are read just to learn their expiries.
-    priming_from_ms: Option<u64>,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The sources are asked for their positions. The watch then resumes from this token, or at the present for `None`.
-    Locating(Option<ResumeToken>),
+    /// The sources are asked for their positions.
+    Locating(WatchStart),
     /// The state is being sent, and this many sources have not returned their last page.
     State(usize),
     Changes,
@@ -94,11 +71,17 @@ pub(super) struct ExpiryContext {
 pub(super) struct WatchState {
     pub keys: WatchedKeys,
     pub cursors: Vec<SourceCursor>,
+    source_ids: SourceIds,
+    /// The name of the member for which the watch waits.
+    waiting_for: Option<String>,
     pub expiries: ExpiryQueue,
     /// True if the sources are asked to report expiries.
     subscribes: bool,
+    changes_per_token: u64,
     /// How far the feeds have advanced since the client was last sent its position.
     changes_since_heartbeat: u64,
+    /// True if rows, or a source's first durable position, have come since then.
+    is_token_outdated: bool,
     phase: Phase,
     events: VecDeque<WatchEvent>,
     /// The bytes of the rows in `events`.
@@ -106,14 +89,18 @@ pub(super) struct WatchState {
 }
 
 impl WatchState {
-    pub(super) fn new(keys: WatchedKeys, after: Option<ResumeToken>, subscribes: bool) -> WatchState {
+    pub(super) fn new(keys: WatchedKeys, start: WatchStart, subscribes: bool, changes_per_token: u64) -> WatchState {
         WatchState {
             keys,
             cursors: Vec::new(),
+            source_ids: SourceIds::default(),
+            waiting_for: None,
             expiries: ExpiryQueue::default(),
             subscribes,
+            changes_per_token,
             changes_since_heartbeat: 0,
-            phase: Phase::Locating(after),
+            is_token_outdated: false,
+            phase: Phase::Locating(start),
             events: VecDeque::new(),
             bytes: 0,
         }
@@ -123,30 +110,44 @@ impl WatchState {
         self.cursors.is_empty() && self.phase != Phase::Failed
     }
 
-    pub(super) fn open(&mut self, sources: Vec<ScanSource>) {
-        let cursor = |source| SourceCursor {
-            source,
-            step: CursorStep::Locate,
-            in_flight: None,
-            position: FeedPosition::default(),
-            after: None,
-            clock_ms: None,
-            priming_from_ms: None,
+    /// The sources of the token from which the watch is about to resume.
+    pub(super) fn named_sources(&self) -> Option<&SourceIds> {
+        match &self.phase {
+            Phase::Locating(WatchStart::After(token)) => token.sources.as_ref(),
+            _ => None,
+        }
+    }
+
+    pub(super) fn open(&mut self, ids: SourceIds, sources: Vec<ScanSource>) {
+        self.source_ids = ids;
+        let positions = match &self.phase {
+            Phase::Locating(WatchStart::After(token)) => &token.positions[..],
+            _ => &[],
         };
-        self.cursors = sources.into_iter().map(cursor).collect();
+        let mut durable = positions.iter().map(|position| position.durable);
+        self.cursors = sources.into_iter().map(|source| SourceCursor::new(source, durable.next().flatten())).collect();
     }
 
     /// Drops the sources. If the same ones are chosen again, the watch continues without sending the state.
     pub(super) fn close(&mut self) {
         if matches!(self.phase, Phase::State(_) | Phase::Changes) {
-            self.phase = Phase::Locating(Some(self.current_position()));
+            let start = self.current_position().map_or(WatchStart::State(StateReason::NoPosition), WatchStart::After);
+            self.phase = Phase::Locating(start);
         }
         self.cursors.clear();
     }
 
-    /// Drops the sources and the position, so that the state is sent again.
-    fn resend_state(&mut self) {
-        self.phase = Phase::Locating(Some(ResumeToken::default()));
+    /// Tells the client that the watch waits for `member`, now and with each heartbeat.
+    pub(super) fn wait_for(&mut self, member: &str) {
+        if self.waiting_for.as_deref() != Some(member) {
+            self.waiting_for = Some(member.to_owned());
+            self.heartbeat();
+        }
+    }
+
+    /// Drops the sources and the position, so that the state is sent again, from the nearest replicas.
+    fn resend_state(&mut self, reason: StateReason) {
+        self.phase = Phase::Locating(WatchStart::State(reason));
         self.cursors.clear();
     }
 
@@ -175,7 +176,7 @@ impl WatchState {
                 *as_of_ms = now_ms;
                 rows.iter().for_each(|row| self.expiries.record_if_expired(row, now_ms));
             }
-            WatchEvent::End(next) | WatchEvent::Next(next) if !next.numbers.is_empty() => {
+            WatchEvent::End(next) | WatchEvent::Next(next) | WatchEvent::Waiting(next, _) => {
                 next.passed_ms = next.passed_ms.max(self.expiries.passed_ms);
             }
             _ => {}
@@ -201,15 +202,8 @@ impl WatchState {
     }
 
     /// The request of a cursor at any other step.
-    pub(super) fn changes_request(&self, at: usize) -> Box<FeedRequest> {
-        let cursor = &self.cursors[at];
-        Box::new(FeedRequest {
-            shard: cursor.source.shard,
-            keys: self.keys.clone(),
-            slices: cursor.source.slices.clone(),
-            from: if self.subscribes_at(at) { cursor.position.subscribing() } else { cursor.position },
-            waits: cursor.step == CursorStep::Wait,
-        })
+    pub(super) fn changes_request(&self, at: usize) -> Box<ChangesRequest> {
+        Box::new(self.cursors[at].request(&self.keys, self.subscribes_at(at)))
     }
 
     pub(super) fn on_page(&mut self, at: usize, page: Page, context: ExpiryContext) {
@@ -233,38 +227,59 @@ impl WatchState {
             self.emit_from_source(at, live, context);
         }
         let cursor = &mut self.cursors[at];
-        cursor.step = if page.resume.is_some() { CursorStep::CatchUp } else { CursorStep::Wait };
         cursor.after = page.resume;
-        match (cursor.step, &mut self.phase) {
-            (CursorStep::Wait, Phase::State(1)) => {
-                self.phase = Phase::Changes;
-                self.events.push_back(WatchEvent::End(self.resume_token()));
-            }
-            (CursorStep::Wait, Phase::State(left)) => *left -= 1,
-            (CursorStep::Wait, _) if cursor.priming_from_ms.take().is_some() => self.heartbeat(),
-            _ => {}
+        // The last page may have rows of WAL groups that the durable position does not cover until the next reply.
+        cursor.ends_state = cursor.after.is_none() && cursor.durable.is_ok();
+        if cursor.after.is_some() || cursor.ends_state {
+            cursor.step = CursorStep::Backlog;
+        } else {
+            cursor.step = CursorStep::Wait;
+            self.on_state_read(at);
         }
     }
 
-    pub(super) fn on_changes(&mut self, at: usize, mut reply: FeedResponse, context: ExpiryContext) {
+    fn on_state_read(&mut self, at: usize) {
+        match &mut self.phase {
+            Phase::State(1) => {
+                self.phase = Phase::Changes;
+                self.is_token_outdated = false;
+                self.events.push_back(WatchEvent::End(self.resume_token()));
+            }
+            Phase::State(left) => *left -= 1,
+            _ => {
+                self.cursors[at].priming_from_ms = None;
+                self.heartbeat();
+            }
+        }
+    }
+
+    pub(super) fn on_changes(&mut self, at: usize, response: ChangesResponse, context: ExpiryContext) {
+        let mut reply = response.feed;
+        let durable = response.durable.unwrap_or_default();
         let subscribes = self.subscribes_at(at);
         let cursor = &mut self.cursors[at];
         cursor.clock_ms = subscribes.then(|| reply.pop_clock()).flatten();
-        if !reply.lost {
-            self.changes_since_heartbeat += reply.next.number.saturating_sub(cursor.position.number);
+        let had_position = durable.position.is_ok();
+        let clock_step_ms = cursor.renew(durable.position);
+        // The client must have a token with the new time before it gets what has expired by that time. Otherwise it
+        // could resume after the clock is corrected, and lack values.
+        if clock_step_ms > CLOCK_JUMP_MS && self.phase == Phase::Changes {
+            self.heartbeat();
         }
-        cursor.position = reply.next;
-        cursor.step = match cursor.step {
-            CursorStep::Locate => CursorStep::Idle,
-            _ if reply.lost => return self.resend_state(),
-            _ if cursor.after.is_some() => CursorStep::Page,
-            _ if reply.more => CursorStep::CatchUp,
-            _ => CursorStep::Wait,
-        };
+        let cursor = &mut self.cursors[at];
+        self.changes_since_heartbeat +=
+            if reply.lost { reply.rows.len() as u64 } else { reply.next.number.saturating_sub(cursor.position.number) };
+        if let Err(reason) = cursor.advance(&reply, durable) {
+            return self.resend_state(reason);
+        }
+        self.is_token_outdated |= !had_position && cursor.durable.is_ok();
         if !(bugs::is_active(Bug::ShardUnwatched) && at == 1) {
             self.emit_from_source(at, reply.rows, context);
         }
-        if self.phase == Phase::Changes && self.changes_since_heartbeat >= WATCH_HEARTBEAT_CHANGES {
+        if std::mem::take(&mut self.cursors[at].ends_state) {
+            self.on_state_read(at);
+        }
+        if self.phase == Phase::Changes && self.changes_since_heartbeat >= self.changes_per_token {
             self.heartbeat();
         }
         if self.cursors.iter().all(|cursor| cursor.step == CursorStep::Idle) {
@@ -274,28 +289,60 @@ impl WatchState {
 
     /// Starts to deliver events, once all sources have reported their feed positions.
     fn begin(&mut self, now_ms: u64) {
-        self.cursors.iter_mut().for_each(|cursor| cursor.step = CursorStep::Wait);
-        if let Phase::Locating(Some(after)) = std::mem::replace(&mut self.phase, Phase::Changes) {
-            if (after.fingerprint, after.numbers.len()) != (self.current_position().fingerprint, self.cursors.len())
-                || now_ms < after.passed_ms
-            {
+        self.waiting_for = None;
+        let Phase::Locating(start) = std::mem::replace(&mut self.phase, Phase::Changes) else {
+            unreachable!("cursors are idle only while the sources are located");
+        };
+        match start {
+            WatchStart::State(reason) => {
                 self.phase = Phase::State(self.cursors.len());
                 self.expiries = ExpiryQueue::default();
-                self.cursors.iter_mut().for_each(|cursor| cursor.step = CursorStep::Page);
-                return self.events.push_back(WatchEvent::Begin);
+                for cursor in &mut self.cursors {
+                    cursor.start_at_present(CursorStep::Page);
+                }
+                self.events.push_back(WatchEvent::Begin(reason));
             }
-            self.expiries.passed_ms = self.expiries.passed_ms.max(after.passed_ms);
-            for (cursor, number) in self.cursors.iter_mut().zip(after.numbers) {
-                cursor.position.number =
-                    number + u64::from(bugs::is_active(Bug::ResumedLate) && number < cursor.position.number);
-            }
-        } else {
-            for cursor in self.cursors.iter_mut().filter(|cursor| cursor.clock_ms.is_none()) {
-                cursor.step = CursorStep::Page;
-                cursor.priming_from_ms = Some(now_ms);
+            WatchStart::After(token) => match self.resume(&token, now_ms) {
+                Ok(()) => self.heartbeat(),
+                Err(reason) => self.resend_state(reason),
+            },
+            WatchStart::Present => {
+                for cursor in &mut self.cursors {
+                    let primes = cursor.clock_ms.is_none();
+                    cursor.priming_from_ms = primes.then_some(now_ms);
+                    cursor.start_at_present(if primes { CursorStep::Page } else { CursorStep::Wait });
+                }
+                self.heartbeat();
             }
         }
-        self.heartbeat();
+    }
+
+    /// Moves the idle cursors back to `token`. Fails if changes may be missing.
+    fn resume(&mut self, token: &ResumeToken, now_ms: u64) -> Result<(), StateReason> {
+        match &token.sources {
+            Some(ids) if ids.keys != self.source_ids.keys => return Err(StateReason::BadToken),
+            Some(_) if bugs::is_active(Bug::TokenUsedWithOtherReplica) => {}
+            Some(ids) if ids.fingerprint != self.source_ids.fingerprint => return Err(StateReason::OtherReplica),
+            None if token.feeds_fingerprint != self.feeds_fingerprint() => return Err(StateReason::NoPosition),
+            _ => {}
+        }
+        if token.positions.len() != self.cursors.len() {
+            return Err(StateReason::UnknownPosition);
+        }
+        if self.is_set_back(now_ms, token.passed_ms) {
+            return Err(StateReason::ClockSetBack);
+        }
+        self.expiries.passed_ms = self.expiries.passed_ms.max(token.passed_ms);
+        for (cursor, position) in self.cursors.iter_mut().zip(&token.positions) {
+            if token.sources.is_none() {
+                cursor.start_at(FeedPosition { number: position.feed.number, ..cursor.position })?;
+            } else if position.reports_expiries == cursor.clock_ms.is_some() {
+                cursor.start_at(position.feed)?;
+            } else {
+                return Err(StateReason::UntrackedExpiry);
+            }
+        }
+        Ok(())
     }
 
     /// Queues the rows of a source for the client, and tracks their expiries unless the source reports them.
@@ -308,6 +355,7 @@ impl WatchState {
 
     fn emit(&mut self, rows: Rows) {
         if !rows.is_empty() {
+            self.is_token_outdated = true;
             self.bytes += rows.memory_bytes();
             self.events.push_back(WatchEvent::Rows(rows, 0));
         }
@@ -316,7 +364,17 @@ impl WatchState {
     /// Queues an event with the current position, which also serves as a heartbeat.
     pub(super) fn heartbeat(&mut self) {
         self.changes_since_heartbeat = 0;
-        self.events.push_back(WatchEvent::Next(self.resume_token()));
+        self.is_token_outdated = false;
+        let token = self.resume_token();
+        self.events.push_back(match &self.waiting_for {
+            Some(member) => WatchEvent::Waiting(token, member.clone()),
+            None => WatchEvent::Next(token),
+        });
+    }
+
+    /// True if the client should get a token soon, without waiting for the heartbeat.
+    pub(super) fn needs_token(&self) -> bool {
+        self.is_token_outdated && self.phase == Phase::Changes
     }
 
     /// Reports the tracked expiries that have passed. Does nothing while the watch is behind, because the values may
@@ -330,25 +388,43 @@ impl WatchState {
         }
         let expired = self.expiries.take_expired(context.now_ms);
         self.emit(expired);
-        if self.expiries.resend_state_ms.is_some_and(|at| at <= context.now_ms)
-            || context.now_ms < self.expiries.passed_ms
-        {
-            self.resend_state();
+        if self.expiries.resend_state_ms.is_some_and(|at| at <= context.now_ms) {
+            self.resend_state(StateReason::UntrackedExpiry);
+        } else if self.is_set_back(context.now_ms, self.expiries.passed_ms) {
+            self.resend_state(StateReason::ClockSetBack);
         }
+    }
+
+    /// True if values that the client knows to have expired by `passed_ms` are visible again. That time may be another
+    /// node's, so the usual skew is allowed if the sources will report those expiries anyway.
+    fn is_set_back(&self, now_ms: u64, passed_ms: u64) -> bool {
+        let are_reported = self.cursors.iter().all(|cursor| cursor.clock_ms.is_some());
+        let skew_ms = if are_reported { 2 * CLOCK_SKEW_MAX.as_millis() as u64 } else { 0 };
+        now_ms + skew_ms < passed_ms
     }
 
     /// The token for the client. It matches nothing while this watch tracks expiries, because a resumed watch would not
     /// know them.
     fn resume_token(&self) -> ResumeToken {
-        if self.expiries.is_empty() { self.current_position() } else { ResumeToken::default() }
+        self.current_position().filter(|_| self.expiries.is_empty()).unwrap_or_default()
     }
 
     /// The token for the current position, regardless of tracked expiries.
-    fn current_position(&self) -> ResumeToken {
+    fn current_position(&self) -> Option<ResumeToken> {
         let is_priming = |cursor: &SourceCursor| cursor.priming_from_ms.is_some();
-        if self.phase != Phase::Changes || self.cursors.iter().any(is_priming) {
-            return ResumeToken::default();
+        match &self.phase {
+            Phase::Locating(WatchStart::After(token)) => Some(token.clone()),
+            Phase::Changes if !self.cursors.iter().any(is_priming) => Some(ResumeToken {
+                sources: Some(self.source_ids.clone()),
+                feeds_fingerprint: self.feeds_fingerprint(),
+                passed_ms: self.expiries.passed_ms,
+                positions: self.cursors.iter().map(SourceCursor::token_position).collect(),
+            }),
+            _ => None,
         }
+    }
+
+    fn feeds_fingerprint(&self) -> u64 {
         let mut all = [&[u8::from(self.keys.exact)], &self.keys.prefix[..]].concat();
         for cursor in &self.cursors {
             all.extend(cursor.position.feed.to_le_bytes());
@@ -357,10 +433,6 @@ impl WatchState {
                 all.extend(slices.to_bytes());
             }
         }
-        ResumeToken {
-            fingerprint: KeyHash::of(&all).fingerprint(),
-            passed_ms: self.expiries.passed_ms,
-            numbers: self.cursors.iter().map(|cursor| cursor.position.number).collect(),
-        }
+        KeyHash::of(&all).fingerprint()
     }
 }

@@ -71,7 +71,7 @@ fn enlarged(plan: &Plan) -> Plan {
 
 fn run_phases(cluster: &mut SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Result<(), Violation> {
     until_all_serve(cluster)?;
-    let watcher = watcher::start(cluster, plan, recorder);
+    let watcher = watcher::start(cluster, plan, recorder, 0);
     advance(cluster, CONNECT_WAIT)?;
     let start = |number| {
         let only_puts = number >= LARGE_CLIENTS;

@@ -1,9 +1,10 @@
 //! Simulator scenarios beyond the main run: a backup and its restore, an upgrade, exhausted memory and disks, a rolling
-//! restart, large data, retried and invalid requests, and clusters with many cores or members.
+//! restart, large data, mirrors, retried and invalid requests, and clusters with many cores or members.
 
 pub(super) mod backup;
 pub(super) mod exhaustion;
 pub(super) mod large_data;
+pub(super) mod mirrors;
 pub(super) mod mistakes;
 pub(super) mod restore;
 pub(super) mod retries;

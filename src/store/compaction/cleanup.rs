@@ -38,6 +38,8 @@ impl Cleanup {
         new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |cleanup| &cleanup.slices));
         if !new_slices.is_empty() {
             store.freeze();
+            // The feed does not list removed rows, so it must not serve a stream if the slices return.
+            store.feed.end();
             let memtable = store.state.borrow().frozen.back().map(Rc::downgrade).unwrap_or_default();
             let slices = Rc::new(slices.clone());
             self.running.replace(Some(Running { slices, memtable, clean_from: None }));

@@ -45,7 +45,7 @@ impl Store {
 
     /// Appends an edit to the manifest, and converts its error into that of a job.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
-        self.history.append_to_manifest(self, &edit).await.map_err(|error| match error {
+        self.repair_file.append_to_manifest(self, &edit).await.map_err(|error| match error {
             AppendError::Unwritten(error) => JobError::Disk(error),
             AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
         })

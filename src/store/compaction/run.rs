@@ -136,6 +136,7 @@ impl<'a> Compactor<'a> {
             let needed = purges && merge.has_older_in(self.plan.upper.len());
             let newest = if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;
+                self.store.repair_state_mut().on_purge(&entry);
                 Some(Newest::Purged(entry))
             } else if is_cleaned_up(key) {
                 None

@@ -252,6 +252,12 @@ impl ExpiryIndex {
         times.flatten().min()
     }
 
+    /// Returns the time up to which all expiries of the subscribed ranges have been taken.
+    pub(super) fn reported_until_ms(&self) -> u64 {
+        let pending = self.next_ms().into_iter().chain(self.unindexed_from_ms());
+        pending.map(|time_ms| time_ms.saturating_sub(1)).fold(self.clock_ms, u64::min)
+    }
+
     /// Starts a scan of each range whose horizon is near, once half of the memory is free for the results. Returns true
     /// if any scan has a page to read.
     pub(super) fn begin_scans(&mut self) -> bool {

@@ -5,6 +5,7 @@
 //! makes a watcher see an older value.
 
 mod expiries;
+mod positions;
 mod rewrites;
 mod scan;
 
@@ -12,6 +13,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeSet, VecDeque};
 
 use self::expiries::ExpiryIndex;
+use self::positions::Marks;
 use super::{Lookup, ReadError, Store};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -20,6 +22,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::{CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::{Entry, OwnedEntry, Row, State, is_reserved_key};
+use crate::base::rows::Rows;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -43,6 +46,7 @@ pub(crate) struct Feed {
     starts: VecDeque<usize>,
     bytes_max: usize,
     expiries: ExpiryIndex,
+    marks: Marks,
     /// Empty unless [`Bug::LateRowShown`] is planted.
     last_written: Map<Box<[u8]>, OwnedEntry>,
 }
@@ -242,10 +246,8 @@ impl ChangeFeed {
         self.current.take();
     }
 
-    /// Completes a [`Feed::page`] with the current rows of its keys. If `is_small` is true, it adds only rows that are
-    /// in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a value that has
-    /// expired by then as a deletion.
-    pub(crate) async fn fill_page(
+    /// Completes a [`Feed::page`] with the current rows of as many of its keys as fit.
+    async fn fill_page(
         &self,
         store: &Store,
         FeedPage { keys, mut response }: FeedPage,
@@ -253,42 +255,51 @@ impl ChangeFeed {
         clock_ms: Option<u64>,
     ) -> Result<FeedResponse, ReadError> {
         for ChangedKey { number, key } in &keys {
-            let hash = KeyHash::of(key);
-            let rows = &mut response.rows;
-            let mut add = |entry: Option<Entry<'_>>| {
-                let entry = entry.unwrap_or(PURGED);
-                let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
-                let entry = shown.filter(|entry| entry.value().is_none()).unwrap_or(entry);
-                let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
-                let fits = if is_small {
-                    rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
-                } else {
-                    rows.byte_len() < SCAN_PAGE_BYTES
-                };
-                fits.then(|| rows.push(Row { key, entry })).is_some()
-            };
-            let got = if bugs::is_active(Bug::LateRowShown) {
-                let feed = self.current.borrow();
-                let last = feed.as_ref().and_then(|feed| feed.last_written.get(key));
-                Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
-            } else {
-                store.get(key, hash, &mut add)?
-            };
-            let is_added = match got {
-                Lookup::Answer(is_added) => is_added,
-                Lookup::Disk(_) if is_small => false,
-                Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
-            };
-            if !is_added {
+            if !self.add_row(store, key, &mut response.rows, is_small, clock_ms).await? {
                 response.next.number = *number;
                 response.more = true;
                 break;
             }
         }
-        if let Some(clock_ms) = clock_ms {
-            response.push_clock(clock_ms);
-        }
         Ok(response)
+    }
+
+    /// Adds the current row of `key` to a page, or returns false if that is full. If `is_small` is true, it adds only a
+    /// row that is in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a
+    /// value that has expired by then as a deletion.
+    async fn add_row(
+        &self,
+        store: &Store,
+        key: &[u8],
+        rows: &mut Rows,
+        is_small: bool,
+        clock_ms: Option<u64>,
+    ) -> Result<bool, ReadError> {
+        let hash = KeyHash::of(key);
+        let mut add = |entry: Option<Entry<'_>>| {
+            let entry = entry.unwrap_or(PURGED);
+            let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
+            let entry = shown.filter(|entry| entry.value().is_none()).unwrap_or(entry);
+            let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
+            let fits = if is_small {
+                rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
+            } else {
+                rows.byte_len() < SCAN_PAGE_BYTES
+            };
+            fits.then(|| rows.push(Row { key, entry })).is_some()
+        };
+        let got = if bugs::is_active(Bug::LateRowShown) {
+            let feed = self.current.borrow();
+            let last = feed.as_ref().and_then(|feed| feed.last_written.get(key));
+            Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
+        } else {
+            store.get(key, hash, &mut add)?
+        };
+        Ok(match got {
+            Lookup::Answer(is_added) => is_added,
+            Lookup::Disk(_) if is_small => false,
+            Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
+        })
     }
 }
 

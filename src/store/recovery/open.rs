@@ -68,9 +68,9 @@ impl Store {
         let levels = Levels::new(open_tables(rt, &dir, &blob_dir, &listed, shared).await?);
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
-        let repair_file = RepairFile::new(rt, &dir, owner);
         let history = History::load(rt, shared, owner, &dir, &found).await.map_err(LoadError::inconclusive)?;
-        let mut state = State::recovered(levels, gaps, &found.contents, repair_file.read(&found).await, &history);
+        let (repair_file, repair) = RepairFile::open(rt, &dir, owner, &found, shared.placement.get()).await;
+        let mut state = State::recovered(levels, gaps, &found.contents, repair, &history);
         let mut promises = listed_promises(&found.contents, shared);
         let wal_dir = dir.join("wal");
         let replayed = state.replay(rt, &wal_dir, owner, &found.contents, options.memtable_bytes, &mut promises);

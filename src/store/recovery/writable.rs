@@ -112,9 +112,7 @@ impl Store {
         self.wal.release(self.manifest.flushed_seq()).await.ok();
         self.remove_orphans().await;
         self.is_writable.set(true);
-        // A file that names lost WAL groups must be replaced before their numbers are used again.
-        self.save_repair_state();
-        self.repair_file.wait_until_idle().await;
+        self.repair_file.save_after_recovery(self).await;
         Ok(())
     }
 

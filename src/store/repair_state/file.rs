@@ -1,7 +1,7 @@
 //! The file `REPAIR` of a shard, which stores its [`RepairState`].
 //!
-//! The file is written in the background, and no request waits for it. If it is missing, damaged or out of date,
-//! anti-entropy merely compares more rows.
+//! The file is written in the background, and no write waits for it. If it is missing, damaged or out of date,
+//! anti-entropy merely compares more rows, and watches send the state.
 
 use std::cell::{Cell, Ref, RefMut};
 use std::future::poll_fn;
@@ -11,14 +11,17 @@ use std::task::Poll;
 
 use serde::{Deserialize, Serialize};
 
+use super::arrivals::Run;
 use super::{RepairState, Stored};
 use crate::base::checksummed;
 use crate::base::member::timeline::Timeline;
 use crate::base::notify::Notify;
 use crate::rt::Rt;
+use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::format::Owner;
-use crate::store::manifest::RecoveredManifest;
+use crate::store::format::edit::Edit;
+use crate::store::manifest::{AppendError, RecoveredManifest};
 
 const FILE: &str = "REPAIR";
 /// The newest format of the file.
@@ -44,11 +47,24 @@ pub(in crate::store) struct RepairFile {
     is_writing: Cell<bool>,
     has_failed: Cell<bool>,
     written: Notify,
+    /// The run of watches as this process has last stored it.
+    stored_run: Cell<Option<Run>>,
+    /// Held while the file is replaced.
+    write_lock: Semaphore,
+    /// Held during a manifest edit, so that the file names the result of the right one.
+    edit_lock: Semaphore,
 }
 
 impl RepairFile {
-    pub(in crate::store) fn new(rt: &Rt, dir: &Path, owner: Owner) -> Rc<RepairFile> {
-        Rc::new(RepairFile {
+    /// Returns the file, and the state before the replay of the WAL.
+    pub(in crate::store) async fn open(
+        rt: &Rt,
+        dir: &Path,
+        owner: Owner,
+        manifest: &RecoveredManifest,
+        placement: u64,
+    ) -> (Rc<RepairFile>, RepairState) {
+        let file = Rc::new(RepairFile {
             rt: rt.clone(),
             path: dir.join(FILE),
             owner: format!("{:032x}/{}", owner.node, owner.shard),
@@ -56,25 +72,83 @@ impl RepairFile {
             is_writing: Cell::default(),
             has_failed: Cell::default(),
             written: Notify::default(),
-        })
+            stored_run: Cell::default(),
+            write_lock: Semaphore::new(1),
+            edit_lock: Semaphore::new(1),
+        });
+        let state = file.read(manifest, placement).await;
+        (file, state)
     }
 
-    /// Returns the state before the replay of the WAL.
-    pub(in crate::store) async fn read(&self, manifest: &RecoveredManifest) -> RepairState {
+    async fn read(&self, manifest: &RecoveredManifest, placement: u64) -> RepairState {
         let bytes = if manifest.is_beside(FILE) { self.rt.read_file(&self.path).await.ok() } else { None };
-        let stored = bytes.and_then(|bytes| decode(&bytes, &self.owner));
-        RepairState::recovered(stored.unwrap_or_default(), manifest.contents.flushed_seq)
+        let mut stored = bytes.and_then(|bytes| decode(&bytes, &self.owner)).unwrap_or_default();
+        let stamp = manifest.contents.stamp();
+        // An edit that the file does not know may have purged tombstones.
+        if !stored.arrivals.stamps.contains(&stamp) {
+            stored.arrivals.clear();
+        }
+        stored.arrivals.stamps = [stamp; 2];
+        let mut state = RepairState::recovered(stored, manifest.contents.flushed_seq);
+        state.set_placement(placement);
+        state
     }
 
     async fn write_queued(self: Rc<Self>) {
-        debug_assert!(self.is_writing.get(), "the flag keeps a second writer out");
-        while let Some(stored) = self.queued.take() {
-            let bytes = checksummed::encode(&Content { format: FORMAT, owner: self.owner.clone(), stored });
-            let written = self.rt.replace(&self.path, &bytes).await;
-            self.has_failed.set(written.is_err());
-        }
+        debug_assert!(self.is_writing.get(), "the flag keeps a second task out");
+        while self.write_once().await {}
         self.is_writing.set(false);
         self.written.notify();
+    }
+
+    /// Waits for a running write, and then writes the queued content. Returns false if there was none.
+    async fn write_once(&self) -> bool {
+        let _lock = self.write_lock.acquire(1).await;
+        let Some(stored) = self.queued.take() else {
+            return false;
+        };
+        let run = stored.arrivals.current_run();
+        let bytes = checksummed::encode(&Content { format: FORMAT, owner: self.owner.clone(), stored });
+        let written = self.rt.replace(&self.path, &bytes).await;
+        self.has_failed.set(written.is_err());
+        if written.is_ok() {
+            self.stored_run.set(run);
+        }
+        true
+    }
+
+    /// Appends `edit` to the manifest. If watches have positions, the file first stores the late rows and the purges
+    /// that the edit hides from recovery. A failure to store them does not stop the edit, which may free a full disk.
+    pub(in crate::store) async fn append_to_manifest(&self, store: &Store, edit: &Edit) -> Result<(), AppendError> {
+        let _lock = self.edit_lock.acquire(1).await;
+        let stamps = store.manifest.stamps(edit).await;
+        store.repair_state_mut().stored.arrivals.stamps = stamps;
+        if !store.repair_state().arrivals().is_empty() {
+            store.repair_state_mut().is_changed = true;
+            store.save_repair_state();
+            // Either the background task or this call writes it. Later content is not waited for.
+            self.write_once().await;
+        }
+        store.history.append_to_manifest(store, edit).await
+    }
+
+    /// Replaces a file that names lost WAL groups, or a run without an end, before the next groups are written.
+    pub(in crate::store) async fn save_after_recovery(&self, store: &Store) {
+        store.save_repair_state();
+        self.wait_until_idle().await;
+        // The next recovery would take the groups of this process for those of that run.
+        let is_misleading = self.has_failed.get() && !store.repair_state().arrivals().is_empty();
+        if is_misleading && self.rt.remove(&self.path).await.is_ok() {
+            self.rt.sync_dir(&store.dir).await.ok();
+        }
+    }
+
+    pub(in crate::store) fn stored_run(&self) -> Option<Run> {
+        self.stored_run.get()
+    }
+
+    pub(in crate::store) fn is_writing(&self) -> bool {
+        self.is_writing.get()
     }
 
     pub(in crate::store) async fn wait_until_idle(&self) {

@@ -1,10 +1,11 @@
 //! Pure. What anti-entropy knows about one shard: which of its rows the other replicas have, its own timeline, and the
-//! progress of its full pass.
+//! progress of its full pass. Watches also need to know which rows have arrived late, so [`Arrivals`] is a part of it.
 //!
 //! No guarantee depends on this state being stored in time, or at all. The stored form names the last WAL group that it
 //! accounts for. Recovery accounts for later groups as it replays them, and discards the agreements if some of those
 //! groups are already in tables, as after an older release has run on the directory.
 
+pub(super) mod arrivals;
 pub(super) mod file;
 pub(crate) mod full_pass;
 #[cfg(test)]
@@ -12,10 +13,12 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
+use self::arrivals::{Arrivals, Run};
 use self::full_pass::FullPassProgress;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::timeline::{Position, Timeline};
+use crate::base::record::Entry;
 use crate::base::version::Version;
 
 /// Identifies a placement of the replicas.
@@ -54,6 +57,8 @@ struct Stored {
     epoch: EpochId,
     agreements: Vec<Agreement>,
     full_pass: FullPassProgress,
+    #[serde(default, skip_serializing_if = "Arrivals::is_empty")]
+    arrivals: Arrivals,
 }
 
 /// The anti-entropy state of one shard.
@@ -76,6 +81,7 @@ impl RepairState {
     fn recovered(mut stored: Stored, flushed_seq: u64) -> RepairState {
         if stored.seq < flushed_seq {
             stored.agreements.clear();
+            stored.arrivals.clear();
             stored.seq = flushed_seq;
         }
         RepairState { recovered_seq: stored.seq, stored, is_changed: false, run: None, oldest_arrival: u64::MAX }
@@ -83,6 +89,8 @@ impl RepairState {
 
     /// Handles the end of recovery, which has found the WAL groups up to `last_seq`.
     pub(super) fn on_replayed(&mut self, last_seq: u64, has_gaps: bool) {
+        self.is_changed |= self.stored.arrivals.current_run().is_some();
+        self.stored.arrivals.end_run(last_seq);
         if has_gaps || last_seq < self.recovered_seq {
             self.on_rows_lost();
             self.recovered_seq = self.recovered_seq.min(last_seq);
@@ -96,6 +104,7 @@ impl RepairState {
         if seq > self.recovered_seq {
             debug_assert!(seq >= self.stored.seq, "WAL groups are accounted for in order");
             self.stored.seq = seq;
+            self.stored.arrivals.on_row(version, seq);
             if !bugs::is_active(Bug::LateRowIgnored) {
                 self.oldest_arrival = self.oldest_arrival.min(version.hlc);
             }
@@ -107,9 +116,11 @@ impl RepairState {
         self.is_changed |= !self.stored.agreements.is_empty();
     }
 
-    /// Makes the comparisons in both directions start from the beginning.
+    /// Makes the comparisons in both directions start from the beginning, and watches send the state.
     pub(super) fn on_rows_lost(&mut self) {
         self.is_changed |= !self.stored.agreements.is_empty() || self.stored.timeline.latest().is_some();
+        self.is_changed |= !self.stored.arrivals.is_empty();
+        self.stored.arrivals.clear();
         self.stored.timeline = Timeline::default();
         self.run = None;
         self.oldest_arrival = 0;
@@ -150,6 +161,33 @@ impl RepairState {
         self.stored.agreements.retain(|agreement| agreement.peer != peer);
         self.stored.agreements.push(Agreement { peer, below, position });
         self.is_changed = true;
+    }
+
+    /// Returns the last WAL group of which a row has been applied.
+    pub(super) fn seq(&self) -> u64 {
+        self.stored.seq
+    }
+
+    pub(super) fn arrivals(&self) -> &Arrivals {
+        &self.stored.arrivals
+    }
+
+    /// Accounts for a position of watches at the present WAL group, which must be wholly applied. Returns its run.
+    pub(super) fn add_position(&mut self, floor_ms: u64, new_run: impl FnOnce() -> u64) -> Run {
+        let before = self.stored.arrivals.current_run();
+        let run = self.stored.arrivals.advance(self.stored.seq, floor_ms, new_run);
+        self.is_changed |= before != Some(run);
+        run
+    }
+
+    /// Makes the positions of watches invalid if they belong to another placement of the replicas.
+    pub(super) fn set_placement(&mut self, placement: u64) {
+        self.is_changed |= self.stored.arrivals.set_placement(placement);
+    }
+
+    /// Accounts for a tombstone that the running compaction drops. It is stored before the compaction's manifest edit.
+    pub(super) fn on_purge(&mut self, tombstone: &Entry<'_>) {
+        self.stored.arrivals.on_purge(tombstone);
     }
 
     pub(crate) fn full_pass(&self) -> &FullPassProgress {

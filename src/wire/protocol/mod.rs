@@ -247,7 +247,7 @@ impl<'a> Message<'a> {
                 rows.iter().any(Row::is_transactional)
             }
             Message::Watch(WatchMessage::FeedResponse(changes)) => {
-                changes.rows.iter().any(|row| row.is_transactional())
+                changes.feed.rows.iter().any(|row| row.is_transactional())
             }
             Message::Got { entry } => entry.is_some_and(|entry| entry.intent().is_some()),
             _ => false,

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use super::scan::ScanOptions;
 use super::*;
+use crate::base::changefeed::durable::{
+    ChangesRequest, ChangesResponse, DurablePosition, DurableRequest, DurableResponse, StateReason,
+};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
@@ -148,32 +151,44 @@ fn paxos_messages() -> Vec<Message<'static>> {
     messages.chain([Message::Refused { why: RefusalReason::Contended }]).collect()
 }
 
+const FEED_POSITION: FeedPosition = FeedPosition { feed: 9, number: 258 };
+
+fn feed_request(exact: bool, durable: Option<DurableRequest>) -> WatchMessage<'static> {
+    let feed = FeedRequest {
+        shard: 3,
+        keys: WatchedKeys { prefix: (*b"a").into(), exact },
+        slices: exact.then(|| Box::new(Slices::ALL)),
+        from: FEED_POSITION,
+        waits: !exact,
+    };
+    WatchMessage::FeedRequest(Box::new(ChangesRequest { feed, durable }))
+}
+
+fn feed_response(more: bool, durable: Option<DurableResponse>) -> WatchMessage<'static> {
+    let rows = rows().into_iter().filter(|_| more).collect();
+    let feed = FeedResponse { rows, next: FEED_POSITION, more, lost: !more };
+    WatchMessage::FeedResponse(Cow::Owned(ChangesResponse { feed, durable }))
+}
+
+/// A request for a page of a catch-up, its response, and a refusal.
+pub(crate) fn catch_up_messages() -> [Message<'static>; 3] {
+    let at = DurablePosition { run: 7, read_seq: 20, clock_ms: 100, sent_seq: 19, floor_ms: 98, expired_ms: 97 };
+    let key = || Some((*b"k").into());
+    let request = DurableRequest { position: Some(at), catch_up_after: key() };
+    let page = DurableResponse { position: Ok(at), next: Some(at), catch_up_after: key(), refuses_writes: true };
+    let refusal = DurableResponse { position: Err(StateReason::Purged), ..DurableResponse::default() };
+    [feed_request(false, Some(request)), feed_response(false, Some(page)), feed_response(false, Some(refusal))]
+        .map(Message::Watch)
+}
+
 fn watch_messages() -> Vec<Message<'static>> {
-    let at = FeedPosition { feed: 9, number: 258 };
-    let follow = |exact: bool| {
-        WatchMessage::FeedRequest(Box::new(FeedRequest {
-            shard: 3,
-            keys: WatchedKeys { prefix: (*b"a").into(), exact },
-            slices: exact.then(|| Box::new(Slices::ALL)),
-            from: at,
-            waits: !exact,
-        }))
-    };
-    let followed = |more: bool| {
-        WatchMessage::FeedResponse(Cow::Owned(FeedResponse {
-            rows: rows().into_iter().filter(|_| more).collect(),
-            next: at,
-            more,
-            lost: !more,
-        }))
-    };
     let all = [
         WatchMessage::StatusRequest,
         WatchMessage::Status { json: b"{}" },
-        follow(true),
-        follow(false),
-        followed(true),
-        followed(false),
+        feed_request(true, None),
+        feed_request(false, None),
+        feed_response(true, None),
+        feed_response(false, None),
     ];
     all.map(Message::Watch).to_vec()
 }
@@ -202,7 +217,10 @@ pub(crate) fn all() -> Vec<Message<'static>> {
 /// One sample of each kind that was added in protocol version 5 or later. The golden file has none of them.
 pub(crate) fn since_version_5() -> Vec<Message<'static>> {
     let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version(5), result)));
+    let [catch_up, catch_up_page, _] = catch_up_messages();
     vec![
+        catch_up,
+        catch_up_page,
         Message::Scan(Scan {
             shard: 2,
             rows_max: 3,

@@ -75,6 +75,16 @@ fn the_messages_of_routine_passes_have_stable_bytes() {
 }
 
 #[test]
+fn the_messages_of_a_catch_up_have_stable_bytes() {
+    let [request, page, refusal] = samples::catch_up_messages();
+    let feed = [9u64.to_le_bytes(), 258u64.to_le_bytes()].concat();
+    let position = [&7u64.to_le_bytes()[..], &[20, 100, 1, 2, 3]].concat();
+    assert_encoding(&request, 0x1a, &[&[2, 3, 0][..], &feed, &[1, b'a', 3], &position, &[1, b'k']].concat());
+    assert_encoding(&page, 0x9a, &[&[2][..], &feed, &[0, 15], &position, &[1, b'k'], &position].concat());
+    assert_encoding(&refusal, 0x9a, &[&[2][..], &feed, &[0, 0, 5]].concat());
+}
+
+#[test]
 fn truncated_bodies_and_trailing_bytes_are_rejected() {
     for message in samples::all() {
         let kind = message.kind();

@@ -3,21 +3,28 @@
 //! ```text
 //! 18 StatusRequest                                                       98 Status        varint length, a JSON object
 //! 19 FeedRequest  flags u8, shard u16, position, prefix, [slices 512]    99 FeedResponse  flags u8, position, rows
+//! 1a FeedRequest  the same, and a durable request                        9a FeedResponse  the same, a durable response
 //! 1e TopRequest                                                          9e Top           varint length, a JSON object
 //! 1f SizesRequest slices 512                                             98 Status
 //!
 //! position = feed u64, number u64      flags = FeedRequest: 1 EXACT, 2 WAITS, 4 SLICES    FeedResponse: 1 MORE, 2 LOST
+//!
+//! durable request  = flags u8, [durable position], [key]                            flags = 1 POSITION, 2 CATCH_UP,
+//! durable response = flags u8, durable position or reason u8, [key], [next position]        4 NEXT, 8 REFUSES_WRITES
 //! ```
 //!
 //! [`crate::base::changefeed`] describes how a `FeedRequest` subscribes to expiries within this format.
 
 use std::borrow::Cow;
 
+use crate::base::changefeed::durable::{
+    ChangesRequest, ChangesResponse, DurablePosition, DurableRequest, DurableResponse, StateReason,
+};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
 use crate::base::slices::Slices;
-use crate::wire::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
+use crate::wire::codec::{Malformed, put_rows, read_bound, read_bytes, read_flags, read_rows, read_slices};
 
 /// A status or change feed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,9 +35,9 @@ pub(crate) enum WatchMessage<'a> {
     /// can add fields.
     Status { json: &'a [u8] },
     /// Requests the next changes from the change feed of one shard.
-    FeedRequest(Box<FeedRequest>),
+    FeedRequest(Box<ChangesRequest>),
     /// The reply to a change feed request.
-    FeedResponse(Cow<'a, FeedResponse>),
+    FeedResponse(Cow<'a, ChangesResponse>),
     /// Requests the responder's busiest keys and clients. Releases up to 0.9.0 refuse it as unknown.
     TopRequest,
     /// The reply to `TopRequest`: the responder's `GET /top`.
@@ -44,6 +51,8 @@ const STATUS_REQUEST: u8 = 0x18;
 const STATUS: u8 = 0x98;
 const FEED_REQUEST: u8 = 0x19;
 const FEED_RESPONSE: u8 = 0x99;
+const DURABLE_FEED_REQUEST: u8 = 0x1a;
+const DURABLE_FEED_RESPONSE: u8 = 0x9a;
 const TOP_REQUEST: u8 = 0x1e;
 const TOP: u8 = 0x9e;
 const SIZES_REQUEST: u8 = 0x1f;
@@ -53,6 +62,8 @@ impl<'a> WatchMessage<'a> {
         match self {
             WatchMessage::StatusRequest => STATUS_REQUEST,
             WatchMessage::Status { .. } => STATUS,
+            WatchMessage::FeedRequest(request) if request.durable.is_some() => DURABLE_FEED_REQUEST,
+            WatchMessage::FeedResponse(response) if response.durable.is_some() => DURABLE_FEED_RESPONSE,
             WatchMessage::FeedRequest(_) => FEED_REQUEST,
             WatchMessage::FeedResponse(_) => FEED_RESPONSE,
             WatchMessage::TopRequest => TOP_REQUEST,
@@ -66,24 +77,8 @@ impl<'a> WatchMessage<'a> {
             WatchMessage::StatusRequest | WatchMessage::TopRequest => {}
             WatchMessage::Status { json } | WatchMessage::Top { json } => put_prefixed(out, json),
             WatchMessage::SizesRequest(slices) => out.extend(slices.to_bytes()),
-            WatchMessage::FeedRequest(request) => {
-                out.push(
-                    u8::from(request.keys.exact)
-                        | u8::from(request.waits) << 1
-                        | u8::from(request.slices.is_some()) << 2,
-                );
-                out.extend(request.shard.to_le_bytes());
-                put_position(out, request.from);
-                put_prefixed(out, &request.keys.prefix);
-                if let Some(slices) = &request.slices {
-                    out.extend(slices.to_bytes());
-                }
-            }
-            WatchMessage::FeedResponse(response) => {
-                out.push(u8::from(response.more) | u8::from(response.lost) << 1);
-                put_position(out, response.next);
-                put_rows(out, &response.rows.iter().collect::<Vec<_>>());
-            }
+            WatchMessage::FeedRequest(request) => put_request(out, request),
+            WatchMessage::FeedResponse(response) => put_response(out, response),
         }
     }
 
@@ -95,28 +90,96 @@ impl<'a> WatchMessage<'a> {
             TOP_REQUEST => WatchMessage::TopRequest,
             TOP => WatchMessage::Top { json: read_bytes(cursor, TOP_BYTES_MAX)? },
             SIZES_REQUEST => WatchMessage::SizesRequest(read_slices(cursor, true)?.ok_or(Malformed)?),
-            FEED_REQUEST => {
-                let flags = read_flags(cursor, 7)?;
-                WatchMessage::FeedRequest(Box::new(FeedRequest {
-                    shard: cursor.u16()?,
-                    from: read_position(cursor)?,
-                    keys: WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact: flags & 1 != 0 },
-                    waits: flags & 2 != 0,
-                    slices: read_slices(cursor, flags & 4 != 0)?,
-                }))
-            }
-            FEED_RESPONSE => {
-                let flags = read_flags(cursor, 3)?;
-                WatchMessage::FeedResponse(Cow::Owned(FeedResponse {
-                    next: read_position(cursor)?,
-                    rows: read_rows(cursor)?.iter().copied().collect(),
-                    more: flags & 1 != 0,
-                    lost: flags & 2 != 0,
-                }))
+            FEED_REQUEST | DURABLE_FEED_REQUEST => WatchMessage::FeedRequest(Box::new(read_request(kind, cursor)?)),
+            FEED_RESPONSE | DURABLE_FEED_RESPONSE => {
+                WatchMessage::FeedResponse(Cow::Owned(read_response(kind, cursor)?))
             }
             _ => return Ok(None),
         }))
     }
+}
+
+fn put_request(out: &mut Vec<u8>, ChangesRequest { feed, durable }: &ChangesRequest) {
+    out.push(u8::from(feed.keys.exact) | u8::from(feed.waits) << 1 | u8::from(feed.slices.is_some()) << 2);
+    out.extend(feed.shard.to_le_bytes());
+    put_position(out, feed.from);
+    put_prefixed(out, &feed.keys.prefix);
+    if let Some(slices) = &feed.slices {
+        out.extend(slices.to_bytes());
+    }
+    let Some(DurableRequest { position, catch_up_after }) = durable else {
+        return;
+    };
+    out.push(u8::from(position.is_some()) | u8::from(catch_up_after.is_some()) << 1);
+    if let Some(position) = position {
+        position.put(out);
+    }
+    if let Some(key) = catch_up_after {
+        put_prefixed(out, key);
+    }
+}
+
+fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<ChangesRequest, Malformed> {
+    let flags = read_flags(cursor, 7)?;
+    let feed = FeedRequest {
+        shard: cursor.u16()?,
+        from: read_position(cursor)?,
+        keys: WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact: flags & 1 != 0 },
+        waits: flags & 2 != 0,
+        slices: read_slices(cursor, flags & 4 != 0)?,
+    };
+    if kind == FEED_REQUEST {
+        return Ok(ChangesRequest { feed, durable: None });
+    }
+    let flags = read_flags(cursor, 3)?;
+    let position = if flags & 1 == 0 { None } else { Some(DurablePosition::read(cursor)?) };
+    let catch_up_after = read_bound(cursor, flags & 2 != 0)?.map(Box::from);
+    Ok(ChangesRequest { feed, durable: Some(DurableRequest { position, catch_up_after }) })
+}
+
+fn put_response(out: &mut Vec<u8>, ChangesResponse { feed, durable }: &ChangesResponse) {
+    out.push(u8::from(feed.more) | u8::from(feed.lost) << 1);
+    put_position(out, feed.next);
+    put_rows(out, &feed.rows.iter().collect::<Vec<_>>());
+    let Some(DurableResponse { position, next, catch_up_after, refuses_writes }) = durable else {
+        return;
+    };
+    out.push(
+        u8::from(position.is_ok())
+            | u8::from(catch_up_after.is_some()) << 1
+            | u8::from(next.is_some()) << 2
+            | u8::from(*refuses_writes) << 3,
+    );
+    match position {
+        Ok(position) => position.put(out),
+        Err(reason) => out.push(*reason as u8),
+    }
+    if let Some(key) = catch_up_after {
+        put_prefixed(out, key);
+    }
+    if let Some(next) = next {
+        next.put(out);
+    }
+}
+
+fn read_response(kind: u8, cursor: &mut Cursor<'_>) -> Result<ChangesResponse, Malformed> {
+    let flags = read_flags(cursor, 3)?;
+    let feed = FeedResponse {
+        next: read_position(cursor)?,
+        rows: read_rows(cursor)?.iter().copied().collect(),
+        more: flags & 1 != 0,
+        lost: flags & 2 != 0,
+    };
+    if kind == FEED_RESPONSE {
+        return Ok(ChangesResponse { feed, durable: None });
+    }
+    let flags = read_flags(cursor, 15)?;
+    let position =
+        if flags & 1 == 0 { Err(StateReason::from_code(cursor.u8()?)) } else { Ok(DurablePosition::read(cursor)?) };
+    let catch_up_after = read_bound(cursor, flags & 2 != 0)?.map(Box::from);
+    let next = if flags & 4 == 0 { None } else { Some(DurablePosition::read(cursor)?) };
+    let durable = DurableResponse { position, next, catch_up_after, refuses_writes: flags & 8 != 0 };
+    Ok(ChangesResponse { feed, durable: Some(durable) })
 }
 
 fn put_position(out: &mut Vec<u8>, position: FeedPosition) {

@@ -61,3 +61,9 @@ fn an_outbox_that_is_scanned_from_its_start_loses_no_event() {
 fn leases_let_each_job_finish_once() {
     run_scenario("queue");
 }
+
+#[test]
+#[ignore = "long run"]
+fn the_sqlite_mirror_fetches_the_state_only_once() {
+    run_scenario("mirror");
+}

@@ -4,11 +4,14 @@ import json
 import random
 import re
 import signal
+import sqlite3
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import count, pairwise
 from pathlib import Path
@@ -311,6 +314,40 @@ def client():
         put(f"w/{node}", "1")
         assert any(line.get("key") == f"w/{node}" for line in lines)
         control("start", node)
+
+
+def mirror():
+    """Changes keys while docs/examples/mirror.py is not running, and then kills all nodes."""
+
+    def mirrored(file):
+        with closing(sqlite3.connect(file)) as db, suppress(sqlite3.OperationalError):
+            return dict(db.execute("SELECT key, value FROM rows"))
+
+    def write(method, *arguments):
+        while True:
+            with suppress(UnknownOutcome):
+                return getattr(Client(NODES, consistency="all", retry_for=120), method)(*arguments)
+
+    printed = ""
+    write("put", "m/stays", b"")
+    with tempfile.TemporaryDirectory() as folder:
+        file = f"{folder}/mirror.db"
+        for step, node in enumerate(NODES):
+            write("put", f"m/{step}", b"\xff")
+            write("delete", f"m/{step - 1}")
+            control("kill", 0, 1, 2)
+            control("start", 0, 1, 2)
+            command = [sys.executable, "-B", DOCS / "examples/mirror.py", file, "m/", node]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as program:
+                deadline = time.monotonic() + 60
+                try:
+                    while (rows := mirrored(file)) != {"m/stays": b"", f"m/{step}": b"\xff"}:
+                        assert time.monotonic() < deadline, rows
+                        time.sleep(0.05)
+                finally:
+                    program.kill()
+                printed += program.stdout.read()
+    assert printed == "fetching all keys: start\n", printed
 
 
 signal.alarm(300)

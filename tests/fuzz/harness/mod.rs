@@ -13,6 +13,7 @@ mod http;
 mod peer;
 mod shard;
 mod shard_image;
+mod watch;
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -20,7 +21,7 @@ use std::sync::LazyLock;
 pub use self::allocator::CountingAllocator;
 use super::client::import::fuzz as import;
 
-pub const HTTP: Target = Target(&[http::REQUESTS, http::BODIES, http::RESPONSES, history::CURSORS]);
+pub const HTTP: Target = Target(&[http::REQUESTS, http::BODIES, http::RESPONSES, history::CURSORS, watch::TOKENS]);
 pub const PEER: Target = Target(&[peer::FRAMES, peer::MESSAGE, peer::HANDSHAKE]);
 pub const STORED: Target = Target(&[
     formats::RECORDS,

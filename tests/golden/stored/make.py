@@ -506,6 +506,19 @@ def one_grace(place):
     return "one node that had HISTORY=3650d, restarted without it, and stopped by SIGTERM", lines
 
 
+def one_watched(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "1"})
+    wanted = fill([node.port], random.Random(23), "one", 100)
+    time.sleep(3)  # The position must be past these writes.
+    stream = http.client.HTTPConnection("127.0.0.1", node.port)
+    stream.request("GET", "/watch?state=no")
+    token = json.loads(stream.getresponse().readline())["next"].encode()
+    Client(node.port).write(b"token", token)
+    lines = found(node.port, certain(wanted | {b"token": token}))
+    node.end(signal.SIGKILL)
+    return "one watched node, ended by SIGKILL; the key token holds a resume token from just before its write", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
@@ -513,7 +526,7 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in [*ones, *threes, three_history, one_grace]:
+    for make in [*ones, *threes, three_history, one_grace, one_watched]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

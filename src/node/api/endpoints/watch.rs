@@ -21,7 +21,8 @@ use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
-use crate::node::watch::resume_token::ResumeToken;
+use crate::node::watch::WatchOptions;
+use crate::node::watch::resume_token::{ResumeToken, WatchStart};
 use crate::node::watch::state_machine::WatchEvent;
 
 /// The state of the response to a watch or a long poll.
@@ -70,10 +71,10 @@ impl WatchResponse {
         let coordinator = &context.coordinator;
         coordinator.replicas().check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
-        let keys = request.keys.clone();
-        let after = request.after.take();
+        let start = std::mem::replace(&mut request.start, WatchStart::Present);
+        let options = WatchOptions { keys: request.keys.clone(), start, failover: request.failover };
         let tenant = tenant_of(request.authorization.as_deref());
-        let id = watches.start(&mut core, request_id.token, tenant, keys, after, deadline);
+        let id = watches.start(&mut core, request_id.token, tenant, options, deadline);
         Ok(WatchResponse {
             id: id.ok_or(ApiError::TooManyWatches)?,
             request,
@@ -180,7 +181,13 @@ impl WatchResponse {
                 }
                 // A client that has received only a part of the state cannot resume at its earlier position, so the
                 // token is reset.
-                Some(WatchEvent::Begin) => self.token_line("\"state\":\"begin\",", &ResumeToken::default()),
+                Some(WatchEvent::Begin(reason)) => {
+                    let fields = format!("\"state\":\"begin\",\"reason\":\"{}\",", reason.name());
+                    self.token_line(&fields, &ResumeToken::default())
+                }
+                Some(WatchEvent::Waiting(next, member)) => {
+                    self.token_line(&format!("\"waiting_for\":{},", serde_json::json!(member)), &next)
+                }
                 Some(WatchEvent::End(next)) => self.token_line("\"state\":\"end\",", &next),
                 Some(WatchEvent::Next(next)) => self.token_line("", &next),
                 Some(WatchEvent::Rows(rows, checked_at_ms)) => {
@@ -284,11 +291,11 @@ impl WatchResponse {
                 WatchEvent::Failed(failure) => return Err(failure_to_error(context, *failure)),
                 WatchEvent::Rows(rows, now_ms) => rows.last().map(|row| row.entry.client_view(*now_ms).0),
                 WatchEvent::End(_) if !self.has_key_state => None,
-                WatchEvent::Begin => {
+                WatchEvent::Begin(_) => {
                     self.has_key_state = false;
                     continue;
                 }
-                WatchEvent::End(_) | WatchEvent::Next(_) => continue,
+                WatchEvent::End(_) | WatchEvent::Next(_) | WatchEvent::Waiting(..) => continue,
             };
             self.has_key_state = true;
             let (version, is_live) =

@@ -50,7 +50,7 @@ mod scope_check;
 pub(super) mod tfstate;
 mod transaction;
 mod update_query;
-mod watch_query;
+pub(crate) mod watch_query;
 pub(crate) mod write_options;
 
 /// The maximum number of bytes of an unknown parameter's name that an error message shows.

@@ -18,7 +18,7 @@ use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::scan::merge::listing::Delimiter;
 use crate::node::shared::backup_files::BackupRequest;
 use crate::node::shared::quota::Tenant;
-use crate::node::watch::resume_token::ResumeToken;
+use crate::node::watch::resume_token::WatchStart;
 
 /// The operation that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -228,8 +228,9 @@ pub(crate) struct PrefixDeleteRequest {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WatchRequest {
     pub keys: WatchedKeys,
-    /// The resume token. `None` means that only changes from now on are sent.
-    pub after: Option<ResumeToken>,
+    pub start: WatchStart,
+    /// How long the stream waits for a source that is down.
+    pub failover: Duration,
     pub mode: WatchMode,
     /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
     /// been revoked.

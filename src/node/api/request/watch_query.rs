@@ -1,21 +1,31 @@
 //! Pure. Decodes the queries of `/watch` and of long polls.
 
+use std::time::Duration;
+
 use super::op::{DataOp, LongPoll, Op, WatchMode, WatchRequest};
 use super::routes::WATCH_PARAMS;
 use super::{NO_KEY, parameters, validate_key};
 use crate::base::changefeed::WatchedKeys;
+use crate::base::changefeed::durable::StateReason;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX, WATCH_FAILOVER_MAX};
 use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
 use crate::http::server::request::{Accept, Request};
 use crate::node::api::response::error::ApiError;
-use crate::node::watch::resume_token::ResumeToken;
+use crate::node::watch::resume_token::WatchStart;
+
+pub(crate) const BAD_FAILOVER: &str =
+    "failover is at most 24 hours: a whole number of seconds, or with a unit as in 30s, 5m, 1h";
+
+pub(crate) fn parse_failover(text: &[u8]) -> Option<Duration> {
+    str::from_utf8(text).ok().and_then(parse_seconds).filter(|failover| *failover <= WATCH_FAILOVER_MAX)
+}
 
 /// Decodes a request to `/watch`.
 pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
-    let [prefix, key, after, state] = parameters(request, &WATCH_PARAMS)?;
+    let [prefix, key, after, state, failover] = parameters(request, &WATCH_PARAMS)?;
     let exact = key.is_some();
     let prefix = match (prefix, key) {
         (Some(_), Some(_)) => {
@@ -27,11 +37,13 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         (None, Some(key)) => validate_key(key, NO_KEY)?,
         (prefix, None) => prefix.unwrap_or_default(),
     };
-    let with_state = match state.as_deref() {
-        None | Some(b"yes" | b"true" | b"True" | b"1") => true,
-        Some(b"no" | b"false" | b"False" | b"0") => false,
+    let without_token = match state.as_deref() {
+        None | Some(b"yes" | b"true" | b"True" | b"1") => WatchStart::State(StateReason::Start),
+        Some(b"no" | b"false" | b"False" | b"0") => WatchStart::Present,
         Some(_) => return Err(ApiError::BadParameter("state is yes or no")),
     };
+    let failover = failover.map_or(Some(Duration::ZERO), |text| parse_failover(&text));
+    let failover = failover.ok_or(ApiError::BadParameter(BAD_FAILOVER))?;
     // An `EventSource` reconnects with its original query, so `Last-Event-ID` is newer than `after` and takes
     // precedence.
     let pairs = fields::pairs(request.fields);
@@ -39,7 +51,8 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|token| !token.is_empty());
     Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: prefix.into(), exact },
-        after: after.map(ResumeToken::parse).or(with_state.then(ResumeToken::default)),
+        start: after.map_or(without_token, WatchStart::parse),
+        failover,
         mode: if Accept::names(request.fields, "text/event-stream") { WatchMode::Events } else { WatchMode::Lines },
         authorization: request.authorization.map(Box::from),
     }))))
@@ -58,7 +71,8 @@ pub(super) fn poll(
     ))?;
     Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: key.into(), exact: true },
-        after: Some(ResumeToken::default()),
+        start: WatchStart::State(StateReason::Start),
+        failover: Duration::ZERO,
         mode: WatchMode::LongPoll(LongPoll { wait, level, after }),
         authorization: request.authorization.map(Box::from),
     }))))

@@ -3,7 +3,7 @@
 //! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
 //! is idle again.
 
-use crate::base::changefeed::FeedResponse;
+use crate::base::changefeed::durable::ChangesResponse;
 use crate::base::condition::proposal::Verdict;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::history::DisplacedPage;
@@ -199,7 +199,7 @@ pub(crate) enum PeerResponse {
     /// The peer's status, or its busiest keys and clients, as JSON.
     NodeStatus(Box<[u8]>),
     /// Changes from the peer's change feed.
-    Changes(Box<FeedResponse>),
+    Changes(Box<ChangesResponse>),
     /// The peer has promised this higher Paxos ballot.
     Preempted(Version),
     /// The proposer's decision on a forwarded write.
@@ -325,8 +325,7 @@ impl PeerResponse {
             Message::Same => PeerResponse::Same,
             Message::Timeline(ref mut timeline) => PeerResponse::Timeline(std::mem::take(timeline)),
             Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {
-                let rows = std::mem::take(&mut response.to_mut().rows);
-                PeerResponse::Changes(Box::new(FeedResponse { rows, ..**response }))
+                PeerResponse::Changes(Box::new(std::mem::take(response.to_mut())))
             }
             Message::Watch(WatchMessage::Status { json } | WatchMessage::Top { json }) => {
                 PeerResponse::NodeStatus(json.into())

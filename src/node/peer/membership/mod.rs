@@ -184,6 +184,11 @@ impl Membership {
         decided.into_iter().chain(advice.map(LogLine::Info)).chain(reform.map(LogLine::Warn)).collect()
     }
 
+    /// Returns a number that differs for each epoch, and for each member list in the settings.
+    pub(crate) fn placement_id(&self) -> u64 {
+        self.peers.member_table.epoch.era.wrapping_add(self.placement.number)
+    }
+
     /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
     /// that this core has detected in another way counts too.
     pub(crate) fn role_in(&self, epoch: &Epoch, is_rolled_back: bool) -> Role {

@@ -1,6 +1,7 @@
 //! Tests of watches, and of reads that wait for a change (long polls).
 
 mod expiry;
+mod resume;
 mod transactions;
 
 use serde_json::Value;
@@ -19,6 +20,10 @@ struct OpenRequest<'t> {
     input: Vec<u8>,
     next: String,
     version: String,
+    /// The reason of the last `begin`.
+    reason: Option<String>,
+    /// The member that the last line has named.
+    waiting_for: Option<String>,
 }
 
 impl TestCluster {
@@ -27,7 +32,15 @@ impl TestCluster {
         let mut client = Client::connect(&self.client, address(node), self.world.seed());
         let request = format!("GET {target} HTTP/1.0\r\n{fields}\r\n");
         self.world.run(&self.client, client.send(request.as_bytes()));
-        OpenRequest { cluster: self, client, input: Vec::new(), next: String::new(), version: String::new() }
+        OpenRequest {
+            cluster: self,
+            client,
+            input: Vec::new(),
+            next: String::new(),
+            version: String::new(),
+            reason: None,
+            waiting_for: None,
+        }
     }
 
     fn set(&self, key: &str, value: &str) {
@@ -52,6 +65,8 @@ impl OpenRequest<'_> {
         let field = |name: &str| line[name].as_str().map(str::to_owned);
         self.next = field("next").unwrap_or(self.next.clone());
         self.version = field("version").unwrap_or(self.version.clone());
+        self.reason = field("reason").or(self.reason.take());
+        self.waiting_for = field("waiting_for");
         match field("key") {
             Some(key) if line["deleted"] == true => Some(format!("-{key}")),
             Some(key) => Some(format!("{key}={}", field("value")?)),
@@ -104,7 +119,7 @@ fn a_watch_sends_the_state_then_changes_and_can_resume() {
         );
         cluster.boot(B);
         cluster.world.run_for(10 * MOMENT);
-        assert_eq!(cluster.open(B, &resumed, "").events(MOMENT).len(), 4);
+        assert_eq!(cluster.open(B, &resumed, "").events(MOMENT), ["-p/a"]);
     }
 }
 
@@ -280,7 +295,7 @@ pub(super) fn boot_standalone(cluster: &TestCluster, request_bytes: u64) {
 }
 
 #[test]
-fn a_slow_watcher_uses_little_memory_and_gets_the_state_if_it_lags_too_far() {
+fn a_slow_watcher_uses_little_memory_and_catches_up_if_it_lags_too_far() {
     let cluster = standalone();
     let mut slow = cluster.open(A, "/watch?prefix=p", "");
     assert_eq!(slow.events(MOMENT), ["begin", "end"]);
@@ -291,7 +306,7 @@ fn a_slow_watcher_uses_little_memory_and_gets_the_state_if_it_lags_too_far() {
     let items: Vec<_> = (0..FEED_KEYS_MAX).map(|key| format!(r#"{{"key":"{key}","value":""}}"#)).collect();
     cluster.request(A, &post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(","))));
     let events = slow.events(SETTLE_TIME);
-    assert_eq!(events[events.len() - 3..], ["begin", "p=last", "end"]);
+    assert_eq!((events.last().unwrap().as_str(), slow.reason.as_deref()), ("p=last", Some("start")));
     assert_eq!(cluster.open(A, "/watch?prefix=11", "").events(SETTLE_TIME).len(), 1111 + 2, "a state of several pages");
 }
 
@@ -313,7 +328,7 @@ fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
     assert_eq!(all[0].events(MOMENT), ["k=1"]);
     let resumed = format!("/watch?after={}", all.remove(0).next);
     cluster.world.run_for(FEED_LINGER + SETTLE_TIME);
-    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["begin", "k=1", "end"]);
+    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["k=1"]);
 }
 
 #[test]
@@ -352,6 +367,7 @@ fn bad_queries_say_what_is_allowed() {
         ("/watch?key=", "missing query parameter"),
         ("/watch?key=a&prefix=", "not both"),
         ("/watch?state=maybe", "yes or no"),
+        ("/watch?failover=25h", "at most 24 hours"),
         (&format!("/watch?prefix={}", "k".repeat(4097)), "4096"),
         ("/kv/k?wait=11m", "at most 10 minutes"),
         ("/kv/k?wait=-1", "at most 10 minutes"),

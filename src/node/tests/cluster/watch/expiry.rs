@@ -131,16 +131,17 @@ fn more_keys_than_a_feed_holds_expire_together_without_the_state() {
 }
 
 #[test]
-fn a_resume_after_its_subscription_has_ended_gets_the_state() {
+fn a_resume_after_its_subscription_has_ended_gets_the_expiry() {
     let cluster = standalone();
     cluster.set("p?ttl=11m", "1");
+    cluster.world.run_for(5 * SECOND);
     let mut other = cluster.open(A, "/watch?prefix=q", "");
     let mut first = cluster.open(A, "/watch?prefix=p", "");
     assert_eq!(first.events(MOMENT), ["begin", "p=1", "end"]);
     let resumed = format!("/watch?prefix=p&after={}", first.next);
     drop(first);
-    cluster.world.run_for(FEED_LINGER + SETTLE_TIME);
-    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["begin", "p=1", "end"]);
+    cluster.world.run_for(FEED_LINGER + 4 * SETTLE_TIME);
+    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["-p"]);
     assert_eq!(other.events(MOMENT), ["begin", "end"]);
 }
 

@@ -1,0 +1,275 @@
+//! Tests of when a watch resumes without the state although its feeds are gone, and of when it must not.
+
+use super::*;
+use crate::base::limits::WATCH_TOKEN_BYTES_MAX;
+use crate::base::test_size::sized;
+use crate::rt::sim::net::Rewrite;
+use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_HISTORY};
+
+/// Long enough for a position to pass all earlier writes, and for members to connect.
+const REST: Duration = Duration::from_secs(5);
+
+impl TestCluster {
+    /// Reads the state of the prefix `p` at rest, and returns the target that resumes after it.
+    fn resuming_target(&self, node: u16) -> String {
+        self.world.run_for(REST);
+        let mut stream = self.open(node, "/watch?prefix=p", "");
+        assert_eq!(stream.events(REST).last().unwrap(), "end");
+        format!("/watch?prefix=p&after={}", stream.next)
+    }
+
+    /// Returns the sorted changes of a resumed stream, or the reason why it sends the state.
+    fn resumed(&self, node: u16, target: &str) -> Vec<String> {
+        let mut stream = self.open(node, target, "");
+        let mut events = stream.events(REST);
+        events.sort();
+        stream.reason.map_or(events, |reason| vec![reason])
+    }
+
+    fn set_many(&self, keys: &[String], value: &str) {
+        for keys in keys.chunks(1000) {
+            let items: Vec<_> = keys.iter().map(|key| serde_json::json!({"key": key, "value": value})).collect();
+            let body = serde_json::json!({"items": items}).to_string();
+            assert!(self.request(A, &post("/batch?consistency=all", &body)).starts_with("200 "));
+        }
+    }
+
+    fn compact_and_rest(&self, node: u16) {
+        assert!(self.request(node, &post("/compact", "")).starts_with("20"));
+        self.world.run_for(REST);
+    }
+
+    fn crash_and_boot_all(&self) {
+        self.nodes().for_each(|node| self.world.crash(ip_of(node)));
+        self.nodes().for_each(|node| self.boot(node));
+        self.world.run_for(REST);
+    }
+
+    fn crash_and_boot_alone(&self) {
+        self.world.crash(ip_of(A));
+        boot_standalone(self, MemoryPool::default().size());
+    }
+}
+
+/// `benches/watch.py -resume` does the same with real processes and a million keys.
+#[test]
+fn only_the_changes_are_sent_through_any_node_after_crashes_compactions_and_a_day() {
+    let cluster = with_replication_factor(0, 2);
+    let keys: Vec<_> = (0..sized(600, 20_000)).map(|key| format!("p{key:05}")).collect();
+    cluster.set_many(&keys, "old");
+    let target = cluster.resuming_target(B);
+    let changed: Vec<_> = keys.iter().step_by(20).cloned().collect();
+    cluster.set_many(&changed, "new");
+    cluster.set("q", "not watched");
+    cluster.request(A, &post("/delete?key=p00001", ""));
+    let mut expected = vec!["-p00001".to_owned()];
+    expected.extend(changed.iter().map(|key| format!("{key}=new")));
+    assert_eq!(cluster.resumed(C, &target), expected);
+    cluster.stop(B);
+    cluster.boot(B);
+    cluster.world.run_for(REST);
+    assert_eq!(cluster.resumed(A, &target), expected);
+    cluster.nodes().for_each(|node| cluster.compact_and_rest(node));
+    cluster.nodes().for_each(|node| cluster.world.set_skew_ms(ip_of(node), 24 * 3_600_000));
+    cluster.crash_and_boot_all();
+    for node in cluster.nodes() {
+        assert_eq!(cluster.resumed(node, &target), expected);
+    }
+    assert_eq!(cluster.resumed(A, &target.replace("prefix=p", "prefix=q")), ["bad_token"]);
+}
+
+#[test]
+fn a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table() {
+    let cluster = TestCluster::running(0);
+    cluster.set("p/early?w=3", "1");
+    cluster.stop(B);
+    cluster.set("p/late", "1");
+    cluster.stop(A);
+    cluster.boot(B);
+    assert_eq!(cluster.request(B, &put("other", "1")), "200 OK");
+    let target = cluster.resuming_target(B);
+    cluster.crash_and_boot_all();
+    cluster.world.run_for(SETTLE_TIME);
+    for _ in 0..2 {
+        cluster.crash_and_boot_all();
+        assert_eq!(cluster.resumed(C, &target), ["p/late=1"]);
+        cluster.compact_and_rest(B);
+    }
+}
+
+#[test]
+fn a_catch_up_has_large_values_and_expiries_of_any_age() {
+    let cluster = standalone();
+    for key in ["p/compacted?ttl=20", "p/expired?ttl=45", "p/later?ttl=70", "p/seen?ttl=1", "p/stays?ttl=1h"] {
+        cluster.set(key, "1");
+    }
+    let target = cluster.resuming_target(A);
+    let long = "v".repeat(100_000);
+    cluster.set("p", &long);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.compact_and_rest(A);
+    cluster.crash_and_boot_alone();
+    cluster.world.run_for(SETTLE_TIME);
+    let mut stream = cluster.open(A, &target, "");
+    assert_eq!(stream.events(REST), [&format!("p={long}"), "-p/compacted", "-p/expired"]);
+    assert_eq!(stream.events(SETTLE_TIME), ["-p/later"]);
+    cluster.crash_and_boot_alone();
+    assert_eq!(cluster.resumed(A, &format!("/watch?prefix=p&after={}", stream.next)), [""; 0]);
+}
+
+#[test]
+fn an_unseen_purge_sends_the_state_even_if_the_file_has_missed_it() {
+    for expires in [true, false] {
+        let mut cluster = standalone();
+        cluster.gc_grace = Some(Duration::from_secs(1));
+        cluster.set(if expires { "p?ttl=30" } else { "p" }, "1");
+        cluster.compact_and_rest(A);
+        let target = cluster.resuming_target(A);
+        cluster.crash_and_boot_alone();
+        let file = cluster.file(A, "shards/0000/REPAIR");
+        if !expires {
+            cluster.request(A, &post("/delete?key=p", ""));
+        }
+        cluster.world.run_for(6 * SETTLE_TIME);
+        cluster.compact_and_rest(A);
+        cluster.crash_and_boot_alone();
+        assert_eq!(cluster.resumed(A, &target), ["purged"]);
+        cluster.world.crash(ip_of(A));
+        cluster.world.disk(ip_of(A)).write("/data/shards/0000/REPAIR".as_ref(), file.as_bytes());
+        cluster.crash_and_boot_alone();
+        assert_eq!(cluster.resumed(A, &target), ["unknown_position"]);
+    }
+}
+
+#[test]
+fn a_rollback_behind_a_row_that_was_sent_sends_the_state() {
+    let cluster = standalone();
+    let mut stream = cluster.open(A, "/watch", "");
+    assert_eq!(stream.events(MOMENT), ["begin", "end"]);
+    let snapshot = cluster.snapshot(A);
+    cluster.set("lost", "1");
+    assert_eq!(stream.events(3 * MOMENT), ["lost=1"]);
+    cluster.replace_files(A, &snapshot);
+    for _ in 0..2 {
+        cluster.crash_and_boot_alone();
+        cluster.set("other", "1");
+    }
+    assert_eq!(cluster.resumed(A, &format!("/watch?after={}", stream.next)), ["unknown_position"]);
+}
+
+#[test]
+fn an_expiry_by_a_wrong_clock_is_taken_back_even_without_a_token_after_it() {
+    let cluster = standalone();
+    cluster.set("p?ttl=5m", "1");
+    let mut stream = cluster.open(A, &cluster.resuming_target(A), "");
+    assert_eq!(stream.events(MOMENT), [""; 0]);
+    cluster.world.set_skew_ms(ip_of(A), 3_600_000);
+    assert_eq!(stream.events(MOMENT), ["-p"]);
+    cluster.world.set_skew_ms(ip_of(A), 0);
+    cluster.crash_and_boot_alone();
+    assert_eq!(cluster.resumed(A, &format!("/watch?prefix=p&after={}", stream.next)), ["clock_set_back"]);
+}
+
+#[test]
+fn a_change_of_placement_that_was_undone_sends_the_state() {
+    let mut cluster = with_replication_factor(0, 2);
+    let target = cluster.resuming_target(A);
+    for replication_factor in [3, 2] {
+        cluster.replication_factor = replication_factor;
+        cluster.crash_and_boot_all();
+        cluster.world.run_for(SETTLE_TIME);
+    }
+    assert_eq!(cluster.resumed(A, &target), ["unknown_position"]);
+}
+
+#[test]
+fn failover_waits_for_a_member_until_its_time_is_up() {
+    let cluster = TestCluster::running(0);
+    cluster.set("p/a?w=3", "1");
+    let target = cluster.resuming_target(B);
+    let mut running = cluster.open(A, &format!("{target}&failover=1m"), "");
+    assert_eq!(running.events(MOMENT), [""; 0]);
+    cluster.stop(B);
+    cluster.set("p/b", "2");
+    assert_eq!(cluster.resumed(C, &target), ["other_replica"]);
+    assert_eq!(running.events(MOMENT), [""; 0]);
+    let mut resumed = cluster.open(C, &format!("/watch?prefix=p&failover=1m&after={}", running.next), "");
+    assert_eq!(resumed.events(MOMENT), [""; 0]);
+    cluster.boot(B);
+    for stream in [&mut running, &mut resumed] {
+        assert_eq!(stream.waiting_for.as_deref(), Some("b:1"));
+        let mut events = stream.events(2 * REST);
+        events.dedup();
+        assert_eq!((events, &stream.waiting_for), (vec!["p/b=2".to_owned()], &None));
+    }
+    cluster.world.kill(ip_of(B));
+    assert_eq!(running.events(Duration::from_secs(58)), [""; 0]);
+    assert_eq!((running.events(REST).len(), running.reason.as_deref()), (4, Some("other_replica")));
+}
+
+#[test]
+fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
+    for flaw in ["slow", "full", "zone"] {
+        let mut cluster = TestCluster::new(0);
+        for (member, zone) in cluster.identities.iter_mut().zip(["x", if flaw == "zone" { "y" } else { "x" }, "x"]) {
+            member.zone = zone.to_owned();
+        }
+        let cluster = cluster.started();
+        let target = cluster.resuming_target(B);
+        match flaw {
+            "slow" => cluster.world.delay_link(ip_of(B), ip_of(A), Duration::from_millis(100)),
+            "full" => cluster.world.disk(ip_of(B)).set_capacity(0),
+            _ => {}
+        }
+        cluster.world.run_for(SETTLE_TIME);
+        assert_eq!(cluster.resumed(A, &format!("{target}&failover=1m")), [""; 0], "{flaw}");
+        assert_eq!(cluster.resumed(A, &target), ["other_replica"], "{flaw}");
+    }
+}
+
+#[test]
+fn an_older_member_is_resumed_only_from_its_feed() {
+    let mut cluster = TestCluster::new(0);
+    cluster.replication_factor = 1;
+    let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
+    let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_HISTORY) };
+    cluster.world.set_rewrite(ip_of(C), Some(older));
+    let cluster = cluster.started();
+    let target = cluster.resuming_target(A);
+    cluster.set("p", "1");
+    assert_eq!(cluster.resumed(B, &target), ["p=1"]);
+    cluster.crash_and_boot_all();
+    assert_eq!(cluster.resumed(B, &target), ["no_position"]);
+}
+
+#[test]
+fn a_token_of_too_many_shards_has_the_short_form() {
+    let cluster = TestCluster::new(0);
+    cluster.setup(A).shards.set(100);
+    cluster.wipe(A, 100);
+    cluster.crash_and_boot_alone();
+    let target = cluster.resuming_target(A);
+    assert!(target.contains("after=1") && target.len() < WATCH_TOKEN_BYTES_MAX, "{target}");
+    cluster.set("p", "1");
+    assert_eq!(cluster.resumed(A, &target), ["p=1"]);
+    cluster.crash_and_boot_alone();
+    assert_eq!(cluster.resumed(A, &target), ["no_position"]);
+}
+
+#[test]
+fn an_altered_token_never_shows_other_keys() {
+    let cluster = standalone();
+    let target = cluster.resuming_target(A);
+    for key in ["o", "p", "q"] {
+        cluster.set(key, "1");
+    }
+    cluster.crash_and_boot_alone();
+    for at in target.rfind('=').unwrap() + 1..target.len() {
+        for digit in ["A", "_"] {
+            let altered = [&target[..at], digit, &target[at + 1..]].concat();
+            for event in cluster.open(A, &altered, "").events(MOMENT) {
+                assert!(["begin", "p=1", "end"].contains(&event.as_str()), "{altered}: {event}");
+            }
+        }
+    }
+}
