@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-import kvstore
+import kvstore_nodes
 import valkey
 from processes import SERVER_CORE, Failed, Process, bytes_written, last_line, running, wait_until_idle
 from results import Results, at_least, at_most, print_table, say
@@ -54,7 +54,7 @@ def written_when_idle(process: Process) -> int:
 
 
 def write_kvstore(program: str, settings: Settings, load: Load) -> tuple[float, int]:
-    with kvstore.cluster(settings, program, memtable_mb=settings.memtable_mb) as node:
+    with kvstore_nodes.cluster(settings, program, launcher=["env", f"MEMTABLE_SIZE={settings.memtable_mb}MB"]) as node:
         # A new node preallocates files, which is no cost of the values.
         wait_until_idle(node.processes)
         at_start = bytes_written(node.processes[0])
@@ -115,10 +115,8 @@ def lines_of(results: Results, load: Load) -> list[tuple[str, str]]:
     ]
 
 
-def run(settings: Settings) -> Results:
-    results, loads = Results(), [load for row, load in LOADS.items() if row in settings.rows]
-    if not loads:
-        return results
+def run(settings: Settings, results: Results) -> None:
+    loads = [load for row, load in LOADS.items() if row in settings.rows]
     servers = writers(settings)
     for load in loads * settings.large_rounds:
         rate, amplification = load.figures()
@@ -133,4 +131,3 @@ def run(settings: Settings) -> Results:
                 results.add(server, amplification, written / stored)
     title = f"Large values, {settings.large_mb} MiB with a memtable of {settings.memtable_mb} MiB"
     print_table(title, results, list(servers), [line for load in loads for line in lines_of(results, load)])
-    return results

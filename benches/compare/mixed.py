@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-import kvstore
+import kvstore_nodes
 import valkey
 from processes import Failed, Process, wait_until_idle
 from results import Results, Run, at_least, at_most, print_table, say
@@ -32,7 +32,7 @@ def figures(bulk: str) -> list[str]:
 
 @dataclass(frozen=True)
 class KvstoreClients:
-    node: kvstore.Cluster
+    node: kvstore_nodes.Cluster
     seconds: int
 
     def processes(self) -> list[Process]:
@@ -83,7 +83,7 @@ class ValkeyClients:
         return [self.server.process]
 
     def load(self) -> None:
-        self.server.for_each_number(KEYS, f"redis.call('SET', string.format('key:%012d', i), {valkey.LUA_VALUE})")
+        self.server.load(KEYS)
         self.server.for_each_number(SCAN_ROWS, f"redis.call('ZADD', 'rows', i, {valkey.LUA_VALUE})")
 
     def gets(self) -> Run:
@@ -131,7 +131,9 @@ def start_servers(settings: Settings, results: Results, stack: contextlib.ExitSt
         with results.measuring(server, ALONE + [figure for bulk in BULK.values() for figure in figures(bulk)]):
             clients: Clients
             if program := settings.builds().get(server):
-                clients = KvstoreClients(stack.enter_context(kvstore.cluster(settings, program)), settings.seconds)
+                clients = KvstoreClients(
+                    stack.enter_context(kvstore_nodes.cluster(settings, program)), settings.seconds
+                )
             else:
                 clients = ValkeyClients(stack.enter_context(valkey.server(settings, server)), settings.seconds)
             clients.load()
@@ -154,11 +156,9 @@ def lines_of(results: Results, bulk: str) -> list[tuple[str, str]]:
     ]
 
 
-def run(settings: Settings) -> Results:
-    results, bulks = Results(), [bulk for row, bulk in BULK.items() if row in settings.rows]
+def run(settings: Settings, results: Results) -> None:
+    bulks = [bulk for row, bulk in BULK.items() if row in settings.rows]
     has_largest = "mixlargest" in settings.rows
-    if not bulks and not has_largest:
-        return results
     with contextlib.ExitStack() as stack:
         servers = start_servers(settings, results, stack)
         # The scans come first, so that they read the same tables in every round.
@@ -179,4 +179,3 @@ def run(settings: Settings) -> Results:
     if has_largest:
         lines.append((LONGEST, at_most("ms", results.median("kvstore", LONGEST), 5)))
     print_table("Mixed traffic", results, list(servers), lines)
-    return results

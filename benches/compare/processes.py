@@ -1,6 +1,9 @@
 """Starts and stops the measured programs, and reads what they have used from /proc."""
 
 import contextlib
+import http.client
+import os
+import shutil
 import socket
 import subprocess
 import time
@@ -17,6 +20,15 @@ Process = subprocess.Popen[bytes]
 
 class Failed(Exception):
     """A request has failed or a run is incomplete, so the measurement gives no figure."""
+
+
+class Skipped(Exception):
+    """The machine lacks something that a measurement needs, which is no failure."""
+
+
+def require(program: str) -> None:
+    if not shutil.which(program):
+        raise Skipped(f"{program} is not installed")
 
 
 def free_ports(count: int) -> list[int]:
@@ -51,9 +63,29 @@ def wait_until_listening(process: Process, port: int, log: Path) -> None:
     raise Failed(f"the server did not start: {last_line(log)}")
 
 
+def http_request(port: int, method: str, path: str, body: bytes | None, timeout_s: int) -> bytes:
+    """Returns the body of a response with the status 200."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)) as connection:
+        try:
+            connection.request(method, path, body)
+            response = connection.getresponse()
+            content = response.read()
+        except TimeoutError as error:
+            raise Failed(f"{path}: no response within {timeout_s} s") from error
+        except http.client.HTTPException as error:
+            raise Failed(f"{path}: {error!r}") from error
+    if response.status != 200:
+        raise Failed(f"{path}: status {response.status}: {content[:200].decode(errors='replace').strip()}")
+    return content
+
+
 def cpu_ticks(process: Process) -> int:
     fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(") ")[2].split()
     return int(fields[11]) + int(fields[12])
+
+
+def cpu_seconds(processes: Sequence[Process]) -> float:
+    return sum(map(cpu_ticks, processes)) / os.sysconf("SC_CLK_TCK")
 
 
 def bytes_written(process: Process) -> int:

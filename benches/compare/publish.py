@@ -1,8 +1,7 @@
 """Writes the results of `benches/compare.sh -publish` into the README, the performance page and its chart."""
 
-import argparse
-import sys
 import textwrap
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -10,12 +9,18 @@ import chart
 import large
 import mixed
 import scans
-from results import SAMPLES_FILE, Results, rounded
+import ycsb
+from journal import Saved
+from origin import Origin
+from processes import Failed
+from results import Results, rounded
+from settings import expanded
 
 BEGIN, END = "<!-- Written by benches/compare.sh -publish. -->\n", "<!-- End of the written part. -->\n"
 # The names of the servers in the results, and on the page.
 SERVERS = {
     "kvstore": "kvstore",
+    "kvrocks": "Kvrocks",
     "valkey": "Valkey",
     "etcd": "etcd",
     "RocksDB": "RocksDB",
@@ -25,6 +30,9 @@ SERVERS = {
 REQUESTS = {
     "get64": "GET",
     "get16x": "GET, 16 pipelined",
+    "tableget": "GET, 16 pipelined, from cached tables",
+    "lz4get": "GET from compressed tables on disk",
+    "mget1": "`/mget` of 50 keys, 16 connections",
     "put64": "durable PUT",
     "put512": "durable PUT, 512 connections",
     "put1": "durable PUT, 1 connection",
@@ -35,18 +43,28 @@ REQUESTS = {
     "histput": "with history: durable PUT",
     "histbatch": "with history: batch of 100, 16 connections",
     "histget": "with history: GET of an earlier time",
-    "lz4get": "GET from compressed tables on disk",
     "get3": "three nodes: quorum GET",
+    "mget3": "three nodes: quorum `/mget` of 50 keys, 16 connections",
     "put3": "three nodes: quorum PUT",
     "if3": "three nodes: conditional PUT",
     "txn3": "three nodes: transaction",
     "txn3one": "three nodes: transaction, 1 connection",
     "transfer3": "three nodes: transfers between 10 accounts, 16 connections",
 }
-# The columns of results.tsv, which table.awk describes.
-COLUMNS = {"rate": 3, "p50": 4, "p99": 5, "cpu": 7}
+PREFIXES = {
+    "prefixget": "GET, 16 pipelined, one prefix",
+    "prefixesget": "GET, 16 pipelined, ten prefixes",
+    "prefixbatch": "batch of 100, one prefix",
+    "prefixesbatch": "batch of 100, ten prefixes",
+}
+ROWS = [*REQUESTS, *PREFIXES, *expanded(["ycsb", "large32k", "queue1", "newest1", "mixed"])]
+YCSB_RATES = {row: workload.figures()[0] for row, workload in ycsb.WORKLOADS.items()}
 PANELS = {
-    "Reads per second": "get64 rate",
+    "Beyond memory: reads per second (YCSB C)": YCSB_RATES["ycsbc"],
+    "Beyond memory: loading, MB per second": ycsb.LOAD_RATE,
+    "Beyond memory: requests per second, 5 % writes (B)": YCSB_RATES["ycsbb"],
+    "Beyond memory: requests per second, 50 % writes (A)": YCSB_RATES["ycsba"],
+    "Reads from memory per second": "get64 rate",
     "Durable writes per second": "put64 rate",
     "Three nodes: quorum reads per second": "get3 rate",
     "Three nodes: quorum writes per second": "put3 rate",
@@ -55,23 +73,22 @@ PANELS = {
 }
 
 
-def read_results(folder: Path) -> Results:
-    results = Results()
-    results.load(folder / SAMPLES_FILE)
-    for line in (folder / "results.tsv").read_text().splitlines():
-        row, server, count, *_ = fields = line.split("\t")
-        for name, column in COLUMNS.items():
-            sample = count if count == "failed" else fields[column]
-            results.add_text("valkey" if server == "redis" else server, f"{row} {name}", sample)
-    return results
-
-
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:
     """Returns a line for each figure, which is given by its label, and a column for each server that has any."""
     columns = {name: [results.cell(server, it, rounded) for it in figures.values()] for server, name in SERVERS.items()}
     columns = {name: cells for name, cells in columns.items() if any(cells)}
     lines = [f"| {' | '.join(cells)} |" for cells in zip(figures, *columns.values(), strict=True) if any(cells[1:])]
+    if not lines:
+        return ""
     return "\n".join([f"| {' | '.join([title, *columns])} |", "|---|" + "---:|" * len(columns), *lines])
+
+
+def prefix_table(results: Results) -> str:
+    lines = ["| Long common prefixes | CPU time, relative to keys that differ at once |", "|---|---:|"]
+    for row, label in PREFIXES.items():
+        ratio = results.ratio_by_round("no prefix", f"{row} cpu")
+        lines.append(f"| {label} | {rounded(ratio) or 'failed'} |")
+    return "\n".join(lines)
 
 
 def tables(results: Results) -> list[str]:
@@ -82,10 +99,13 @@ def tables(results: Results) -> list[str]:
     }
     queue = [scans.BEFORE, scans.AT_ONCE, scans.LATER, scans.FORWARD, scans.REVERSE]
     traffic = mixed.ALONE + [figure for bulk in mixed.BULK.values() for figure in mixed.figures(bulk)]
+    beyond_memory = [ycsb.DATA, ycsb.MEMORY] + [figure for figures in ycsb.FIGURES.values() for figure in figures]
     return [
+        table(results, "More data than memory", {figure: figure for figure in beyond_memory}),
         table(results, "Requests per second", {label: f"{row} rate" for row, label in REQUESTS.items()}),
         table(results, "CPU time per request, µs", {label: f"{row} cpu" for row, label in REQUESTS.items()}),
         table(results, "Latency, µs", latencies),
+        prefix_table(results),
         table(results, "Large values", {figure: figure for load in large.LOADS.values() for figure in load.figures()}),
         table(results, "Queue, p50 in ms", {figure: scans.named(figure, 1) for figure in queue}),
         table(results, "Mixed traffic", {figure: figure for figure in [*traffic, mixed.LONGEST]}),
@@ -97,37 +117,55 @@ def panel(results: Results, title: str, figure: str) -> chart.Panel:
     return chart.Panel(title, {name: value for name, value in medians.items() if value})
 
 
+def ycsb_sizes(results: Results) -> str:
+    data_mb, memory_mib = results.median("kvstore", ycsb.DATA), results.median("kvstore", ycsb.MEMORY)
+    return f"{data_mb / 1000:g} GB of data in {memory_mib:g} MiB of memory" if data_mb and memory_mib else ""
+
+
 def claim(results: Results) -> str:
     reads, writes = (results.median("kvstore", f"{row} rate") for row in ("get64", "put64"))
     if reads is None or writes is None:
-        sys.exit("error: nothing was published, because GET or PUT has no figure")
+        raise Failed("nothing was published, because GET or PUT has no figure")
     rates = f"{rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes"
-    return f"**One core serves about {rates} per second.**"
+    one_core = f"One core serves about {rates} per second."
+    ratios = [results.ratio(("kvstore", rate), ("kvrocks", rate)) for rate in YCSB_RATES.values()]
+    measured = [ratio for ratio in ratios if ratio is not None]
+    if len(measured) < len(ratios):
+        return f"**{one_core}**"
+    speed = f"{min(measured):.1f} to {max(measured):.1f} times the rate of Kvrocks"
+    return f"**With {ycsb_sizes(results)}, kvstore runs YCSB A, B and C at {speed}.** {one_core}"
+
+
+def provenance(subject: str, origin: Origin) -> str:
+    text = f"{subject} on {origin.machine}, with {origin.versions}."
+    text += f" The command was `benches/compare.sh -publish . {origin.flags}`."
+    return textwrap.fill(text, 120, break_on_hyphens=False)
 
 
 def replace_marked(page: Path, text: str) -> None:
     before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
     _, end, after = rest.partition(END)
     if not end:
-        sys.exit(f"error: {page} lacks the lines {BEGIN.strip()} and {END.strip()}")
+        raise Failed(f"{page} lacks the lines {BEGIN.strip()} and {END.strip()}")
     page.write_text(f"{before}{BEGIN}{text}\n{END}{after}", encoding="utf-8")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("results", type=Path, help="the folder with the samples")
-    parser.add_argument("root", type=Path, help="the folder with README.md and docs")
-    parser.add_argument("machine", help="the hardware and the date")
-    parser.add_argument("details", help="the versions and sizes")
-    arguments = parser.parse_args()
-    results, root = read_results(arguments.results), arguments.root
+def write(saved: Saved, root: Path) -> None:
+    """Rewrites the pages below `root`, the folder with README.md and docs."""
+    if missing := [row for row in ROWS if row not in saved.origins]:
+        raise Failed(f"nothing was published, because rows have not run to their end: -only {','.join(missing)}")
+    results = saved.results
+    main_origin, *other_origins = (origin for origin, _ in Counter(saved.origins[row] for row in ROWS).most_common())
+    paragraphs = [*filter(None, tables(results)), provenance("Measured", main_origin)]
+    for origin in other_origins:
+        rows = ", ".join(row for row in ROWS if saved.origins[row] == origin)
+        paragraphs.append(provenance(f"Some rows ({rows}) were measured", origin))
     replace_marked(root / "README.md", claim(results))
-    origin = textwrap.fill(f"Measured on {arguments.machine}, with {arguments.details}.", 120, break_on_hyphens=False)
-    replace_marked(root / "docs/performance.md", "\n\n".join([origin, *tables(results)]) + "\n")
+    replace_marked(root / "docs/performance.md", "\n\n".join(paragraphs) + "\n")
+
     panels = [panel(results, title, figure) for title, figure in PANELS.items()]
-    caption = f"Longer is better. etcd uses its HTTP gateway. The bare server stores nothing.\n{arguments.machine}."
-    (root / "docs/images/performance.svg").write_text(chart.draw(panels, caption), encoding="utf-8")
-
-
-if __name__ == "__main__":
-    main()
+    caption = "Longer is better. etcd uses its HTTP gateway. The bare server stores nothing."
+    if sizes := ycsb_sizes(results):
+        caption += f" Beyond memory means {sizes}."
+    image = chart.draw([each for each in panels if each.values], f"{caption}\n{main_origin.machine}.")
+    (root / "docs/images/performance.svg").write_text(image, encoding="utf-8")

@@ -1,16 +1,13 @@
 """Collects measurements, and prints their medians and ratios as Markdown."""
 
 import contextlib
+import functools
 import statistics
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
-from processes import Failed
-
-SAMPLES_FILE = "samples.tsv"
+from processes import Failed, Skipped
 
 
 @dataclass(frozen=True)
@@ -20,10 +17,18 @@ class Run:
     requests_per_s: float
     p50_ms: float
     p99_ms: float
+    # Not every load generator reports these two.
+    p999_ms: float | None = None
+    requests: int | None = None
 
 
 def say(message: str) -> None:
     print(message, file=sys.stderr, flush=True)
+
+
+@functools.cache
+def say_once(message: str) -> None:
+    say(message)
 
 
 def shown(value: float | None) -> str:
@@ -40,25 +45,54 @@ def rounded(value: float | None, digits: int = 3) -> str:
 class Results:
     """The samples of each figure of each server. After a failure, the affected figures have no value at all."""
 
-    def __init__(self) -> None:
-        self.samples: dict[tuple[str, str], list[float]] = defaultdict(list)
+    def __init__(self, save: Callable[[str, str, float | None], None] | None = None) -> None:
+        self.samples: dict[tuple[str, str], list[float]] = {}
         self.failed: set[tuple[str, str]] = set()
+        self.save = save
 
-    def add(self, server: str, figure: str, value: float) -> None:
-        self.samples[server, figure].append(value)
+    def add(self, server: str, figure: str, value: float | None) -> None:
+        """Adds a sample, which is None for a measurement that has failed."""
+        if value is None:
+            self.failed.add((server, figure))
+        else:
+            self.samples.setdefault((server, figure), []).append(value)
+        if self.save:
+            self.save(server, figure, value)
+
+    def add_all(self, server: str, figures: Sequence[str], values: Sequence[float]) -> None:
+        for figure, value in zip(figures, values, strict=True):
+            self.add(server, figure, value)
+
+    def update(self, newer: "Results") -> None:
+        """Replaces each figure of `newer` for all servers, because figures of different runs cannot be compared."""
+        replaced = {figure for _, figure in [*newer.samples, *newer.failed]}
+        self.samples = {key: values for key, values in self.samples.items() if key[1] not in replaced} | newer.samples
+        self.failed = {key for key in self.failed if key[1] not in replaced} | newer.failed
 
     @contextlib.contextmanager
     def measuring(self, server: str, figures: Sequence[str]) -> Iterator[None]:
         """Marks the figures as failed if the block fails, and lets the other measurements continue."""
         try:
             yield
+        except Skipped as reason:
+            say_once(f"skipped: {reason}")
         except (Failed, OSError) as error:
             say(f"error: {server}, {figures[0]}: {error}")
-            self.failed.update((server, figure) for figure in figures)
+            for figure in figures:
+                self.add(server, figure, None)
+
+    def valid_samples(self, server: str, figure: str) -> list[float]:
+        return [] if (server, figure) in self.failed else self.samples.get((server, figure), [])
 
     def median(self, server: str, figure: str) -> float | None:
-        samples = self.samples[server, figure]
-        return statistics.median(samples) if samples and (server, figure) not in self.failed else None
+        samples = self.valid_samples(server, figure)
+        return statistics.median(samples) if samples else None
+
+    def ratio_by_round(self, other: str, figure: str) -> float | None:
+        """Divides kvstore's figure by another server's in each round, and returns the median."""
+        rounds = zip(self.valid_samples("kvstore", figure), self.valid_samples(other, figure))
+        ratios = [ours / theirs for ours, theirs in rounds if theirs > 0]
+        return statistics.median(ratios) if ratios else None
 
     def ratio(self, above: tuple[str, str], below: tuple[str, str]) -> float | None:
         """Returns the ratio of the medians of two figures, each given as server and figure."""
@@ -67,23 +101,6 @@ class Results:
 
     def cell(self, server: str, figure: str, show: Callable[[float | None], str] = shown) -> str:
         return "failed" if (server, figure) in self.failed else show(self.median(server, figure))
-
-    def add_text(self, server: str, figure: str, sample: str) -> None:
-        """Adds a sample from a file, which is a number or "failed"."""
-        if sample == "failed":
-            self.failed.add((server, figure))
-        else:
-            self.add(server, figure, float(sample))
-
-    def append_to(self, path: Path) -> None:
-        with path.open("a") as file:
-            for (server, figure), samples in self.samples.items():
-                file.writelines(f"{server}\t{figure}\t{sample}\n" for sample in samples)
-            file.writelines(f"{server}\t{figure}\tfailed\n" for server, figure in self.failed)
-
-    def load(self, path: Path) -> None:
-        for line in path.read_text().splitlines():
-            self.add_text(*line.split("\t"))
 
 
 def at_most(name: str, value: float | None, bound: float) -> str:

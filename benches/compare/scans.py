@@ -5,7 +5,7 @@ import json
 import time
 from dataclasses import dataclass
 
-import kvstore
+import kvstore_nodes
 import valkey
 from processes import Failed, wait_until_idle
 from results import Results, at_most, print_table, say
@@ -49,7 +49,7 @@ class Queue:
     settings: Settings
     results: Results
     server: str
-    cluster: kvstore.Cluster
+    cluster: kvstore_nodes.Cluster
     deleted_at: float = 0.0
 
     def prepare(self) -> None:
@@ -136,11 +136,9 @@ def target(results: Results, figure: str, nodes: int) -> str:
     return at_most("reverse / forward", relative_to(named(forward, nodes)), 2) if forward else ""
 
 
-def run(settings: Settings) -> Results:
-    results, servers = Results(), list(settings.builds())
+def run(settings: Settings, results: Results) -> None:
+    servers = list(settings.builds())
     sizes = [nodes for nodes in (3, 1) if wanted_figures(settings, nodes)]
-    if not sizes:
-        return results
     if 1 in sizes and (name := valkey.installed()):
         servers.append(name)
         measure_valkey(settings, results, name)
@@ -152,7 +150,7 @@ def run(settings: Settings) -> Results:
             for nodes in sizes:
                 say(f"scans: {server}, {nodes} node(s)")
                 with results.measuring(server, [named(figure, nodes) for figure in wanted_figures(settings, nodes)]):
-                    cluster = stack.enter_context(kvstore.cluster(settings, program, nodes))
+                    cluster = stack.enter_context(kvstore_nodes.cluster(settings, program, nodes))
                     queue = Queue(settings, results, server, cluster)
                     queue.prepare()
                     queues.append(queue)
@@ -164,4 +162,3 @@ def run(settings: Settings) -> Results:
         for figure in wanted_figures(settings, nodes)
     ]
     print_table(f"Scans, p50 in ms; {deleted_jobs(settings)} of {settings.jobs} keys deleted", results, servers, lines)
-    return results

@@ -47,6 +47,10 @@ class Server:
         """Runs a Lua statement for each `i` from 0 to `count` - 1."""
         self.command("EVAL", f"for i = 0, {count - 1} do {lua} end", "0")
 
+    def load(self, keys: int) -> None:
+        """Writes the keys that the load generator uses with `-r keys`."""
+        self.for_each_number(keys, f"redis.call('SET', string.format('key:%012d', i), {LUA_VALUE})")
+
     def bench(self, words: Sequence[str], launcher: Sequence[str] = ()) -> Run:
         """Runs the load generator, which exits with an error at the first error reply."""
         command = [*launcher, *CLIENT_CORE, f"{self.name}-benchmark", "-p", str(self.port), "--csv", *words]

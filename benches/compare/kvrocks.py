@@ -1,0 +1,66 @@
+"""Starts Kvrocks, which is RocksDB behind the protocol of Redis, with durable writes."""
+
+import contextlib
+import socket
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from processes import SERVER_CORE, Failed, Process, free_ports, require, running, wait_until_listening
+from settings import Settings
+
+
+def configuration(settings: Settings) -> str:
+    """Returns the settings that were fastest in short trials, which benches/README.md lists, and those of -kvrocks."""
+    options: dict[str, str | int] = {
+        "rocksdb.write_options.sync": "yes",
+        "rocksdb.compression": "lz4",
+        "rocksdb.compression_start_level": 0,
+        # A worker blocks while it reads or syncs, so one core needs several.
+        "workers": 8,
+        # With small blocks, and whole indexes and filters in memory, a GET takes one short read.
+        "rocksdb.block_size": 4096,
+        "rocksdb.partition_filters": "no",
+        "rocksdb.cache_index_and_filter_blocks": "no",
+        # The rest of the memory serves as page cache, where blocks stay compressed.
+        "rocksdb.block_cache_size": settings.memory_mb // 10,
+        "rocksdb.write_buffer_size": settings.memory_mb // 8,
+        "rocksdb.max_write_buffer_number": 2,
+        # Old logs are kept only for replicas.
+        "rocksdb.wal_ttl_seconds": 0,
+        "rocksdb.wal_size_limit_mb": 0,
+    }
+    for setting in settings.kvrocks:
+        name, _, value = setting.partition("=")
+        options[name] = value
+    return "".join(f"{name} {value}\n" for name, value in options.items())
+
+
+@dataclass(frozen=True)
+class Server:
+    settings: Settings
+    process: Process
+    port: int
+
+    def command(self, name: str) -> None:
+        """Sends a command whose reply is a status."""
+        with socket.create_connection(("127.0.0.1", self.port), self.settings.timeout) as connection:
+            connection.sendall(f"{name}\r\n".encode())
+            reply = connection.recv(200)
+        if not reply.startswith(b"+"):
+            raise Failed(f"{name}: {reply!r}")
+
+
+@contextlib.contextmanager
+def server(settings: Settings, launcher: Sequence[str]) -> Iterator[Server]:
+    require("kvrocks")
+    (port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(dir=settings.dir) as home:
+        log = Path(home, "log")
+        Path(home, "kvrocks.conf").write_text(f"bind 127.0.0.1\nport {port}\ndir data\n{configuration(settings)}")
+        with running([*launcher, *SERVER_CORE, "kvrocks", "-c", "kvrocks.conf"], log) as process:
+            wait_until_listening(process, port, log)
+            started = Server(settings, process, port)
+            started.command("PING")
+            yield started

@@ -1,0 +1,42 @@
+"""Describes the machine, the programs and the sizes of a run."""
+
+import os
+import platform
+import re
+import shutil
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from processes import output_of
+from settings import Settings
+
+OTHER_PROGRAMS = {"Kvrocks": "kvrocks", "Valkey": "valkey-server", "etcd": "etcd", "RocksDB": "db_bench"}
+
+
+@dataclass(frozen=True)
+class Origin:
+    machine: str
+    versions: str
+    flags: str
+
+
+def version_of(program: str) -> str:
+    ended = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r"\d+\.\d+\.\d+", ended.stdout + ended.stderr)
+    return found[0] if found else "of unknown version"
+
+
+def describe(settings: Settings) -> Origin:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    machine = [
+        model[1] if model else platform.machine(),
+        f"{len(os.sched_getaffinity(0))} cores",
+        f"Linux {platform.release()}",
+        output_of(["df", "--output=fstype", str(settings.dir)]).split()[-1],
+        time.strftime("%Y-%m-%d", time.gmtime()),
+    ]
+    programs = {"kvstore": settings.bin} | OTHER_PROGRAMS
+    versions = [f"{name} {version_of(program)}" for name, program in programs.items() if shutil.which(program)]
+    return Origin(", ".join(machine), ", ".join(versions), settings.flags())

@@ -1,0 +1,223 @@
+"""The servers of the rows in rows.py. Each store starts with the same number of keys and size of values."""
+
+import base64
+import json
+import re
+import tempfile
+import threading
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import kvstore_nodes
+import valkey
+from processes import (
+    SERVER_CORE,
+    Failed,
+    Process,
+    Skipped,
+    free_ports,
+    http_request,
+    output_of,
+    require,
+    running,
+    wait_until_listening,
+)
+from results import say
+from settings import Settings
+
+KEYS = 100_000
+KEY_FORMAT = "bench:{seq:08}"
+VALUE = "v" * 100
+# The gateway of etcd takes keys and values in base64. Eight digits are valid base64 as they are.
+ETCD_KEY_FORMAT = "{seq:08}"
+ETCD_VALUE = base64.b64encode(VALUE.encode()).decode()
+ETCD_PUTS_PER_TXN = 125
+# A shard looks every 10 s whether it has had a write.
+KEEP_ACTIVE_INTERVAL_S = 5
+
+
+@dataclass(frozen=True)
+class Started:
+    """A server or a cluster that is ready for requests."""
+
+    processes: list[Process]
+    ports: list[int]
+    key_format: str = KEY_FORMAT
+
+
+def new_folder(settings: Settings, stack: ExitStack) -> Path:
+    return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=settings.dir)))
+
+
+def start_on_server_core(command: list[str], port: int, home: Path, stack: ExitStack) -> Started:
+    process = stack.enter_context(running([*SERVER_CORE, *command], home / "log"))
+    wait_until_listening(process, port, home / "log")
+    return Started([process], [port])
+
+
+def certificate(settings: Settings) -> tuple[Path, Path]:
+    """Returns the self-signed certificate that all servers use, and its key."""
+    pem, key = settings.dir / "tls.pem", settings.dir / "tls.key"
+    if not pem.exists():
+        require("openssl")
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=compare"
+        output_of([*request.split(), "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", str(key), "-out", str(pem)])
+    return pem, key
+
+
+def keep_active(cluster: kvstore_nodes.Cluster, stack: ExitStack) -> None:
+    """Writes a key now and then, until the stack closes.
+
+    An idle node flushes its memtable and shrinks its log, so its figures would depend on the time between its turns.
+    """
+    stopped = threading.Event()
+
+    def write() -> None:
+        while not stopped.wait(KEEP_ACTIVE_INTERVAL_S):
+            try:
+                cluster.request("PUT", "/kv/active?consistency=all", b"yes")
+            except (Failed, OSError) as error:
+                say(f"warning: a node may become idle: {error}")
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    stack.callback(thread.join)
+    stack.callback(stopped.set)
+
+
+@dataclass(frozen=True)
+class Kvstore:
+    build: str = "kvstore"
+    nodes: int = 1
+    cores: int = 1
+    key_format: str = KEY_FORMAT
+    # Settings of the nodes, each as NAME=VALUE.
+    env: tuple[str, ...] = ()
+    tls: bool = False
+    # Whether the keys are in compressed tables instead of the memtable.
+    in_tables: bool = False
+    needs_io_uring: bool = False
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        launcher = ["env", *self.env]
+        if self.tls:
+            pem, key = certificate(settings)
+            launcher += ["TLS_MODE=offer", f"TLS_CA_FILE={pem}", f"TLS_CERT_FILE={pem}", f"TLS_KEY_FILE={key}"]
+        program = settings.builds()[self.build]
+        cluster = stack.enter_context(kvstore_nodes.cluster(settings, program, self.nodes, self.cores, launcher))
+        if self.needs_io_uring and json.loads(cluster.request("GET", "/metrics")).get("io_uring") != 1:
+            raise Skipped("io_uring cannot be used")
+        keys = f"-keys {KEYS} -key-format {self.key_format}"
+        if self.in_tables:
+            each_key = f"{keys} -n {KEYS} -dist sequential -pipeline 16"
+            cluster.bench(f"{each_key} -m PUT -d {VALUE}", "/kv/{{key}}")
+            output_of([settings.bin, "compact", "-q", f"127.0.0.1:{cluster.port}"])
+            # Reading fills the block cache.
+            cluster.bench(each_key, "/kv/{{key}}")
+        else:
+            cluster.bench(f"{keys} -workload get -load -n 1 -consistency all")
+            keep_active(cluster, stack)
+        return Started(cluster.processes, cluster.ports, self.key_format)
+
+
+@dataclass(frozen=True)
+class Valkey:
+    """Valkey if it is installed, and otherwise Redis."""
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        name = valkey.installed()
+        if not name:
+            raise Skipped("valkey-server is not installed")
+        server = stack.enter_context(valkey.server(settings, name))
+        server.load(KEYS)
+        return Started([server.process], [server.port])
+
+
+@dataclass(frozen=True)
+class Etcd:
+    """A single member runs on the servers' core. The members of a cluster may use all cores."""
+
+    members: int = 1
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        require("etcd")
+        home = new_folder(settings, stack)
+        ports = free_ports(2 * self.members)
+        peer_urls = {port: f"http://127.0.0.1:{peer}" for port, peer in zip(ports[::2], ports[1::2])}
+        members = ",".join(f"{port}={url}" for port, url in peer_urls.items())
+        launcher = SERVER_CORE if self.members == 1 else []
+        processes = []
+        for port, peer_url in peer_urls.items():
+            command = (
+                f"etcd --name {port} --data-dir {port} --logger zap --log-level error --initial-cluster {members}"
+                f" --listen-client-urls http://127.0.0.1:{port} --advertise-client-urls http://127.0.0.1:{port}"
+                f" --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url}"
+            )
+            processes.append(stack.enter_context(running([*launcher, *command.split()], home / f"{port}.log")))
+        for process, port in zip(processes, peer_urls):
+            wait_until_listening(process, port, home / f"{port}.log")
+        # A member holds the first request back until the cluster has a leader.
+        for first in range(0, KEYS, ETCD_PUTS_PER_TXN):
+            numbers = range(first, first + ETCD_PUTS_PER_TXN)
+            puts = [{"requestPut": {"key": f"{number:08}", "value": ETCD_VALUE}} for number in numbers]
+            http_request(ports[0], "POST", "/v3/kv/txn", json.dumps({"success": puts}).encode(), settings.timeout)
+        return Started(processes, list(peer_urls), ETCD_KEY_FORMAT)
+
+
+@dataclass(frozen=True)
+class Nginx:
+    """Answers every request with a constant."""
+
+    tls: bool = False
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        if settings.publish:
+            raise Skipped("nginx has no published figures")
+        require("nginx")
+        home = new_folder(settings, stack)
+        (port,) = free_ports(1)
+        listen = f"listen 127.0.0.1:{port} backlog=4096"
+        if self.tls:
+            pem, key = certificate(settings)
+            listen += f' ssl; ssl_protocols TLSv1.3; ssl_certificate "{pem}"; ssl_certificate_key "{key}"'
+        configuration = home / "nginx.conf"
+        configuration.write_text(f"""
+            daemon off; master_process off; pid "{home}/pid"; error_log stderr;
+            events {{ worker_connections 2048; }}
+            http {{
+                access_log off; keepalive_requests 1000000000; client_body_temp_path "{home}/bodies";
+                server {{ {listen}; location / {{ return 200 "{VALUE}"; }} }}
+            }}
+        """)
+        return start_on_server_core(["nginx", "-c", str(configuration)], port, home, stack)
+
+
+@dataclass(frozen=True)
+class Bare:
+    """The server of benches/bare.rs. It sends one response for each recv, so it cannot serve pipelined requests."""
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        program = settings.bare or self.build()
+        (port,) = free_ports(1)
+        return start_on_server_core([program, str(port)], port, new_folder(settings, stack), stack)
+
+    @staticmethod
+    def build() -> str:
+        require("cargo")
+        messages = output_of(["cargo", "bench", "--quiet", "--no-run", "--bench", "bare", "--message-format", "json"])
+        found = re.search(r'"kind":\["bench"\].*"executable":"([^"]*)"', messages)
+        if not found:
+            raise Failed("cargo did not name the program of benches/bare.rs")
+        return found[1]
+
+
+@dataclass(frozen=True)
+class Disk:
+    """No server, for a client that writes to the disk itself."""
+
+    def start(self, settings: Settings, stack: ExitStack) -> Started:
+        return Started([], [])
+
+
+Server = Kvstore | Valkey | Etcd | Nginx | Bare | Disk
