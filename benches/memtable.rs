@@ -1,7 +1,7 @@
 //! Memtable: nanoseconds per put, get and scanned entry, beside `BTreeMap<Vec<u8>, Vec<u8>>` doing the same.
 //!
-//! Run with `cargo bench --bench memtable`. The map is the obvious alternative, so the ratio shows what the arena and
-//! the key prefixes gain.
+//! Run with `cargo bench --bench memtable`. The map is the obvious alternative, so the ratio shows what the arena, the
+//! tree and the hash index gain.
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a benchmark reads the clock and prints")]
 
 use std::collections::BTreeMap;
@@ -15,14 +15,21 @@ use kvstore::store::memtable::Memtable;
 
 const ENTRIES: u64 = 120_000;
 const ROUNDS: usize = 5;
+const KEY_PREFIXES: [(&str, &[&str]); 2] = [
+    ("Keys of 17 bytes", &["user:"]),
+    ("Several long prefixes", &["registry/pods/production-eu/", "registry/pods/production-us/", "registry/jobs/test/"]),
+];
 
 fn main() {
     let mut rng = fastrand::Rng::with_seed(1);
-    let keys: Vec<String> = (0..ENTRIES).map(|_| format!("user:{:012}", rng.u64(..1_000_000_000))).collect();
-    println!("{ENTRIES} keys of 17 bytes, values of 100; best of {ROUNDS} rounds, ns per operation");
-    println!("{:<28}{:>8}{:>8}{:>8}", "", "put", "get", "scan");
-    print_row("memtable", best(|| memtable(&keys)));
-    print_row("BTreeMap<Vec<u8>, Vec<u8>>", best(|| plain_map(&keys)));
+    println!("{ENTRIES} keys, values of 100 bytes; best of {ROUNDS} rounds, ns per operation");
+    for (name, prefixes) in KEY_PREFIXES {
+        let key = |_| format!("{}{:012}", prefixes[rng.usize(..prefixes.len())], rng.u64(..1_000_000_000));
+        let keys: Vec<String> = (0..ENTRIES).map(key).collect();
+        println!("\n{name:<28}{:>8}{:>8}{:>8}", "put", "get", "scan");
+        print_row("memtable", best(|| memtable(&keys)));
+        print_row("BTreeMap<Vec<u8>, Vec<u8>>", best(|| plain_map(&keys)));
+    }
 }
 
 fn memtable(keys: &[String]) -> [f64; 3] {

@@ -135,7 +135,7 @@ pub fn decode_path(piece: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
 }
 
 #[inline(always)]
-fn decode(text: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
+pub(crate) fn decode(text: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
     decode_with(text, b' ')
 }
 

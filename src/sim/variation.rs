@@ -204,6 +204,8 @@ impl Limit {
             Limit::JobQuantum => {
                 tunables.job_quantum = Duration::ZERO;
                 tunables.memtable_bytes_large = 0;
+                tunables.prefetch_entries_min = 0;
+                tunables.prefetch_cached_bytes_min = 0;
             }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
             Limit::BlockCache => config.cache_bytes = 0,

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use super::format::edit::{LEVELS, TableMeta};
-use super::memtable::prefix;
+use super::key_order::prefix;
 use super::table::Table;
 use crate::base::hash::KeyHash;
 

@@ -33,6 +33,7 @@ pub mod error;
 pub(crate) mod feed;
 pub mod format;
 pub(crate) mod history;
+pub(crate) mod key_order;
 mod levels;
 mod manifest;
 pub mod memtable;
@@ -40,6 +41,7 @@ mod merge;
 pub mod offline;
 pub mod options;
 mod paxos;
+pub(crate) mod prefetch;
 pub(crate) mod read;
 pub mod recovery;
 pub(crate) mod repair_state;
@@ -393,7 +395,7 @@ impl State {
     #[inline(never)]
     fn insert_with_history(&mut self, row: Row<'_>, late: bool, seq: u64) {
         let mut active = self.active.borrow_mut();
-        let kept = Rc::clone(active.displaced.get_or_insert_default());
+        let kept = active.displaced_or_create();
         active.insert_with(row.key, row.entry, (late, seq), |existing, is_replaced| {
             let (entry, successor) = if is_replaced { (existing, row.entry) } else { (row.entry, existing) };
             if let Some(windows) = self.windows.as_ref().filter(|windows| windows.has_history(row.key))

@@ -113,7 +113,7 @@ impl Store {
     ) -> Result<Lookup<R>, ReadError> {
         let state = self.state.borrow();
         let active = state.active.borrow();
-        match active.get(key) {
+        match active.get_hashed(key, hash) {
             Some(StoredEntry { entry, late: false }) if state.gaps.is_empty() => Ok(Lookup::Answer(read(Some(entry)))),
             in_active => self.search_all(key, hash, in_active, loaded, read),
         }
@@ -143,7 +143,7 @@ impl Store {
         }
         for memtable in state.frozen.iter().rev() {
             let memtable = memtable.borrow();
-            match memtable.get(key) {
+            match memtable.get_hashed(key, hash) {
                 Some(stored) if ends_search(&stored, &mut best) => {
                     return answer(Some(newer_of(stored.entry, best.as_ref())));
                 }

@@ -9,10 +9,14 @@ use super::completions::{Completion, WriteFailure};
 use super::format::record::Ops;
 use super::format::row_format::RowFormat;
 use super::manifest::AppendError;
+use super::memtable::Access;
+use super::prefetch::has_large_memtable;
 use super::space::disk_space::DiskSpace;
 use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
+use crate::base::hash::KeyHash;
 use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES};
+use crate::base::prefetch::PREFETCH_KEYS_MAX;
 use crate::base::record::Row;
 
 /// The durable WAL group that is being inserted into the memtable. Between groups its body is empty.
@@ -175,10 +179,16 @@ impl Store {
         let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
         let mut rows = 0;
+        let prefetches = has_large_memtable(self);
         let has_size_limits = !self.shared.sizes.is_empty();
         let mut oldest = self.partial_record.take();
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
+            if prefetches && rows % PREFETCH_KEYS_MAX == 0 && ops.bytes_left() > 0 {
+                let following = Ops::new(&group.body[group.body.len() - ops.bytes_left()..]).map_while(Result::ok);
+                let hashes = std::iter::once(row).chain(following).map(|row| KeyHash::of(row.key));
+                self.state.borrow().active.borrow().prefetch(hashes, Access::Write);
+            }
             if let Some(feed) = &mut *feed {
                 feed.before_insert(self, row);
             }

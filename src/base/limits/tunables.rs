@@ -45,6 +45,10 @@ pub(crate) struct Tunables {
     pub scan_page_bytes: usize,
     pub prefix_delete_round_keys: u64,
     pub rows_per_apply_step: usize,
+    /// A memtable with fewer keys stays in the processor's caches, where prefetching costs more than it saves.
+    pub prefetch_entries_min: u64,
+    /// The size of the cached blocks from which prefetching them pays.
+    pub prefetch_cached_bytes_min: u64,
     pub l0_files_wait_min: usize,
     pub feed_bytes_per_core_max: usize,
     /// A watch stream gets a token after this many writes.
@@ -76,6 +80,8 @@ impl Default for Tunables {
             scan_page_bytes: SCAN_PAGE_BYTES,
             prefix_delete_round_keys: PREFIX_DELETE_ROUND_KEYS,
             rows_per_apply_step: ROWS_PER_APPLY_STEP,
+            prefetch_entries_min: 16 << 10,
+            prefetch_cached_bytes_min: 4 << 20,
             l0_files_wait_min: L0_FILES_WAIT_MIN,
             feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
             changes_per_watch_token: WATCH_HEARTBEAT_CHANGES,

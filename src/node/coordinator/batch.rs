@@ -19,7 +19,8 @@ use crate::cluster::quorum::Required;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
-use crate::store::memtable::prefix;
+use crate::store::format::block::common_prefix;
+use crate::store::key_order::prefix;
 
 /// One item of a batch, within the limits for keys and values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,8 +208,12 @@ fn group_into_parts(
 
 /// Returns the array position of the last item of each key, in key order.
 fn last_of_each_key(items: &[BatchItem<'_>]) -> impl Iterator<Item = usize> + use<> {
-    let key = |at: usize| items[at].key.as_bytes();
-    // The prefix decides most comparisons without touching the keys.
+    let mut shared = items.first().map_or(&[][..], |item| item.key.as_bytes());
+    for item in items {
+        shared = &shared[..common_prefix(shared, item.key.as_bytes())];
+    }
+    let key = |at: usize| &items[at].key.as_bytes()[shared.len()..];
+    // The bytes after the shared ones decide most comparisons without touching the keys.
     let mut order: Vec<_> = (0..items.len()).map(|at| (prefix(key(at)), at)).collect();
     order.sort_unstable_by(|&(own_prefix, own), &(other_prefix, other)| {
         let by_key = || key(own).cmp(key(other)).then(other.cmp(&own));

@@ -53,6 +53,17 @@ pub(crate) enum StatusKind {
 }
 
 impl LinkContext<'_> {
+    /// Prefetches the rows for the reads of one kind at the start of `frames`. Returns the number of bytes that need no
+    /// further look.
+    fn prefetch_reads(&self, frames: &[u8], kind: u8) -> usize {
+        if !self.shards.is_worth_prefetching() {
+            return frames.len();
+        }
+        let mut rest = frames;
+        self.shards.prefetch(std::iter::from_fn(|| frame::take_unverified_read(&mut rest, kind)));
+        frames.len() - rest.len()
+    }
+
     /// Serves a request for changes, or queues one for the status.
     fn serve_watch(&mut self, request_id: PeerRequestId, message: &WatchMessage<'_>) -> Result<(), RefusalReason> {
         let kind = match message {
@@ -277,6 +288,7 @@ impl InboundLink {
     fn process_frames(&mut self, context: &mut LinkContext<'_>, bytes: &[u8]) -> Result<usize, LinkClosed> {
         let broken = |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
         let mut used = 0;
+        let mut prefetched_to = 0;
         let now = context.shards.rt.now();
         loop {
             let body_bytes_max =
@@ -287,6 +299,10 @@ impl InboundLink {
             let Ok(message) = &frame.message() else {
                 return Err(broken(frame.error()));
             };
+            let is_read = matches!(message, Message::Read { .. } | Message::Paxos(PaxosMessage::Read { .. }));
+            if is_read && used >= prefetched_to && self.is_authenticated {
+                prefetched_to = used + context.prefetch_reads(&bytes[used..], frame.kind);
+            }
             used += frame.len();
             self.last_frame_at = now;
             self.serve(context, frame.id, message)?;

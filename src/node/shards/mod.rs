@@ -22,6 +22,7 @@ mod estimates;
 mod history;
 pub(super) mod owners;
 mod pages;
+mod prefetch;
 mod records;
 mod subscribers;
 

@@ -71,7 +71,8 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         credentials: None,
         settings: SettingsReport::default(),
         prefix_rules: None,
-        tunables: Tunables::default(),
+        // No test has enough data to prefetch by default.
+        tunables: Tunables { prefetch_entries_min: 0, prefetch_cached_bytes_min: 0, ..Tunables::default() },
         access_policy: AccessPolicy::default(),
         cluster: None,
     }

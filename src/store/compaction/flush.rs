@@ -12,7 +12,6 @@ use std::rc::Rc;
 
 use super::job::{Job, JobError};
 use crate::base::record::Row;
-use crate::rt::Rt;
 use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, TableMeta};
 use crate::store::history::archive::{Archive, Newest};
@@ -22,8 +21,6 @@ use crate::store::space::disk_space::DiskSpace;
 
 /// The number of entries that are copied to the writer between two checks of the time quantum.
 const STEP_ENTRIES: usize = 32;
-/// The number of entries of a flushed memtable that are freed between two yields, which takes about one time quantum.
-const FREE_STEP_ENTRIES: usize = 4096;
 
 /// Flushes the oldest frozen memtable, if there is one.
 ///
@@ -64,10 +61,9 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
         debug_assert!(Rc::ptr_eq(&state.frozen[count - 1], newest), "only one flush runs at a time");
         state.frozen.drain(..count);
     });
+    drop(memtables);
     if bytes >= store.shared.tunables.memtable_bytes_large {
-        store.rt.spawn(free_in_steps(store.rt.clone(), memtables))
-    } else {
-        drop(memtables)
+        store.rt.trim_heap();
     }
     store.scheduler.flush_is_blocked.set(false);
     store.update_admission();
@@ -113,52 +109,4 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
     archive.finish().await.map_err(JobError::Disk)?;
     separator.finish().await.map_err(JobError::Disk)?;
     job.new_tables.finish(writer).join().await.map_err(JobError::Disk)
-}
-
-/// Frees flushed memtables, except those that a reader still holds. Freeing a tree of 100 000 keys in one step would
-/// keep requests waiting for about 5 ms.
-async fn free_in_steps(rt: Rt, memtables: Vec<Rc<RefCell<Memtable>>>) {
-    for memtable in memtables.into_iter().filter_map(Rc::into_inner) {
-        let mut entries = memtable.into_inner().into_freeing();
-        while entries.nth(FREE_STEP_ENTRIES - 1).is_some() {
-            rt.yield_now().await;
-        }
-    }
-    rt.trim_heap();
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-    use std::pin::pin;
-
-    use super::*;
-    use crate::base::record::{Entry, State};
-    use crate::base::version::Version;
-    use crate::rt::sim::World;
-
-    #[test]
-    fn a_flushed_memtable_is_freed_in_steps_unless_a_reader_holds_it() {
-        const STEPS: usize = 3;
-        let entry = Entry { version: Version { hlc: 1, origin: 0 }, state: State::text("v") };
-        let filled = || {
-            let mut memtable = Memtable::default();
-            for key in 0..STEPS * FREE_STEP_ENTRIES {
-                memtable.insert(&key.to_be_bytes(), entry, false, 1);
-            }
-            Rc::new(RefCell::new(memtable))
-        };
-        let world = World::new(1);
-        let rt = world.boot(1, 1).remove(0);
-        let read = filled();
-        let mut polls = 0;
-        let mut freeing = pin!(free_in_steps(rt.clone(), vec![Rc::clone(&read), filled()]));
-        let counted = poll_fn(|cx| {
-            polls += 1;
-            freeing.as_mut().poll(cx)
-        });
-        world.run(&rt, counted);
-        assert!(polls > STEPS, "{polls} polls");
-        assert_eq!(read.borrow().entries() as usize, STEPS * FREE_STEP_ENTRIES);
-    }
 }

@@ -65,6 +65,8 @@ const ENTRY_OVERHEAD_MAX: usize = 40;
 /// How much is prefetched where a search or a cursor begins. This covers the entries between two restart points if
 /// values have 100 bytes.
 const PREFETCH_BYTES: usize = 2 << 10;
+/// The usual length of an entry up to the end of its whole key.
+const RESTART_KEY_BYTES_TYPICAL: usize = 48;
 
 const VALUE: u8 = 1;
 const TEXT: u8 = 2;
@@ -157,6 +159,25 @@ impl Block {
         Ok(None)
     }
 
+    /// Prefetches what the first step of a search reads.
+    pub(crate) fn prefetch_restart_offsets(&self) {
+        prefetch(&self.payload[self.entries_end()..], PREFETCH_BYTES);
+    }
+
+    /// Prefetches what the second step of a search reads.
+    pub(crate) fn prefetch_restart_keys(&self) {
+        for i in 0..self.restarts {
+            prefetch(self.entries_from(self.restart(i)), RESTART_KEY_BYTES_TYPICAL);
+        }
+    }
+
+    /// Prefetches what the last step of a search for `key` reads. A corrupt block is left for that search to report.
+    pub(crate) fn prefetch_entries(&self, key: &[u8]) {
+        if let Ok(Some(i)) = self.restart_before(key) {
+            prefetch(self.entries_from(self.restart(i)), PREFETCH_BYTES);
+        }
+    }
+
     /// Returns the memory that this block occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
@@ -198,8 +219,11 @@ impl Block {
 }
 
 /// The number of leading bytes that `a` and `b` have in common.
+#[inline]
 pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let common = 8 * words.take_while(|(a, b)| a == b).count();
+    common + a[common..].iter().zip(&b[common..]).take_while(|(a, b)| a == b).count()
 }
 
 /// The entry at which a search stopped.
@@ -298,7 +322,7 @@ impl BlockCursor {
     #[must_use]
     pub fn new(block: Rc<Block>) -> BlockCursor {
         // A search begins with the restart points, which are at the end of the payload.
-        prefetch(&block.payload[block.entries_end()..], 1);
+        block.prefetch_restart_offsets();
         prefetch(&block.payload, PREFETCH_BYTES);
         BlockCursor { block, key: Vec::new(), current: None, next: PROLOGUE_BYTES }
     }

@@ -20,6 +20,7 @@ use super::block::{BuiltBlock, common_prefix};
 use super::table::{BLOCK_TRAILER_BYTES, BlockHandle};
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
+use crate::store::key_order::key_head;
 
 /// The minimum size of an index row: four varints of one byte each.
 const ROW_BYTES_MIN: usize = 4;
@@ -84,7 +85,7 @@ impl SparseIndex {
                 return Err(Corrupt("separators of the index do not ascend"));
             }
             last = Some(separator);
-            index.separator_heads.push(separator_head(separator));
+            index.separator_heads.push(key_head(separator, 0));
             index.slab.extend_from_slice(separator);
             let end = u32::try_from(index.slab.len()).map_err(|_| Corrupt("an index of 4 GiB"))?;
             index.separator_ends.push(end);
@@ -125,7 +126,7 @@ impl SparseIndex {
         let Some(rest) = key.strip_prefix(&*self.prefix) else {
             return if key < &*self.prefix { 0 } else { self.separator_heads.len() };
         };
-        let want = separator_head(rest);
+        let want = key_head(key, self.prefix.len());
         let mut low = self.separator_heads.partition_point(|&head| head < want);
         let ties = &self.separator_heads[low..];
         let mut high = match ties.first() {
@@ -205,15 +206,6 @@ impl SparseIndex {
         };
         self.slab.get(start..self.separator_ends[i] as usize).unwrap_or_default()
     }
-}
-
-/// Returns the first eight bytes, padded with zeros, as an integer. These integers sort like the strings, except that
-/// equal integers do not imply equal strings.
-fn separator_head(bytes: &[u8]) -> u64 {
-    let mut head = [0; 8];
-    let len = bytes.len().min(8);
-    head[..len].copy_from_slice(&bytes[..len]);
-    u64::from_be_bytes(head)
 }
 
 /// Builds the index of a table that is being written.

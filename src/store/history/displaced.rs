@@ -9,13 +9,12 @@ use std::ops::Bound;
 use crate::base::condition::record::Record;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, OwnedEntry, Row, is_reserved_key};
 use crate::base::version::Version;
 use crate::store::format::history::{
     HistoryKey, has_subject, put_record_subject, put_subject, put_times, without_until,
 };
-use crate::store::memtable::{Memtable, PREFETCH_BYTES_MAX};
+use crate::store::memtable::Memtable;
 
 /// How long a row is kept beyond an event that other clocks may have timed.
 pub(super) const CLOCK_MARGIN_MS: u64 = 2 * CLOCK_SPREAD_MS;
@@ -71,9 +70,6 @@ impl Keeper {
         };
         // Such a row has the highest version so far, and only a tombstone can begin later than its version.
         if was_current && !row.entry.version.has_meta() && kept.tombstones() == 0 && has_subject(row.key) {
-            // The value is seldom in the processor's cache, and can arrive during the search of the tree. That saves
-            // about 8 % of the CPU time of a batch.
-            prefetch(row.entry.value().unwrap_or_default(), PREFETCH_BYTES_MAX);
             kept.insert(self.key_of(row, until_ms), row.entry, false, 0);
         } else {
             self.keep(kept, windows, row, until_ms);

@@ -1,7 +1,9 @@
 //! Tests of [`crate::store::memtable`] against a map of owned bytes.
 
+use std::collections::BTreeMap;
+
 use super::*;
-use crate::base::record::OwnedEntry;
+use crate::base::record::{OwnedEntry, State};
 use crate::base::test_size::seeds;
 
 fn live(hlc: u64, value: &[u8]) -> Entry<'_> {
@@ -113,4 +115,87 @@ fn agrees_with_a_map_of_owned_bytes() {
             .collect();
         assert!(got == want, "seed {seed}");
     }
+}
+
+/// Returns a key with one of several beginnings, of which one is longer than a node can hold.
+fn key_with_common_prefix(rng: &mut fastrand::Rng) -> Vec<u8> {
+    let mut key = b"registry/".repeat([0, 1, 3, 14][rng.usize(..4)]);
+    key.extend((0..rng.usize(..14)).map(|_| b"ar\0\xff"[rng.usize(..4)]));
+    key
+}
+
+/// Compares lookups, and seeks with each kind of bound, at present and absent keys.
+fn assert_same_keys(table: &Memtable, model: &BTreeMap<Vec<u8>, u64>, rng: &mut fastrand::Rng) {
+    assert_eq!(table.entries(), model.len() as u64);
+    let keys = |from: Bound<&[u8]>, direction| table.slots_from(from, direction).map(Slot::key);
+    assert!(keys(Bound::Unbounded, Direction::Forward).eq(model.keys()));
+    assert!(keys(Bound::Unbounded, Direction::Reverse).eq(model.keys().rev()));
+    let others = (0..300).map(|_| key_with_common_prefix(rng));
+    for key in model.keys().step_by(11).cloned().chain(others) {
+        assert_eq!(table.get(&key).map(|stored| stored.entry.version.hlc), model.get(&key).copied());
+        for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..])] {
+            let above = model.range::<[u8], _>((bound, Bound::Unbounded)).map(|(key, _)| key);
+            assert!(keys(bound, Direction::Forward).take(2).eq(above.take(2)), "{bound:?}");
+            let below = model.range::<[u8], _>((Bound::Unbounded, bound)).map(|(key, _)| key);
+            assert!(keys(bound, Direction::Reverse).take(2).eq(below.rev().take(2)), "{bound:?}");
+        }
+    }
+}
+
+#[test]
+fn a_tree_of_three_levels_agrees_with_a_map_in_any_order_and_after_removals() {
+    for seed in 0..3 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut keys: Vec<_> = (0..8_000).map(|_| key_with_common_prefix(&mut rng)).collect();
+        match seed {
+            0 => keys.sort(),
+            1 => keys.sort_by(|one, other| other.cmp(one)),
+            _ => {}
+        }
+        let mut table = Memtable::default();
+        let mut model = BTreeMap::new();
+        for (hlc, key) in (1..).zip(&keys) {
+            table.insert(key, live(hlc, b""), false, 0);
+            model.insert(key.clone(), hlc);
+        }
+        assert!(table.index.is_some());
+        assert_same_keys(&table, &model, &mut rng);
+        // In the sorted cases, this empties whole leaves.
+        for key in &keys[..3_000] {
+            table.remove(key);
+            model.remove(key);
+        }
+        assert_same_keys(&table, &model, &mut rng);
+        for hlc in 10_000..12_000 {
+            let key = key_with_common_prefix(&mut rng);
+            table.insert(&key, live(hlc, b""), false, 0);
+            model.insert(key, hlc);
+        }
+        assert_same_keys(&table, &model, &mut rng);
+    }
+}
+
+#[test]
+fn the_tree_answers_once_too_many_hashes_collide() {
+    let mut table = Memtable::default();
+    table.insert(b"first", live(1, b"1"), false, 0);
+    let index = table.index.as_mut().unwrap();
+    while index.insert(KeyHash::of(b"second"), 0).is_ok() {}
+    assert_eq!(table.get(b"second"), None, "an equal hash is not enough");
+    table.insert(b"second", live(2, b"2"), false, 0);
+    assert!(table.index.is_none());
+    assert_eq!(table.get(b"first").unwrap().entry, live(1, b"1"));
+    assert_eq!(table.get(b"second").unwrap().entry, live(2, b"2"));
+}
+
+#[test]
+fn a_displaced_value_is_stored_once_and_outlives_the_memtable() {
+    let mut table = Memtable::default();
+    let kept = table.displaced_or_create();
+    table.insert(b"k", live(1, &[1; 1000]), false, 0);
+    table.insert_with(b"k", live(2, &[2; 500]), (false, 0), |old, _| kept.borrow_mut().insert(b"k1", old, false, 0));
+    assert_eq!(table.displaced_bytes(), 2 + 1000 + ENTRY_OVERHEAD_BYTES);
+    assert_eq!(table.bytes(), 1 + 500 + ENTRY_OVERHEAD_BYTES + table.displaced_bytes());
+    drop(table);
+    assert_eq!(kept.borrow().get(b"k1").unwrap().entry, live(1, &[1; 1000]));
 }

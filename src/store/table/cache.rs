@@ -88,6 +88,15 @@ impl Cache {
         }
     }
 
+    /// Like [`Cache::get`], but neither the statistics nor the eviction policy count it.
+    #[inline]
+    pub(crate) fn peek(&self, id: BlockId) -> Option<Rc<Block>> {
+        match self.blocks.borrow().peek(&id)? {
+            Cached::Block(block) => Some(Rc::clone(block)),
+            _ => None,
+        }
+    }
+
     /// Like [`Cache::get`], for a value from a blob file.
     pub(crate) fn get_blob(&self, id: BlockId) -> Option<Rc<Vec<u8>>> {
         match self.get_any(id)? {
@@ -187,6 +196,7 @@ mod tests {
             assert!(cache.get(other).is_none());
         }
         assert!(cache.get(id(1, 2, 3)).is_some());
+        assert!(cache.peek(id(1, 2, 3)).is_some() && cache.peek(id(0, 2, 3)).is_none(), "neither is counted below");
         cache.erase(id(1, 2, 3));
         assert!(cache.get(id(1, 2, 3)).is_none());
         assert_eq!(cache.stats(), (1, 4));

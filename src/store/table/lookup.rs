@@ -64,6 +64,12 @@ impl Table {
         }
     }
 
+    /// Identifies the block that would hold `key`, if the index is pinned.
+    pub(crate) fn pinned_block_id(&self, key: &[u8]) -> Option<BlockId> {
+        let handle = self.pinned.index.borrow().as_ref()?.block_of(key);
+        Some(self.block_id(handle.offset))
+    }
+
     #[inline]
     fn in_memory(&self, cache: &Cache, loaded: &LoadedParts, at: BlockHandle) -> Option<Cached> {
         let id = self.block_id(at.offset);

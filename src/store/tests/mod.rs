@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::format::initial_current;
 use super::options::Options;
+use super::prefetch::{is_worth_prefetching, prefetch_rows};
 use super::shared::Shared;
 use super::{FROZEN_MAX, Store, WriteRejected};
 use crate::base::hash::KeyHash;
@@ -154,6 +155,36 @@ impl TestShard {
             }
         }
     }
+}
+
+#[test]
+fn prefetching_from_cached_blocks_changes_no_result_and_no_statistic() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let shared = Shared::new(&rt, 16 << 20, Rc::new(|_: &str| {}));
+        shared.divide_disk(1);
+        let options = Options { memtable_bytes: 16 << 20, ..options() };
+        let mut shard = TestShard::open_on(&shared, &rt, options, 0).await;
+        let keys: Vec<String> = (0..1500).map(|n| format!("k{n:04}")).collect();
+        for key in &keys {
+            shard.put_pipelined(key, 3000).await.unwrap();
+        }
+        shard.wait_for_writes(0).await;
+        shard.store.flush().await;
+        assert!(!is_worth_prefetching(&shard.store));
+        for key in &keys[1..] {
+            shard.get(key).await.unwrap();
+        }
+        assert!(is_worth_prefetching(&shard.store));
+        shard.write(&[("k0002", Some("new"))]).await;
+        let before = shared.cache().stats();
+        let guessed = ["k0000", "k0001", "k0002", "k0002x", ""].map(str::as_bytes);
+        prefetch_rows(&shard.store, guessed.into_iter().map(|key| (key, KeyHash::of(key))));
+        assert_eq!(shared.cache().stats(), before);
+        assert_eq!(shard.get("k0001").await, Some("x".repeat(3000)));
+        assert_eq!(shard.get("k0002").await.as_deref(), Some("new"));
+    });
 }
 
 #[test]

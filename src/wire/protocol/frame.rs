@@ -21,6 +21,7 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
+use super::paxos::PaxosMessage;
 use super::{Message, RefusalReason, new_crc};
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
@@ -166,6 +167,21 @@ pub(crate) fn next_raw(bytes: &[u8], body_bytes_max: usize) -> Result<Option<Raw
     Ok(Some(RawFrame { id, kind, body }))
 }
 
+/// If `bytes` begins with a complete read of the given kind, removes that frame and returns its key. The frame is not
+/// verified, so the key is only a guess.
+pub(crate) fn take_unverified_read<'a>(bytes: &mut &'a [u8], kind: u8) -> Option<&'a [u8]> {
+    let mut cursor = Cursor::new(bytes);
+    let head = FrameHeader::read(&mut cursor).ok().filter(|head| head.kind == kind)?;
+    let body = cursor.bytes(head.len as usize).ok()?;
+    let (Message::Read { key, .. } | Message::Paxos(PaxosMessage::Read { key, .. })) =
+        Message::read(kind, body).ok()?
+    else {
+        return None;
+    };
+    *bytes = cursor.rest();
+    Some(key)
+}
+
 /// Passes the received input to `take`: the bytes that earlier calls left in `buffered`, followed by `bytes`. `take`
 /// returns how many bytes it has consumed, and the rest is stored in `buffered`.
 ///
@@ -238,6 +254,22 @@ mod tests {
     use crate::wire::protocol::{RefusalReason, samples};
 
     const GOLDEN: &str = include_str!("../../../tests/golden/wire/frame.txt");
+
+    #[test]
+    fn the_keys_of_reads_are_guessed_up_to_an_incomplete_or_other_frame() {
+        let read = |key| Message::Paxos(PaxosMessage::Read { key, digest_only: true });
+        let mut bytes = Vec::new();
+        for message in [read(b"a"), read(b"b"), GOAWAY.message, read(b"c")] {
+            put(&mut bytes, 1, &message);
+        }
+        let (_, read_len) = next(&bytes).unwrap().unwrap();
+        for len in 0..=bytes.len() {
+            let mut rest = &bytes[..len];
+            let keys: Vec<_> = std::iter::from_fn(|| take_unverified_read(&mut rest, read(b"a").kind())).collect();
+            assert_eq!(keys, [b"a", b"b"][..(len / read_len).min(2)]);
+            assert_eq!(rest.len(), len - keys.len() * read_len);
+        }
+    }
 
     /// Returns the id that frame.py gives to the frame at this index.
     fn id_at(at: usize) -> u64 {

@@ -6,6 +6,7 @@ use super::responder::Responder;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::prefetch::PREFETCH_KEYS_MAX;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::cluster::change::ChangeRequest;
@@ -88,7 +89,13 @@ impl Responder {
                 scan(context, request_id, query, level, row_format, tenant)
             }
             DataOp::MultiGet { keys, level, row_format } => {
-                let order = context.coordinator.replicas().read_order(&context.coordinator.shards, &keys);
+                let coordinator = &*context.coordinator;
+                // The reads of one wave travel together in any order.
+                let order = if keys.len() <= coordinator.waiting_reads.wave_max() {
+                    (0..keys.len()).collect()
+                } else {
+                    coordinator.replicas().read_order(&coordinator.shards, &keys)
+                };
                 let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
@@ -182,9 +189,16 @@ impl Responder {
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
         let slots_max = self.pipeline.len() + context.coordinator.waiting_reads.wave_max();
+        let prefetches = context.coordinator.shards.is_worth_prefetching();
+        let mut started = 0;
         while self.pipeline.len() < slots_max
-            && let Some(at) = mget.unread.pop()
+            && let Some(&at) = mget.unread.last()
         {
+            if prefetches && started % PREFETCH_KEYS_MAX == 0 {
+                context.coordinator.shards.prefetch(mget.unread.iter().rev().map(|at| &mget.keys[*at][..]));
+            }
+            mget.unread.pop();
+            started += 1;
             let found = context.coordinator.get(&mget.keys[at], required, self.next_request_id(), |entry| {
                 Outcome::Found(entry.map(|entry| entry.to_owned()))
             });

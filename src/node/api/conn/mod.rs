@@ -24,6 +24,7 @@
 mod body_reservation;
 pub(in crate::node) mod context;
 mod dispatch;
+mod lookahead;
 pub(in crate::node) mod pipeline;
 mod rate;
 mod responder;
@@ -37,7 +38,7 @@ use self::responder::{Responder, Stage};
 use super::auth::access_policy;
 use super::endpoints::backup::DOWNLOAD_TIMEOUT;
 use super::request;
-use super::request::op::{NodeOp, Op};
+use super::request::op::{DataOp, NodeOp, Op};
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
@@ -290,6 +291,7 @@ impl Conn {
     /// Parses and starts the requests at the beginning of `input`, and returns the number of bytes consumed.
     fn consume(&mut self, context: &mut Context<'_>, input: &[u8]) -> usize {
         let mut used = 0;
+        let mut prefetched_to = 0;
         let policy = context.policy;
         let checks_host = self.checks_host;
         let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
@@ -325,6 +327,12 @@ impl Conn {
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
                     if let Some(grant) = caller.grant {
                         context.charge(grant, &mut decoded);
+                    }
+                    if used > prefetched_to
+                        && used < input.len()
+                        && let Ok(Op::Data(DataOp::Get { key, .. })) = &decoded
+                    {
+                        prefetched_to = used + lookahead::prefetch_gets(context, key, &input[used..]);
                     }
                     let responder = &mut self.responder;
                     let received = (request, &caller);
