@@ -161,7 +161,7 @@ mod tests {
             ("reshard -h", "-shards -q "),
             ("check --", "--json "),
             ("bench compare -", "-fail-if "),
-            ("watch -", "-prefix -key -state -after -url -timeout -q -help "),
+            ("watch -", "-prefix -key -state -after -failover -url -timeout -q -help "),
             ("lock job -", "-ttl -wait -token-file -url -timeout -q -help "),
             ("lock job -- ls -", ""),
             ("get ", ""),

@@ -32,7 +32,7 @@ use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
 use crate::cli::args::url::parse_node_list;
 use crate::cli::config::parse::{consistency, duration, integer};
-use crate::node::api::request::watch_query::{BAD_FAILOVER, parse_failover};
+use crate::node::api::request::watch_query::parse_failover;
 use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
 use crate::remote::client::{Options, Ttl, WriteOptions};
 
@@ -344,7 +344,9 @@ fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
         "no" | "false" => Ok(false),
         _ => Err("yes or no".to_owned()),
     })?;
-    let failover = raw.value("failover", |text| parse_failover(text.as_bytes()).ok_or(BAD_FAILOVER.to_owned()))?;
+    let failover = raw.value("failover", |text| {
+        parse_failover(text.as_bytes()).ok_or("a duration up to 24h, such as 5m".to_owned())
+    })?;
     let after = raw.bytes("after").unwrap_or_default();
     Ok(Watch { prefix, exact, with_state: with_state == Some(true), after, failover })
 }
@@ -568,7 +570,7 @@ mod tests {
             ("scan a b", "one PREFIX"),
             ("scan -prefix a b", "one PREFIX"),
             ("watch -prefix a -key b", "one PREFIX"),
-            ("watch -failover 25h", "at most 24 hours"),
+            ("watch -failover 25h", "-failover \"25h\""),
             ("cluster status a:1", "-url names the node"),
             ("get -json -after 0000000000000001.00000001 a", "with -after"),
             ("du a b", "one PREFIX"),

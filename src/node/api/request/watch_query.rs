@@ -16,8 +16,7 @@ use crate::http::server::request::{Accept, Request};
 use crate::node::api::response::error::ApiError;
 use crate::node::watch::resume_token::WatchStart;
 
-pub(crate) const BAD_FAILOVER: &str =
-    "failover is at most 24 hours: a whole number of seconds, or with a unit as in 30s, 5m, 1h";
+const BAD_FAILOVER: &str = "failover is at most 24 hours: a whole number of seconds, or with a unit as in 30s, 5m, 1h";
 
 pub(crate) fn parse_failover(text: &[u8]) -> Option<Duration> {
     str::from_utf8(text).ok().and_then(parse_seconds).filter(|failover| *failover <= WATCH_FAILOVER_MAX)

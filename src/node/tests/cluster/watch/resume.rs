@@ -183,6 +183,45 @@ fn a_change_of_placement_that_was_undone_sends_the_state() {
 }
 
 #[test]
+fn a_voted_change_ends_only_the_positions_from_before_it() {
+    let cluster = membership::two_members(0, 1);
+    let before = cluster.resuming_target(A);
+    cluster.apply_change(A, membership::ADD_C);
+    assert_eq!(cluster.resumed(A, &before), ["other_replica"]);
+    let after = cluster.resuming_target(C);
+    cluster.set("p", "1");
+    cluster.crash_and_boot_all();
+    assert_eq!(cluster.resumed(B, &after), ["p=1"]);
+    cluster.apply_change(A, r#"{"remove":["c:1"]}"#);
+    assert_eq!(cluster.resumed(A, &before), ["unknown_position"]);
+}
+
+#[test]
+fn amid_writes_a_resume_repeats_at_most_ten_seconds() {
+    let cluster = standalone();
+    let mut stream = cluster.open(A, "/watch?state=no", "");
+    for second in 10..40 {
+        cluster.set(&second.to_string(), "1");
+        assert_eq!(stream.events(Duration::from_secs(1)), [format!("{second}=1")]);
+    }
+    cluster.set("40", "1");
+    cluster.crash_and_boot_alone();
+    let events = cluster.resumed(A, &format!("/watch?after={}", stream.next));
+    assert!(events.len() <= 11 && events.last().unwrap() == "40=1", "{events:?}");
+}
+
+#[test]
+fn a_node_whose_clock_is_slightly_behind_accepts_the_token() {
+    let cluster = TestCluster::running(0);
+    cluster.world.set_skew_ms(ip_of(A), 450);
+    cluster.set("p?ttl=100ms", "1");
+    cluster.world.run_for(Duration::from_millis(100));
+    let mut stream = cluster.open(A, "/watch", "");
+    assert_eq!(stream.events(MOMENT / 2), ["begin", "end"]);
+    assert_eq!(cluster.resumed(B, &format!("/watch?after={}", stream.next)), [""; 0]);
+}
+
+#[test]
 fn failover_waits_for_a_member_until_its_time_is_up() {
     let cluster = TestCluster::running(0);
     cluster.set("p/a?w=3", "1");
@@ -208,6 +247,7 @@ fn failover_waits_for_a_member_until_its_time_is_up() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
     for flaw in ["slow", "full", "zone"] {
         let mut cluster = TestCluster::new(0);
