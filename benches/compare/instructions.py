@@ -31,7 +31,7 @@ HEADERS = "Host: localhost\r\nUser-Agent: hey/0.0.1\r\nContent-Type: text/html\r
 TIMEOUT_S = 120
 
 # What -check compares the pipelined GET with. Lower the count after a gain, and record it again for a new compiler.
-RECORDED_COUNT = 2832
+RECORDED_COUNT = 2586
 RECORDED_BUILD = "rustc 1.95.0 on x86_64"
 RISE_MAX = 0.05
 

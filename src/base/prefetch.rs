@@ -4,6 +4,9 @@
 
 const CACHE_LINE_BYTES: usize = 64;
 
+/// False where prefetching does nothing, so that it is not worth preparing.
+pub(crate) const CAN_PREFETCH: bool = cfg!(target_arch = "x86_64");
+
 /// The number of keys whose rows are prefetched together. A processor cannot wait for many more cache lines at once.
 pub(crate) const PREFETCH_KEYS_MAX: usize = 16;
 

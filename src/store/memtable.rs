@@ -55,7 +55,8 @@ pub struct Memtable {
     pub(super) displaced: Option<Rc<RefCell<Memtable>>>,
 }
 
-/// What one entry is charged in addition to its bytes, for its slot and its share of the tree and the index.
+/// What one entry is charged in addition to its bytes. Its slot and its share of the tree take about that much, and
+/// the index and half-empty leaves up to 30 bytes more.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// What will be done with the keys that are prefetched. A write does not need their values.
@@ -85,8 +86,13 @@ impl Memtable {
         }
     }
 
-    /// Returns the memtable of the displaced rows. It shares the arena, where their values already are. It has no
-    /// index, because its readers seek and never know a whole key.
+    /// Creates a memtable for rows of history, whose readers seek and never know a whole key.
+    pub(super) fn without_index() -> Memtable {
+        Memtable::new(Slots::default(), None)
+    }
+
+    /// Returns the memtable of the displaced rows. It has no index, and shares the arena, where their values already
+    /// are. Its size is therefore [`Memtable::displaced_bytes`], and not its own [`Memtable::bytes`].
     pub(super) fn displaced_or_create(&mut self) -> Rc<RefCell<Memtable>> {
         let create = || Rc::new(RefCell::new(Memtable::new(self.slots.sharing_arena(), None)));
         Rc::clone(self.displaced.get_or_insert_with(create))
@@ -125,7 +131,7 @@ impl Memtable {
         }
     }
 
-    /// Returns the slot of `key` if it has one, and otherwise adds the key with the entry `stored`.
+    /// Returns the slot that `key` already has, or else adds the key with the entry `stored` and returns `None`.
     #[inline]
     fn find_or_add(&mut self, key: &[u8], stored: StoredEntry<'_>) -> Option<SlotId> {
         let index = self.index.as_mut().map(|index| (index, KeyHash::of(key)));
@@ -213,7 +219,7 @@ impl Memtable {
         if let (position, Some(id)) = self.tree.search(key, &self.slots) {
             self.tree.remove(position);
             self.tombstones -= u64::from(self.slots.get(id).stored_entry().entry.is_deletion());
-            // Only history removes keys, and it has no use for the index.
+            // An index cannot forget a key. Only history removes keys, and it needs none.
             self.index = None;
         }
     }

@@ -9,7 +9,7 @@ use super::Store;
 use super::format::block::Block;
 use super::memtable::Access;
 use crate::base::hash::KeyHash;
-use crate::base::prefetch::PREFETCH_KEYS_MAX;
+use crate::base::prefetch::{CAN_PREFETCH, PREFETCH_KEYS_MAX};
 
 /// Returns false if [`prefetch_rows`] would do nothing.
 pub(crate) fn is_worth_prefetching(store: &Store) -> bool {
@@ -17,11 +17,11 @@ pub(crate) fn is_worth_prefetching(store: &Store) -> bool {
 }
 
 pub(super) fn has_large_memtable(store: &Store) -> bool {
-    store.state.borrow().active.borrow().entries() >= store.shared.tunables.prefetch_entries_min
+    CAN_PREFETCH && store.state.borrow().active.borrow().entries() >= store.shared.tunables.prefetch_entries_min
 }
 
 fn has_many_blocks(store: &Store) -> bool {
-    store.shared.cache().bytes() >= store.shared.tunables.prefetch_cached_bytes_min
+    CAN_PREFETCH && store.shared.cache().bytes() >= store.shared.tunables.prefetch_cached_bytes_min
 }
 
 /// Prefetches the rows of the first [`PREFETCH_KEYS_MAX`] keys from the active memtable or from cached blocks.

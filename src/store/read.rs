@@ -24,7 +24,7 @@ use crate::base::version::Version;
 
 impl Store {
     /// Passes the newest entry of `key`, which may be a tombstone, to `read` without copying it. Returns `Disk` if a
-    /// block or a blob that is not in memory must be read first.
+    /// block or a blob that is not in memory must be read first. `hash` must be that of `key`.
     #[inline]
     pub fn get<R>(
         &self,

@@ -19,6 +19,7 @@ impl Shards {
         let Some(first) = located.next() else {
             return;
         };
+        // A vector would allocate. Only the first `count` items of the array are used.
         let mut all = [first; PREFETCH_KEYS_MAX];
         let mut count = 1;
         for key in located {
@@ -27,9 +28,10 @@ impl Shards {
         }
         all[..count].sort_unstable_by_key(|(shard, ..)| *shard);
         for of_shard in all[..count].chunk_by(|(one, ..), (next, ..)| one == next) {
+            let (shard, ..) = of_shard[0];
             // The misses of a single key have nothing to overlap with.
-            if let [(shard, ..), _, ..] = of_shard
-                && let Some(store) = self.local(*shard)
+            if of_shard.len() > 1
+                && let Some(store) = self.local(shard)
             {
                 prefetch_rows(store, of_shard.iter().map(|&(_, key, hash)| (key, hash)));
             }

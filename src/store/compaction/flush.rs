@@ -61,6 +61,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
         debug_assert!(Rc::ptr_eq(&state.frozen[count - 1], newest), "only one flush runs at a time");
         state.frozen.drain(..count);
     });
+    // A memtable consists of large chunks, so it is freed in one step.
     drop(memtables);
     if bytes >= store.shared.tunables.memtable_bytes_large {
         store.rt.trim_heap();

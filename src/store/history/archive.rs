@@ -93,7 +93,7 @@ impl<'a> Archive<'a> {
     /// Adds rows of any kind, by sorting them in a memtable that leaves out the dominated ones.
     async fn add_undominated(&mut self, keeper: &mut Keeper, key: &[u8], dropped: Vec<(Entry<'_>, Option<Blob>, u64)>) {
         let history = &self.store.history;
-        let mut kept = Memtable::default();
+        let mut kept = Memtable::without_index();
         for (entry, blob, until_ms) in dropped {
             let bytes = blob.as_ref().map_or(0, Blob::value_bytes) as u64;
             match read_if_any(blob).await {

@@ -70,6 +70,7 @@ impl Keeper {
         };
         // Such a row has the highest version so far, and only a tombstone can begin later than its version.
         if was_current && !row.entry.version.has_meta() && kept.tombstones() == 0 && has_subject(row.key) {
+            // The arena recognises the value by its address, and does not copy it again.
             kept.insert(self.key_of(row, until_ms), row.entry, false, 0);
         } else {
             self.keep(kept, windows, row, until_ms);
@@ -116,12 +117,15 @@ fn insert_undominated(kept: &mut Memtable, stored_key: &[u8], entry: Entry<'_>) 
         }
     }
     // The rows that begin later come before this one, and the nearest has the lowest version.
-    while let Some((later, version)) = kept.last_before(boundary)
+    let mut nearest = kept.last_before(boundary);
+    while let Some((later, version)) = nearest
         && HistoryKey::of(later).subject == key.subject
         && version < entry.version
     {
         let dominated = later.to_vec();
         kept.remove(&dominated);
+        // A search from the boundary would cross all the leaves that this loop has emptied.
+        nearest = kept.last_before(&dominated);
     }
     kept.insert(stored_key, entry, false, 0);
 }

@@ -111,7 +111,7 @@ impl Store {
         self.scheduler.job_started();
         let windows = history.windows();
         let mut keeper = Keeper::default();
-        let mut kept = Memtable::default();
+        let mut kept = Memtable::without_index();
         for (row, until_ms) in page.rows.iter().zip(&page.until_ms) {
             keeper.keep(&mut kept, &windows, row, *until_ms);
         }

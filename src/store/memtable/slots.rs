@@ -93,6 +93,7 @@ impl CopiedSlots {
             prefetch_value(from.get(id));
         }
         for id in ids.take(count) {
+            // This is the only copy of a slot, and `_arena` keeps its bytes alive.
             self.slots.push(Slot { ..*from.get(id) });
         }
     }

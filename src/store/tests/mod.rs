@@ -12,6 +12,7 @@ use super::shared::Shared;
 use super::{FROZEN_MAX, Store, WriteRejected};
 use crate::base::hash::KeyHash;
 use crate::base::limits::L0_FILES_WAIT_MIN;
+use crate::base::prefetch::CAN_PREFETCH;
 use crate::base::record::{Entry, OwnedState, Row, State};
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
@@ -176,7 +177,7 @@ fn prefetching_from_cached_blocks_changes_no_result_and_no_statistic() {
         for key in &keys[1..] {
             shard.get(key).await.unwrap();
         }
-        assert!(is_worth_prefetching(&shard.store));
+        assert_eq!(is_worth_prefetching(&shard.store), CAN_PREFETCH);
         shard.write(&[("k0002", Some("new"))]).await;
         let before = shared.cache().stats();
         let guessed = ["k0000", "k0001", "k0002", "k0002x", ""].map(str::as_bytes);
