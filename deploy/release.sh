@@ -1,6 +1,6 @@
 #!/bin/sh
 # deploy/release.sh FOLDER [TAG]: builds the files of a release for this machine's architecture: an archive with the
-# static program, and the Debian package. It refuses a TAG, such as v0.11.0, that is not the version in Cargo.toml.
+# static program, and the Debian package. It refuses a TAG, such as v0.12.0, that is not the version in Cargo.toml.
 set -eu
 out=$(realpath -m "${1:?usage: deploy/release.sh FOLDER [TAG]}")
 cd "$(dirname "$0")/.."
