@@ -103,7 +103,7 @@ impl Run {
     }
 
     fn check(mut self) -> Result<Report, Violation> {
-        self.wait_for_clients();
+        until_idle(&mut self.cluster, &self.recorder, |_| {})?;
         check_run(&self.cluster, &self.plan, &self.recorder, Ok(()))
     }
 }

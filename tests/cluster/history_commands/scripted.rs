@@ -39,14 +39,16 @@ fn serve(mut stream: &TcpStream, script: Script) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
         if line.starts_with("GET ") {
             let target = word_after(&line, "GET ");
-            stream.write_all(script(target).unwrap_or_else(|| usual_response(target)).as_bytes()).unwrap();
+            stream
+                .write_all(script(target).unwrap_or_else(|| usual_response(target)).as_bytes())
+                .expect("the command reads");
         }
     }
 }
 
 fn dry_run(flags: &str, script: Script) -> Ended {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             std::thread::spawn(move || serve(&stream, script));

@@ -213,6 +213,8 @@ fn a_piped_export_that_has_lost_its_node_continues_at_its_own_time() {
     let node = start_with_rules(dir.path(), "");
     // These rows need two pages, of which the first fills the pipe.
     write(&node, (0..10_001).map(|number| set(&format!("s/{number:05}"), "old")));
+    // A new node takes a moment to store when its history has begun. A flush does it before the node is killed.
+    run(&node, "compact", 0);
     let snapshot = stdout(&node, "export");
     let mut command = node.command();
     command.args(["export", "-as-of", &now(&node), "-timeout", "2s"]);

@@ -20,6 +20,7 @@ use crate::rt::sim::World;
 use crate::wire::proof::Secret;
 
 pub(super) const NODES: u16 = 3;
+pub(super) const NETWORK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of the simulated host on which clients run. It is not a node.
 pub(super) const CLIENTS: u16 = 9;
 pub(super) const NAMES: [&str; NODES as usize] = ["a:1", "b:1", "c:1"];
@@ -166,7 +167,7 @@ impl TestCluster {
             addresses: setup.address_cache.clone(),
             write_quorum: self.quorum,
             read_quorum: self.quorum,
-            timeout: Duration::from_secs(2),
+            timeout: NETWORK_TIMEOUT,
             comparing: AntiEntropyConfig {
                 every: self.repair_every,
                 age_min: Duration::from_secs(1),

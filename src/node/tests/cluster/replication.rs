@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 
+use super::fixture::NETWORK_TIMEOUT;
 use super::repair::damage_tables;
 use super::*;
 use crate::base::bugs;
@@ -10,6 +11,7 @@ use crate::base::bugs::Bug;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::test_size::seeds;
 use crate::http::client::put_query_value;
+use crate::http::request::Method;
 
 const ALL: [u16; NODES as usize] = [A, B, C];
 
@@ -421,7 +423,8 @@ fn anti_entropy_continues_past_a_corrupt_block() {
     }
 }
 
-/// With large values and a slow disk, every write that a node acknowledges must be readable through that node.
+/// With large values and a slow disk, every write that a node acknowledges must be readable through that node, unless
+/// its disk has outlasted the timeout (docs/guarantees.md).
 #[test]
 #[ignore = "long run"]
 fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
@@ -436,19 +439,26 @@ fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
         let request = put(&format!("k{n}"), &value);
         cluster.client.spawn(async move {
             let mut client = Client::connect(&rt, address(A), n);
-            let written = client.request(&request).await;
+            client.send(request.as_bytes()).await;
+            let sent_at = rt.now();
+            let written = client.read_response(Method::Post).await;
+            let has_timed_out = rt.now().since(sent_at) >= NETWORK_TIMEOUT;
             let read = client.request(&get(&format!("/get?r=1&key=k{n}"))).await;
-            results.borrow_mut().push((written, read.len()));
+            results.borrow_mut().push((written, read.len(), has_timed_out));
         });
     }
     while results.borrow().len() < 20 {
         cluster.world.run_for(Duration::from_millis(10));
     }
     let results = results.take();
-    let refused = results.iter().filter(|(written, _)| written.starts_with("503 "));
+    let refused = results.iter().filter(|(written, ..)| written.starts_with("503 "));
     assert!(refused.count() > 0, "the node was never busy");
-    for (written, read) in results {
-        assert!(written.starts_with("503 ") || read == 4 + value.len(), "{written}, then {read} bytes");
+    assert!(results.iter().any(|(_, read, _)| *read == 4 + value.len()), "no write was readable");
+    for (written, read, has_timed_out) in results {
+        assert!(
+            written.starts_with("503 ") || has_timed_out || read == 4 + value.len(),
+            "{written}, then {read} bytes"
+        );
     }
 }
 
