@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Keys and values are copied once into a bump arena, and each key has one slot. The time goes into cache misses, so a
-//! caller with several keys lets their misses overlap through [`Memtable::prefetch`]. The alternatives are measured in
+//! caller with several keys lets their misses overlap through `Memtable::prefetch`. The alternatives are measured in
 //! docs/decisions/0053-memtable.md.
 //!
 //! Invariants:
