@@ -61,7 +61,7 @@ ROWS = [*REQUESTS, *PREFIXES, *expanded(["ycsb", "large32k", "queue1", "newest1"
 YCSB_RATES = {row: workload.figures()[0] for row, workload in ycsb.WORKLOADS.items()}
 PANELS = {
     "Beyond memory: reads per second (YCSB C)": YCSB_RATES["ycsbc"],
-    "Beyond memory: loading, MB per second": ycsb.LOAD_RATE,
+    "Beyond memory: MB loaded and compacted per second": ycsb.LOAD_RATE,
     "Beyond memory: requests per second, 5 % writes (B)": YCSB_RATES["ycsbb"],
     "Beyond memory: requests per second, 50 % writes (A)": YCSB_RATES["ycsba"],
     "Reads from memory per second": "get64 rate",

@@ -36,7 +36,7 @@ class Workload:
 # Those with fewer writes come first, so that none inherits the compactions of a heavier one.
 WORKLOADS = {"ycsbc": Workload("YCSB C", 100), "ycsbb": Workload("YCSB B", 95), "ycsba": Workload("YCSB A", 50)}
 DATA, MEMORY, LOAD_RATE = "data, MB", "memory, MiB", "load: MB/s"
-LOAD = [LOAD_RATE, "load: MB/s until compactions end", "load: CPU µs per record", "load: bytes written per byte"]
+LOAD = ["load: MB/s", LOAD_RATE, "load: CPU µs per record", "load: bytes written per byte"]
 COMPACTING = [f"{FIXED_RATE:,} requests/s while compacting: {unit}" for unit in ("p50 ms", "p99 ms", "MB/s written")]
 FIGURES = {
     "ycsbload": LOAD,
