@@ -35,7 +35,7 @@ class Workload:
 
 # Those with fewer writes come first, so that none inherits the compactions of a heavier one.
 WORKLOADS = {"ycsbc": Workload("YCSB C", 100), "ycsbb": Workload("YCSB B", 95), "ycsba": Workload("YCSB A", 50)}
-DATA, MEMORY, LOAD_RATE = "data, MB", "memory, MiB", "load: MB/s"
+DATA, MEMORY, LOAD_RATE = "data, MB", "memory, MiB", "load: MB/s until compactions end"
 LOAD = ["load: MB/s", LOAD_RATE, "load: CPU µs per record", "load: bytes written per byte"]
 COMPACTING = [f"{FIXED_RATE:,} requests/s while compacting: {unit}" for unit in ("p50 ms", "p99 ms", "MB/s written")]
 FIGURES = {
