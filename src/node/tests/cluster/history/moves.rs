@@ -115,6 +115,18 @@ fn restart_members(cluster: &TestCluster) {
 }
 
 #[test]
+fn a_wrong_replication_factor_on_one_member_erases_nothing() {
+    let mut cluster = with_history();
+    let at = overwrite_all(&cluster);
+    for replication_factor in [2, 3] {
+        cluster.replication_factor = replication_factor;
+        cluster.boot(C);
+        cluster.world.run_for(Duration::from_secs(8));
+    }
+    assert_all_old(&cluster, C, at, "all");
+}
+
+#[test]
 fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
     let (mut cluster, _) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
