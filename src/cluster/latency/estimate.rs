@@ -33,6 +33,8 @@ pub(super) struct Estimate {
     samples: u64,
     /// The shortest sample of the newest window that has any.
     shortest_ns: u64,
+    /// The age that the oldest overdue request had when it was last measured, or 0 if there is none.
+    overdue_ns: u64,
     /// The means of the last `windows` windows that had samples, the newest first.
     means: [Duration; WINDOWS_KEPT],
     windows: usize,
@@ -46,7 +48,26 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
-    pub(super) fn add(&mut self, took_ns: u64) {
+    pub(super) fn on_response(&mut self, took_ns: u64) {
+        // Only the oldest overdue request can have taken this long.
+        if took_ns >= self.overdue_ns {
+            self.overdue_ns = 0;
+        }
+        self.add(took_ns);
+    }
+
+    /// Counts the age of an unanswered request as a sample. Until it is answered, no window counts as faster than
+    /// that, because a peer whose disk hangs still answers some reads from memory at once.
+    pub(super) fn on_overdue(&mut self, age_ns: u64) {
+        self.overdue_ns = self.overdue_ns.max(age_ns);
+        self.add(age_ns);
+    }
+
+    pub(super) fn forget_overdue(&mut self) {
+        self.overdue_ns = 0;
+    }
+
+    fn add(&mut self, took_ns: u64) {
         self.sum_ns = self.sum_ns.saturating_add(took_ns);
         if self.samples == 0 || took_ns < self.shortest_ns {
             self.shortest_ns = took_ns;
@@ -58,7 +79,7 @@ impl Estimate {
     pub(super) fn close_window(&mut self, now: Instant) -> Option<Duration> {
         if let Some(mean_ns) = self.sum_ns.checked_div(self.samples) {
             self.means.rotate_right(1);
-            self.means[0] = Duration::from_nanos(mean_ns);
+            self.means[0] = Duration::from_nanos(mean_ns.max(self.overdue_ns));
             self.windows = WINDOWS_KEPT.min(self.windows + 1);
             self.sum_ns = 0;
             self.samples = 0;

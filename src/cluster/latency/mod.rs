@@ -116,21 +116,30 @@ impl Latencies {
     #[inline]
     pub(crate) fn on_response(&mut self, now: Instant, node: NodeId, kind: Measured, took: Duration) {
         self.tick(now);
-        self.add_sample(node, kind, took);
+        self.estimate(node, kind).on_response(nanos(took));
         if matches!(kind, Measured::Read | Measured::Query) {
             self.peers[node.index()].tail.add(nanos(took));
         }
     }
 
-    /// Adds a sample to a peer's estimate. The age of an overdue request is a sample too, because a peer whose disk
-    /// hangs still answers pings, and would otherwise never be found slow.
+    /// Records the ages of all requests that are overdue now. A peer whose disk hangs still answers pings, and would
+    /// otherwise never be found slow.
+    pub(crate) fn set_overdue(&mut self, requests: &[(NodeId, Measured, Duration)]) {
+        for estimate in self.peers.iter_mut().flat_map(|peer| &mut peer.estimates) {
+            estimate.forget_overdue();
+        }
+        for &(node, kind, age) in requests {
+            self.estimate(node, kind).on_overdue(nanos(age));
+        }
+    }
+
     #[inline]
-    pub(crate) fn add_sample(&mut self, node: NodeId, kind: Measured, took: Duration) {
+    fn estimate(&mut self, node: NodeId, kind: Measured) -> &mut Estimate {
         let [round_trip, read, write] = &mut self.peers[node.index()].estimates;
         match kind {
-            Measured::Ping | Measured::Query => round_trip.add(nanos(took)),
-            Measured::Read => read.add(nanos(took)),
-            Measured::Write => write.add(nanos(took)),
+            Measured::Ping | Measured::Query => round_trip,
+            Measured::Read => read,
+            Measured::Write => write,
         }
     }
 

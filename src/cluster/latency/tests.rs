@@ -72,6 +72,21 @@ fn equal_peers_are_asked_by_zone_and_then_in_a_fixed_order() {
 }
 
 #[test]
+fn fast_responses_do_not_hide_an_overdue_request() {
+    let answer: fn(&mut Fixture) = |fixture| fixture.respond(2, Measured::Read, 1_500_000);
+    let close_link: fn(&mut Fixture) = |fixture| fixture.latencies.set_overdue(&[]);
+    for end_request in [answer, close_link] {
+        let mut fixture = Fixture::new();
+        fixture.latencies.set_overdue(&[(NodeId(2), Measured::Read, Duration::from_secs(1))]);
+        fixture.run(5, Measured::Read, [FAST; 3]);
+        assert_eq!(fixture.order(), [1, 3, 0, 2]);
+        end_request(&mut fixture);
+        fixture.run(5, Measured::Read, [FAST; 3]);
+        assert_eq!(fixture.order(), [1, 2, 3, 0]);
+    }
+}
+
+#[test]
 fn a_peer_is_avoided_while_any_kind_of_request_is_slow() {
     for kind in [Measured::Ping, Measured::Read, Measured::Write, Measured::Query] {
         let mut fixture = Fixture::new();

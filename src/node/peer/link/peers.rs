@@ -436,13 +436,15 @@ impl Peers {
 
     /// Counts the age of each request that has been outstanding for a whole ping interval towards its peer's latency.
     fn measure_overdue_requests(&mut self, now: Instant) {
+        let mut overdue = Vec::new();
         for id in self.requests.tickets(|request| now.since(request.sent) >= PING_INTERVAL) {
             if let Some(request) = self.requests.get(id)
                 && let Some((kind, link_id)) = request.measures.zip(self.by_token.get(&request.token))
             {
-                self.latencies.add_sample(link_id.node, kind, now.since(request.sent));
+                overdue.push((link_id.node, kind, now.since(request.sent)));
             }
         }
+        self.latencies.set_overdue(&overdue);
     }
 
     /// Sends a ping on every open link. The peer would otherwise close an unused link as silent, possibly just as the

@@ -232,19 +232,15 @@ fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
     }
 }
 
-/// In about one run of five, over a tenth of the reads still wait for their hedged request, so the median run counts.
 #[test]
 fn reads_avoid_a_member_whose_disk_hangs() {
-    let mut runs = Vec::new();
-    for seed in 1..=5 {
+    for seed in 1..=sized(2, 24) {
         let scene = Scene::new(seed, true);
         scene.cluster.world.disk(ip_of(B)).slow_down(Duration::from_secs(60));
         scene.load(&[A], read, NOTICE_TIME, Duration::from_millis(20));
         let [_, p90] = scene.percentiles(&[A], read);
-        runs.push(p90);
+        assert!(p90 < Duration::from_millis(5), "SEED={seed}: {p90:?}");
     }
-    runs.sort_unstable();
-    assert!(runs[2] < Duration::from_millis(5), "{runs:?}");
 }
 
 /// The simulated network and disks stall at random, for up to 30 ms. With the distance, every reply takes longer.
