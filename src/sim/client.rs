@@ -185,9 +185,12 @@ impl Client {
             self.recorder.step(complete, &text);
         }
         if self.plan.faults.are_none() {
+            let excuses = &self.recorder.excuses;
             self.recorder.require(done, || match outside_zone {
                 Some(_) => Some(Excuse::NoLocalReplica),
-                None => self.recorder.excuses.for_refusal(node, invoke, reply),
+                None => excuses
+                    .for_refusal(node, invoke, reply)
+                    .or_else(|| excuses.for_throttling(&self.plan, complete.since(invoke), reply)),
             })?;
         }
         for record in records {

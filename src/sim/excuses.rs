@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::plan::Plan;
 use super::report::Report;
@@ -23,6 +24,7 @@ pub(super) enum Excuse {
     ForgottenPromise,
     SlowProposer,
     SerialLocks,
+    TinyMemtables,
 }
 
 impl Excuse {
@@ -35,6 +37,7 @@ impl Excuse {
             Excuse::ForgottenPromise => &mut report.excused_forgotten_promise,
             Excuse::SlowProposer => &mut report.excused_slow_proposer,
             Excuse::SerialLocks => &mut report.excused_serial_locks,
+            Excuse::TinyMemtables => &mut report.excused_tiny_memtables,
         }
     }
 }
@@ -48,6 +51,8 @@ pub(super) struct Excuses {
     pub(super) forgets_promises: Cell<bool>,
     /// True if transactions handle one key at a time, and so hold their locks several times as long.
     pub(super) locks_serially: Cell<bool>,
+    /// True if nearly every write fills a memtable, so that compaction falls behind and writes are throttled.
+    pub(super) has_tiny_memtables: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -63,6 +68,13 @@ impl Excuses {
     /// Excuses a transaction that has lasted the whole timeout, if it has queued behind others that lock serially.
     pub(super) fn for_contention(&self, reply: &Reply) -> Option<Excuse> {
         (self.locks_serially.get() && reply.show().contains("\"contended\"")).then_some(Excuse::SerialLocks)
+    }
+
+    /// Excuses a write that is `unknown` after the whole of a short timeout, if tiny memtables may have throttled it.
+    pub(super) fn for_throttling(&self, plan: &Plan, took: Duration, reply: &Reply) -> Option<Excuse> {
+        let has_timed_out = plan.has_short_timeout() && took >= plan.timeout;
+        let is_unconfirmed = reply.show().contains("replicas needed have confirmed");
+        (self.has_tiny_memtables.get() && has_timed_out && is_unconfirmed).then_some(Excuse::TinyMemtables)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -89,7 +101,7 @@ mod tests {
     use crate::sim::{key_groups, run_recorded, variation};
 
     /// How often each excuse may be used in 10,000 requests.
-    const CEILINGS: [(Excuse, u64); 7] = [
+    const CEILINGS: [(Excuse, u64); 8] = [
         (Excuse::NotMember, 400),
         (Excuse::NoLocalReplica, 400),
         (Excuse::ShortTimeout, 200),
@@ -97,6 +109,7 @@ mod tests {
         (Excuse::ForgottenPromise, 10),
         (Excuse::SlowProposer, 3),
         (Excuse::SerialLocks, 1),
+        (Excuse::TinyMemtables, 1),
     ];
     /// The same for the excuse of the transaction checker.
     const LOCK_BALLOT_CEILING: u64 = 10;
@@ -114,6 +127,22 @@ mod tests {
             assert!(!is_excused(2, 10, text) && !is_excused(1, 9, text));
         }
         assert!(!is_excused(2, 9, "too few replicas can be read"));
+    }
+
+    #[test]
+    fn throttling_excuses_only_an_unconfirmed_write_after_a_short_timeout() {
+        let is_excused = |is_tiny, timeout_ms, took_ms, text: &str| {
+            let excuses = Excuses { has_tiny_memtables: Cell::new(is_tiny), ..Excuses::default() };
+            let plan = Plan { timeout: Duration::from_millis(timeout_ms), ..Plan::draw(0, 3) };
+            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
+            excuses.for_throttling(&plan, Duration::from_millis(took_ms), &reply).is_some()
+        };
+        let unconfirmed = "0 of the 1 replicas needed have confirmed";
+        assert!(is_excused(true, 300, 300, unconfirmed));
+        assert!(!is_excused(false, 300, 300, unconfirmed));
+        assert!(!is_excused(true, 300, 299, unconfirmed));
+        assert!(!is_excused(true, 2_000, 2_000, unconfirmed));
+        assert!(!is_excused(true, 300, 300, "too few replicas can be read"));
     }
 
     /// All of these clusters have transactions, and most have membership changes.

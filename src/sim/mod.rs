@@ -132,6 +132,7 @@ fn run_recorded(
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
     recorder.excuses.locks_serially.set(variation.locks_serially());
+    recorder.excuses.has_tiny_memtables.set(variation.has_tiny_memtables());
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);

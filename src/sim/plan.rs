@@ -132,6 +132,11 @@ impl Faults {
 }
 
 impl Plan {
+    /// True if a busy cluster can exceed its `NETWORK_TIMEOUT` without any fault.
+    pub(super) fn has_short_timeout(&self) -> bool {
+        self.timeout <= Duration::from_secs(1)
+    }
+
     /// Returns the most by which a clock is wrong. In a third of the plans with wrong clocks, they stay so close that
     /// transactions must agree about expiry.
     pub(super) fn skew_ms_max(&self) -> i64 {

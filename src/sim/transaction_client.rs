@@ -104,7 +104,7 @@ impl TransactionClient {
         let plan = Rc::clone(&self.client.plan);
         let recorder = Rc::clone(&self.client.recorder);
         let must_succeed = plan.faults.are_none();
-        self.client.may_time_out = plan.timeout <= Duration::from_secs(1);
+        self.client.may_time_out = plan.has_short_timeout();
         for _ in 0..plan.bursts {
             let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
             if self.workload.rng.u8(..SCAN_ONE_IN) == 0 {

@@ -59,7 +59,7 @@ enum Limit {
     NetworkTimeout,
 }
 
-/// The limits that no client may notice, except that `FulfilledPromises` can make a conditional write `unknown`.
+/// The limits that no client may notice, apart from the failures that [`super::excuses`] counts.
 const HARMLESS: [Limit; 19] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
@@ -116,7 +116,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         damages_files: rng.u8(..3) > 0,
         history: Retention::draw(&plan),
     };
-    if plan.rolling && plan.timeout < Duration::from_secs(1) {
+    if plan.rolling && plan.has_short_timeout() {
         // No request may fail, but a log that is replayed into tiny memtables stalls writes beyond this timeout.
         variation.shrunk.retain(|limit| *limit != Limit::Memtable);
     }
@@ -166,6 +166,10 @@ impl Variation {
 
     pub(super) fn locks_serially(&self) -> bool {
         self.shrunk.contains(&Limit::TransactionWave)
+    }
+
+    pub(super) fn has_tiny_memtables(&self) -> bool {
+        self.shrunk.contains(&Limit::Memtable)
     }
 
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {
