@@ -352,8 +352,7 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         // With more copies, what one replica has lost comes from the others.
         Bug::AckBeforeSync | Bug::ReplaySkips => plan.copies == 1 && plan.faults.crashes,
         Bug::BlockUnchecked => plan.faults.rot,
-        Bug::GraveUnrepaired => plan.odds.delete > 0 && plan.copies > 1,
-        Bug::GravesStripped => plan.odds.delete > 0 && plan.odds.scan > 0,
+        Bug::GraveUnrepaired | Bug::GravesStripped => plan.copies == 3,
         // Only a batch that fails on its way can be forgotten.
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::PartialAnswers => plan.faults.new_disk,
@@ -384,6 +383,21 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             // Writes need every node.
             rolling: false,
             faults: Faults { new_disk: true, pauses: true, resets: true, ..Faults::default() },
+            ..plan
+        },
+        // Replicas miss many deletions, crashes lose the hints, and no anti-entropy makes up for them.
+        Bug::GraveUnrepaired | Bug::GravesStripped => sim::plan::Plan {
+            write_quorum: if bug == Bug::GraveUnrepaired { 1 } else { 2 },
+            read_quorum: 2,
+            contenders: 0,
+            keys: 8,
+            think_ms_max: 200,
+            fault_ms: 200,
+            odds: sim::plan::OpMix { get: 30, delete: 30, batch: 0, scan: 15, explicit: 0, after: 0 },
+            rolling: false,
+            victim: None,
+            repair_every: None,
+            faults: Faults { cuts: true, crashes: true, ..Faults::default() },
             ..plan
         },
         // Broken links make several nodes lead the same key.
