@@ -1,14 +1,15 @@
 //! Pure. The token with which a watch resumes, which clients see as `next`.
 //!
 //! ```text
-//! token  = "0" | "1" base64url(short) | "2" base64url(full)
+//! token  = "0" | "1" base64url(short) | "2" base64url(full) | "3" base64url(full, CRC-32 of full u32)
 //! short  = fingerprint of the feeds u64, passed_ms varint, (number varint)*
 //! full   = keys u32, fingerprint u64, count varint, (member u32)*, passed_ms varint, source*
 //! source = flags u8, feed u64, number varint, [durable position]       flags = 1 REPORTS_EXPIRIES, 2 DURABLE
 //! ```
 //!
 //! The token `0` matches no watch. The short form is that of releases up to 0.11.0, and is still used where the full
-//! one would be too long. The leading digit also keeps a token from looking like a command line flag.
+//! one would be too long. Form 2 is only read, because without a checksum a damaged position can skip changes. The
+//! leading digit also keeps a token from looking like a command line flag.
 //!
 //! A token is not signed, so any of its numbers may be forged. It never says which keys are read.
 
@@ -24,6 +25,8 @@ use crate::base::limits::{MEMBERS_MAX, WATCH_TOKEN_BYTES_MAX};
 
 const REPORTS_EXPIRIES: u8 = 1;
 const DURABLE: u8 = 2;
+/// The longest token of form 2 that still fits when it is sent back with a checksum.
+const FORM_2_BYTES_MAX: usize = WATCH_TOKEN_BYTES_MAX - 6;
 
 /// Where a watch begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +85,14 @@ impl ResumeToken {
         let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
         let token = match form {
             b'1' => ResumeToken::read_short(&mut Cursor::new(&bytes)),
-            b'2' if text.len() <= WATCH_TOKEN_BYTES_MAX => ResumeToken::read_full(&mut Cursor::new(&bytes)),
+            b'2' if text.len() <= FORM_2_BYTES_MAX => ResumeToken::read_full(&mut Cursor::new(&bytes)),
+            b'3' if text.len() <= WATCH_TOKEN_BYTES_MAX => {
+                let (full, checksum) = bytes.split_last_chunk()?;
+                if crc32fast::hash(full) != u32::from_le_bytes(*checksum) {
+                    return None;
+                }
+                ResumeToken::read_full(&mut Cursor::new(full))
+            }
             _ => return None,
         };
         token.ok().filter(|token| !token.positions.is_empty())
@@ -143,7 +153,8 @@ impl ResumeToken {
                 durable.put(&mut bytes);
             }
         }
-        format!("2{}", URL_SAFE_NO_PAD.encode(bytes))
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        format!("3{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
@@ -155,6 +166,30 @@ impl fmt::Display for ResumeToken {
         match self.sources.as_ref().map(|sources| self.full_text(sources)) {
             Some(full) if full.len() <= WATCH_TOKEN_BYTES_MAX => out.write_str(&full),
             _ => out.write_str(&self.short_text()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_with_a_wrong_character_or_without_its_end_is_bad() {
+        let position = SourcePosition { feed: FeedPosition { feed: 7, number: 20 }, ..SourcePosition::default() };
+        let sources = Some(SourceIds { keys: 1, fingerprint: 2, members: vec![3] });
+        let token = ResumeToken { sources, feeds_fingerprint: 0, passed_ms: 4, positions: vec![position; 3] };
+        let text = token.to_string().into_bytes();
+        assert_eq!(WatchStart::parse(&text), WatchStart::After(token));
+
+        let bad = WatchStart::State(StateReason::BadToken);
+        for at in 1..text.len() {
+            assert_eq!(WatchStart::parse(&text[..at]), bad, "cut at {at}");
+            for wrong in (0..=u8::MAX).filter(|wrong| *wrong != text[at]) {
+                let mut damaged = text.clone();
+                damaged[at] = wrong;
+                assert_eq!(WatchStart::parse(&damaged), bad, "{wrong} at {at}");
+            }
         }
     }
 }

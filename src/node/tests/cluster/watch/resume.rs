@@ -1,5 +1,8 @@
 //! Tests of when a watch resumes without the state although its feeds are gone, and of when it must not.
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use super::*;
 use crate::base::limits::WATCH_TOKEN_BYTES_MAX;
 use crate::base::test_size::sized;
@@ -304,9 +307,15 @@ fn an_altered_token_never_shows_other_keys() {
         cluster.set(key, "1");
     }
     cluster.crash_and_boot_alone();
-    for at in target.rfind('=').unwrap() + 1..target.len() {
-        for digit in ["A", "_"] {
-            let altered = [&target[..at], digit, &target[at + 1..]].concat();
+    let (path, token) = target.split_once("after=3").unwrap();
+    let token = URL_SAFE_NO_PAD.decode(token).unwrap();
+    let (content, _checksum) = token.split_last_chunk::<4>().unwrap();
+    for at in 0..content.len() {
+        for byte in [0, 0x7f, 0xff] {
+            let mut forged = content.to_vec();
+            forged[at] = byte;
+            forged.extend(crc32fast::hash(&forged).to_le_bytes());
+            let altered = format!("{path}after=3{}", URL_SAFE_NO_PAD.encode(forged));
             for event in cluster.open(A, &altered, "").events(MOMENT) {
                 assert!(["begin", "p=1", "end"].contains(&event.as_str()), "{altered}: {event}");
             }
