@@ -103,9 +103,26 @@ fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     for end in [0, 3, line, line + 1, line + 20, complete.len() - 5, complete.len() - 1] {
         assert_eq!(resume(&complete[..end]), (Some(0), complete.clone()), "{end}");
     }
-    for other in [&*complete, "my notes"] {
+    for other in [&*complete, "my notes", &rows(1), rows(1).trim_end()] {
         assert_eq!(resume(other), (Some(3), other.to_owned()));
     }
+    std::fs::write(&file, &complete[line + 1..]).expect("a scratch file");
+    test_node.run_with_input("export -continue part", "").exits(3).says("had 3 rows, but the file has 2");
+}
+
+#[test]
+fn an_export_does_not_continue_with_a_range_that_excludes_its_rows() {
+    let test_node = TestNode::with(&rows(5));
+    let complete = test_node.run_ok("export -q -prefix n");
+    let two_rows: String = complete.split_inclusive('\n').take(2).collect();
+    let file = test_node.1.path().join("part");
+    std::fs::write(&file, &two_rows).expect("a scratch file");
+    for range in ["-prefix a", "-prefix n00000", "-prefix n00001", "-start n00003", "-end n00000"] {
+        test_node.run_with_input(&format!("export -continue part {range}"), "").exits(3).says("outside this range");
+        assert_eq!(std::fs::read_to_string(&file).expect("it stays"), two_rows);
+    }
+    test_node.run_ok("export -q -continue part -prefix n");
+    assert_eq!(std::fs::read_to_string(&file).expect("it stays"), complete);
 }
 
 #[test]

@@ -280,6 +280,7 @@ impl Output {
             let refused = |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
             let opened = AppendFile::open(&path).map_err(refused)?;
             beginning = Beginning::read(&opened).map_err(refused)?;
+            beginning.check_range(&export.range)?;
             export.range.start = beginning.next_key().max(std::mem::take(&mut export.range.start));
             file = Some((path, opened));
         }

@@ -63,6 +63,7 @@ impl Moment {
 #[derive(Default)]
 pub(super) struct Beginning {
     pub rows: u64,
+    first_key: String,
     last_key: String,
     /// A hash of all keys and versions.
     digest: u64,
@@ -86,11 +87,15 @@ impl Beginning {
         let mut bytes = 0;
         while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
             let why = match ndjson::parse(&line) {
+                Ok(ExportLine::Row(row)) if row.version.is_none() => "each row of an export has a version".into(),
                 Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
                 Ok(ExportLine::Row(row)) if row.key > beginning.last_key => {
                     beginning.add(row.key, row.version);
                     bytes += line.len() as u64;
                     continue;
+                }
+                Ok(ExportLine::End(rows)) if rows != beginning.rows => {
+                    format!("this export had {rows} rows, but the file has {}", beginning.rows).into()
                 }
                 Ok(ExportLine::End(_)) => "this export is complete".into(),
                 Ok(_) => "an export has a row in each line, in the order of their keys".into(),
@@ -112,6 +117,9 @@ impl Beginning {
 
     fn add(&mut self, key: String, version: Option<Value>) {
         self.digest ^= KeyHash::of(format!("{}{key}", version.unwrap_or_default()).as_bytes()).fingerprint();
+        if self.rows == 0 {
+            self.first_key.clone_from(&key);
+        }
         self.rows += 1;
         self.last_key = key;
     }
@@ -119,6 +127,18 @@ impl Beginning {
     /// Returns the first key that the file lacks.
     pub(super) fn next_key(&self) -> Vec<u8> {
         format!("{}\0", self.last_key).into_bytes()
+    }
+
+    /// Fails if the rows cannot be the first ones of `range`. The file would be marked as complete with rows missing.
+    pub(super) fn check_range(&self, range: &Range) -> Result<(), StartError> {
+        let has_prefix = [&self.first_key, &self.last_key].iter().all(|key| key.as_bytes().starts_with(&range.prefix));
+        let leaves_gap = range.start > self.next_key();
+        let is_past_end = !range.end.is_empty() && self.last_key.as_bytes() > range.end.as_slice();
+        if self.rows > 0 && (!has_prefix || leaves_gap || is_past_end) {
+            let hint = "give the -prefix, -start and -end of the first run; the file is left as it is";
+            return Err(not_done(StartError::new("the file has keys outside this range", hint)));
+        }
+        Ok(())
     }
 
     /// Returns the `-as-of` with which the rows were written. That of an empty file may be left from an earlier export.
