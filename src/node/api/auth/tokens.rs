@@ -54,7 +54,7 @@ impl BadToken {
             BadToken::NotAdmin => (
                 Status::Forbidden,
                 "not_admin_token",
-                "this token may not change the cluster: send the one in ADMIN_TOKEN",
+                "this token may not change the cluster or read its settings: send the one in ADMIN_TOKEN",
             ),
             BadToken::Scoped => (
                 Status::Forbidden,
