@@ -54,7 +54,7 @@
 //!
 //! # Invariants
 //!
-//! - Cores share no memory except the mesh.
+//! - Requests and rows pass between cores only through the mesh.
 //! - A request is validated completely before any part of it is executed.
 //! - Success is reported only when the log is on stable storage.
 //! - Every queue is bounded, and a request that finds a queue full gets `503`.

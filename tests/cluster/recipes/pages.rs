@@ -247,6 +247,7 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { undo: "stop_started", repair: "stop_started", ..recipe("TLS_MODE=require", Procedure).prints(&["\"status\":\"ok\""]) },
         recipe("CN=kvstore-ca", Procedure),
     ]),
+    page("docs/upgrading.md", 0, &[recipe("systemctl restart", Stubbed(ROOT))]),
     page("docs/watch.md", 1, &[
         Recipe { prepare: "kvstore put config/a 1", ..recipe("/watch?prefix=", Serves("\"state\":\"end\"")) },
         recipe("?wait=", Procedure),
