@@ -41,13 +41,34 @@ pub(crate) enum WatchStart {
 /// The position of a watch in all its sources. The default is the token `0`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResumeToken {
-    /// `None` in a token of the short form, whose positions have only their sequence numbers.
-    pub(super) sources: Option<SourceIds>,
     /// For the short form: a hash of the watched keys, and of the feed and slices of each source.
     pub(super) feeds_fingerprint: u64,
     /// The latest expiry time that the client knows to have passed.
     pub(super) passed_ms: u64,
-    pub(super) positions: Vec<SourcePosition>,
+    pub(super) positions: Positions,
+}
+
+/// How far each source has been sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Positions {
+    /// Only the sequence number in each feed. Each byte of a token can be one, so they must take little memory.
+    Short(Vec<u64>),
+    Full(SourceIds, Vec<SourcePosition>),
+}
+
+impl Default for Positions {
+    fn default() -> Positions {
+        Positions::Short(Vec::new())
+    }
+}
+
+impl Positions {
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Positions::Short(numbers) => numbers.len(),
+            Positions::Full(_, positions) => positions.len(),
+        }
+    }
 }
 
 /// Identifies the sources of a watch in the same way on every node.
@@ -95,18 +116,17 @@ impl ResumeToken {
             }
             _ => return None,
         };
-        token.ok().filter(|token| !token.positions.is_empty())
+        token.ok().filter(|token| token.positions.count() > 0)
     }
 
     fn read_short(cursor: &mut Cursor<'_>) -> Result<ResumeToken, Short> {
         let feeds_fingerprint = cursor.u64()?;
         let passed_ms = cursor.varint()?;
-        let mut positions = Vec::new();
+        let mut numbers = Vec::new();
         while !cursor.is_empty() {
-            let feed = FeedPosition { feed: 0, number: cursor.varint()? };
-            positions.push(SourcePosition { feed, ..SourcePosition::default() });
+            numbers.push(cursor.varint()?);
         }
-        Ok(ResumeToken { sources: None, feeds_fingerprint, passed_ms, positions })
+        Ok(ResumeToken { feeds_fingerprint, passed_ms, positions: Positions::Short(numbers) })
     }
 
     fn read_full(cursor: &mut Cursor<'_>) -> Result<ResumeToken, Short> {
@@ -126,25 +146,25 @@ impl ResumeToken {
             let durable = if flags & DURABLE == 0 { None } else { Some(DurablePosition::read(cursor)?) };
             positions.push(SourcePosition { feed, reports_expiries: flags & REPORTS_EXPIRIES != 0, durable });
         }
-        Ok(ResumeToken { sources: Some(sources), feeds_fingerprint: 0, passed_ms, positions })
+        Ok(ResumeToken { feeds_fingerprint: 0, passed_ms, positions: Positions::Full(sources, positions) })
     }
 
-    fn short_text(&self) -> String {
+    fn short_text(&self, numbers: impl Iterator<Item = u64>) -> String {
         let mut bytes = self.feeds_fingerprint.to_le_bytes().to_vec();
         put_varint(&mut bytes, self.passed_ms);
-        for position in &self.positions {
-            put_varint(&mut bytes, position.feed.number);
+        for number in numbers {
+            put_varint(&mut bytes, number);
         }
         format!("1{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    fn full_text(&self, sources: &SourceIds) -> String {
+    fn full_text(&self, sources: &SourceIds, positions: &[SourcePosition]) -> String {
         let mut bytes = sources.keys.to_le_bytes().to_vec();
         bytes.extend(sources.fingerprint.to_le_bytes());
         put_varint(&mut bytes, sources.members.len() as u64);
         bytes.extend(sources.members.iter().flat_map(|member| member.to_le_bytes()));
         put_varint(&mut bytes, self.passed_ms);
-        for position in &self.positions {
+        for position in positions {
             let flags = if position.reports_expiries { REPORTS_EXPIRIES } else { 0 };
             bytes.push(flags | if position.durable.is_some() { DURABLE } else { 0 });
             bytes.extend(position.feed.feed.to_le_bytes());
@@ -160,12 +180,18 @@ impl ResumeToken {
 
 impl fmt::Display for ResumeToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.positions.is_empty() {
+        if self.positions.count() == 0 {
             return out.write_str("0");
         }
-        match self.sources.as_ref().map(|sources| self.full_text(sources)) {
-            Some(full) if full.len() <= WATCH_TOKEN_BYTES_MAX => out.write_str(&full),
-            _ => out.write_str(&self.short_text()),
+        match &self.positions {
+            Positions::Short(numbers) => out.write_str(&self.short_text(numbers.iter().copied())),
+            Positions::Full(sources, positions) => {
+                let full = self.full_text(sources, positions);
+                if full.len() <= WATCH_TOKEN_BYTES_MAX {
+                    return out.write_str(&full);
+                }
+                out.write_str(&self.short_text(positions.iter().map(|position| position.feed.number)))
+            }
         }
     }
 }
@@ -175,10 +201,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_short_token_of_many_sources_keeps_only_their_numbers() {
+        let text = format!("1{}", URL_SAFE_NO_PAD.encode([0; 9 + 10_000]));
+        let token = ResumeToken::parse(text.as_bytes()).unwrap();
+        assert_eq!(token.positions, Positions::Short(vec![0; 10_000]));
+        assert_eq!(token.to_string(), text);
+    }
+
+    #[test]
     fn a_token_with_a_wrong_character_or_without_its_end_is_bad() {
         let position = SourcePosition { feed: FeedPosition { feed: 7, number: 20 }, ..SourcePosition::default() };
-        let sources = Some(SourceIds { keys: 1, fingerprint: 2, members: vec![3] });
-        let token = ResumeToken { sources, feeds_fingerprint: 0, passed_ms: 4, positions: vec![position; 3] };
+        let sources = SourceIds { keys: 1, fingerprint: 2, members: vec![3] };
+        let positions = Positions::Full(sources, vec![position; 3]);
+        let token = ResumeToken { feeds_fingerprint: 0, passed_ms: 4, positions };
         let text = token.to_string().into_bytes();
         assert_eq!(WatchStart::parse(&text), WatchStart::After(token));
 

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 use super::cursor::{CursorStep, SourceCursor};
 use super::expiry_queue::ExpiryQueue;
-use super::resume_token::{ResumeToken, SourceIds, WatchStart};
+use super::resume_token::{Positions, ResumeToken, SourceIds, WatchStart};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse, StateReason};
@@ -113,7 +113,7 @@ impl WatchState {
     /// The sources of the token from which the watch is about to resume.
     pub(super) fn named_sources(&self) -> Option<&SourceIds> {
         match &self.phase {
-            Phase::Locating(WatchStart::After(token)) => token.sources.as_ref(),
+            Phase::Locating(WatchStart::After(ResumeToken { positions: Positions::Full(ids, _), .. })) => Some(ids),
             _ => None,
         }
     }
@@ -121,7 +121,7 @@ impl WatchState {
     pub(super) fn open(&mut self, ids: SourceIds, sources: Vec<ScanSource>) {
         self.source_ids = ids;
         let positions = match &self.phase {
-            Phase::Locating(WatchStart::After(token)) => &token.positions[..],
+            Phase::Locating(WatchStart::After(ResumeToken { positions: Positions::Full(_, full), .. })) => &full[..],
             _ => &[],
         };
         let mut durable = positions.iter().map(|position| position.durable);
@@ -319,27 +319,37 @@ impl WatchState {
 
     /// Moves the idle cursors back to `token`. Fails if changes may be missing.
     fn resume(&mut self, token: &ResumeToken, now_ms: u64) -> Result<(), StateReason> {
-        match &token.sources {
-            Some(ids) if ids.keys != self.source_ids.keys => return Err(StateReason::BadToken),
-            Some(_) if bugs::is_active(Bug::TokenUsedWithOtherReplica) => {}
-            Some(ids) if ids.fingerprint != self.source_ids.fingerprint => return Err(StateReason::OtherReplica),
-            None if token.feeds_fingerprint != self.feeds_fingerprint() => return Err(StateReason::NoPosition),
+        match &token.positions {
+            Positions::Full(ids, _) if ids.keys != self.source_ids.keys => return Err(StateReason::BadToken),
+            Positions::Full(..) if bugs::is_active(Bug::TokenUsedWithOtherReplica) => {}
+            Positions::Full(ids, _) if ids.fingerprint != self.source_ids.fingerprint => {
+                return Err(StateReason::OtherReplica);
+            }
+            Positions::Short(_) if token.feeds_fingerprint != self.feeds_fingerprint() => {
+                return Err(StateReason::NoPosition);
+            }
             _ => {}
         }
-        if token.positions.len() != self.cursors.len() {
+        if token.positions.count() != self.cursors.len() {
             return Err(StateReason::UnknownPosition);
         }
         if self.is_set_back(now_ms, token.passed_ms) {
             return Err(StateReason::ClockSetBack);
         }
         self.expiries.passed_ms = self.expiries.passed_ms.max(token.passed_ms);
-        for (cursor, position) in self.cursors.iter_mut().zip(&token.positions) {
-            if token.sources.is_none() {
-                cursor.start_at(FeedPosition { number: position.feed.number, ..cursor.position })?;
-            } else if position.reports_expiries == cursor.clock_ms.is_some() {
-                cursor.start_at(position.feed)?;
-            } else {
-                return Err(StateReason::UntrackedExpiry);
+        match &token.positions {
+            Positions::Short(numbers) => {
+                for (cursor, &number) in self.cursors.iter_mut().zip(numbers) {
+                    cursor.start_at(FeedPosition { number, ..cursor.position })?;
+                }
+            }
+            Positions::Full(_, positions) => {
+                for (cursor, position) in self.cursors.iter_mut().zip(positions) {
+                    if position.reports_expiries != cursor.clock_ms.is_some() {
+                        return Err(StateReason::UntrackedExpiry);
+                    }
+                    cursor.start_at(position.feed)?;
+                }
             }
         }
         Ok(())
@@ -415,10 +425,12 @@ impl WatchState {
         match &self.phase {
             Phase::Locating(WatchStart::After(token)) => Some(token.clone()),
             Phase::Changes if !self.cursors.iter().any(is_priming) => Some(ResumeToken {
-                sources: Some(self.source_ids.clone()),
                 feeds_fingerprint: self.feeds_fingerprint(),
                 passed_ms: self.expiries.passed_ms,
-                positions: self.cursors.iter().map(SourceCursor::token_position).collect(),
+                positions: Positions::Full(
+                    self.source_ids.clone(),
+                    self.cursors.iter().map(SourceCursor::token_position).collect(),
+                ),
             }),
             _ => None,
         }
