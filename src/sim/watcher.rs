@@ -140,7 +140,7 @@ impl Watcher {
             if self.rng.u8(..16) == 0 {
                 self.connection.close();
                 if self.rng.u8(..3) == 0 {
-                    self.rt.sleep(Duration::from_millis(self.rng.u64(..ABSENCE_MS_MAX))).await;
+                    self.rt.sleep(Duration::from_millis(self.rng.u64(1..=ABSENCE_MS_MAX))).await;
                 }
             }
         }
