@@ -3,6 +3,7 @@
 
 mod drain;
 mod injected_bugs;
+mod new_member;
 mod secrets;
 
 use std::path::PathBuf;
