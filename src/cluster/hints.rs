@@ -61,7 +61,7 @@ pub const REPLAY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// slices in full is then cheaper than replaying a history in which hot keys occur repeatedly.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(3 * 3600);
 /// The initial delay before the slices of a pass that met unreadable rows are sent again in full. It starts short,
-/// because a read error may be transient, and doubles each time, because corruption is permanent.
+/// because a read error may be transient, and grows each time, because corruption is permanent.
 const DAMAGE_RETRY_MIN: Duration = Duration::from_secs(10);
 /// The longest delay before the slices of a pass that met unreadable rows are sent again.
 pub const DAMAGE_RETRY_MAX: Duration = Duration::from_secs(3600);
@@ -358,7 +358,9 @@ impl Handoff {
                 return;
             }
             self.unreadable = Some((pass, now + self.retry_delay));
-            self.retry_delay = (self.retry_delay * 2).min(DAMAGE_RETRY_MAX);
+            // A new replica serves no reads until this pass succeeds. If the delay kept doubling, that could take as
+            // long again as the errors have lasted.
+            self.retry_delay = (self.retry_delay * 5 / 4).clamp(2 * DAMAGE_RETRY_MIN, DAMAGE_RETRY_MAX);
         } else {
             self.retry_delay = DAMAGE_RETRY_MIN;
             self.dirty.subtract(&pass);
