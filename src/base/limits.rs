@@ -292,6 +292,9 @@ pub const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
 pub(crate) const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
 /// How far the time of a read may lie ahead of the clock. The read waits for it.
 pub(crate) const READ_AHEAD_MS_MAX: u64 = 5_000;
+/// The longest time for which a member's history waits for a version from the future before it begins. That covers a
+/// clock in the wrong time zone, while one in the wrong year must not cost all other keys their history.
+pub(crate) const HISTORY_START_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The maximum number of reads of the past that one core coordinates at a time.
 pub(crate) const PAST_READS_PER_CORE_MAX: usize = 1024;
 /// The further reads of the past that a core admits, for tokens with fewer than [`RESERVED_PAST_READS_PER_TOKEN`].

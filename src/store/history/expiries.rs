@@ -64,13 +64,18 @@ impl History {
         }
     }
 
-    /// Warns once if history begins in the future, and cannot begin earlier.
-    pub(super) fn warn_if_ahead(&self, now_ms: u64) {
+    /// Warns once if history begins in the future, and cannot begin earlier. `start_ms` is later than every row.
+    pub(super) fn warn_if_ahead(&self, now_ms: u64, start_ms: u64) {
         let since_ms = self.coverage().kept_since().max_finite();
         let is_ahead = since_ms > now_ms + READ_AHEAD_MS_MAX && self.expiry_search.get() != ExpirySearch::Due;
         let has_warned = self.has_warned_ahead.replace(is_ahead);
-        if is_ahead && !has_warned {
-            let since = show_time(since_ms);
+        if !is_ahead || has_warned {
+            return;
+        }
+        let since = show_time(since_ms);
+        if since_ms <= start_ms {
+            self.warn(&format!("a row was written by a clock that was ahead, so none is kept until {since}"));
+        } else {
             self.warn(&format!("the clock was set back, so none is kept until {since}; set it to off and on again"));
         }
     }

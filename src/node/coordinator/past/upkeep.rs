@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::base::history::windows::Windows;
-use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::time::Instant;
+use crate::base::limits::{CLOCK_SPREAD_MS, HISTORY_START_DELAY_MAX};
+use crate::base::time::{Instant, millis};
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
@@ -63,8 +63,12 @@ impl Facts {
             store.history.update_coverage(Coverage::on_past_streamed);
         }
         if !self.has_older_member && !self.is_clock_doubtful {
-            let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
-            let newest_ms = store.newest_version().wall_ms().min(horizon_ms);
+            // History begins after the newest row, even one from the future, because what it has replaced is gone.
+            let mut newest_ms = store.newest_version().wall_ms();
+            if newest_ms > shards.wall_ms + millis(HISTORY_START_DELAY_MAX) {
+                let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
+                newest_ms = newest_ms.min(horizon_ms);
+            }
             store.history.advance(store, shards.wall_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
         }
     }

@@ -65,6 +65,43 @@ fn history_begins_once_the_last_older_member_is_upgraded() {
     assert_old(&cluster, C, &overwrite(&cluster));
 }
 
+/// Overwrites `k` through a member whose clock is ahead, and then turns history on without that member.
+fn turn_on_after_a_write_from_the_future(ahead_ms: i64) -> TestCluster {
+    let mut cluster = with_majorities(1);
+    let latest = cluster.keep_history(Duration::ZERO);
+    let cluster = cluster.started();
+    cluster.kill_until_clock_forgotten(C);
+    cluster.expect(B, "PUT /kv/k", "old", "200");
+    cluster.world.set_skew_ms(ip_of(B), ahead_ms);
+    cluster.expect(B, "PUT /kv/k", "new", "200");
+    cluster.world.kill(ip_of(B));
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.expect(A, "GET /kv/k", "", "200 new");
+    latest.set(rules(HOUR));
+    cluster.world.run_for(Duration::from_secs(5));
+    cluster
+}
+
+#[test]
+#[ignore = "long run"]
+fn history_begins_after_a_version_from_the_future() {
+    let cluster = turn_on_after_a_write_from_the_future(60_000);
+    let before_new = cluster.mark_ms();
+    cluster.world.run_for(Duration::from_secs(60));
+    cluster.expect_error(A, &format!("/kv/k?at={before_new}"), 410, "no_history");
+    cluster.expect(A, "GET /kv/k?at=now", "", "200 new");
+    assert!(cluster.logged(A, "a row was written by a clock that was ahead"));
+}
+
+#[test]
+#[ignore = "long run"]
+fn history_does_not_wait_for_a_version_that_is_days_ahead() {
+    let cluster = turn_on_after_a_write_from_the_future(48 * 3_600_000);
+    cluster.expect_error(A, "/kv/k?at=now", 409, "future_version");
+    cluster.expect(A, "GET /scan?prefix=other&at=now", "", "200");
+}
+
 #[test]
 #[ignore = "long run"]
 fn a_read_that_meets_a_version_from_the_future_names_its_key() {
