@@ -147,6 +147,32 @@ fn yields_let_the_reactor_run_even_when_tasks_wake_each_other() {
     });
 }
 
+/// `Rt::start` first polls with a waker that does nothing. A sleep that has elapsed by then turns into a yield.
+#[test]
+fn a_started_task_is_woken_after_a_yield_or_an_overdue_sleep() {
+    isolated("hangs::a_started_task_is_woken_after_a_yield_or_an_overdue_sleep", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let ended = std::rc::Rc::new(std::cell::Cell::new(0));
+            for pause in [None, Some(Duration::from_nanos(1))] {
+                let task_rt = rt.clone();
+                let ended = ended.clone();
+                rt.start(async move {
+                    match pause {
+                        None => task_rt.yield_now().await,
+                        Some(pause) => task_rt.sleep(pause).await,
+                    }
+                    ended.update(|count| count + 1);
+                });
+            }
+            for _ in 0..100 {
+                rt.yield_now().await;
+            }
+            assert_eq!(ended.get(), 2);
+        });
+    });
+}
+
 #[test]
 fn an_unresponsive_core_ends_the_process() {
     let outputs = run_in_children("hangs::an_unresponsive_core_ends_the_process", || {

@@ -49,7 +49,11 @@ impl Future for ReactorYield {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if let Some((_, timer_waker)) = &self.0 {
-            return ready_if(timer_waker.fired.load(Ordering::Relaxed));
+            let has_fired = timer_waker.fired.load(Ordering::Relaxed);
+            // `Rt::start` first polls with a waker that does nothing. The task's own waker then needs a new timer.
+            if has_fired || timer_waker.task.will_wake(cx.waker()) {
+                return ready_if(has_fired);
+            }
         }
         let timer_waker = Arc::new(TimerWaker { fired: AtomicBool::new(false), task: cx.waker().clone() });
         let waker = Waker::from(Arc::clone(&timer_waker));
