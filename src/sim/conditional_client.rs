@@ -62,6 +62,7 @@ impl ConditionalClient {
                 .or((has_timed_out && self.may_time_out).then_some(Excuse::ShortTimeout))
                 .or_else(|| excuses.for_contention(&reply).filter(|_| has_timed_out && is_transaction))
                 .or_else(|| excuses.for_preemption(&self.plan, invoke, &reply))
+                .or_else(|| excuses.for_throttling(&self.plan, complete.since(invoke), &reply))
         };
         let allowed = if must_succeed { self.recorder.require(is_done, excuse) } else { Ok(()) };
         let what = match allowed.and(interpret((invoke, complete), &reply)) {

@@ -13,6 +13,8 @@ use crate::checker::response::Reply;
 /// The texts with which a node that joins or leaves refuses a request.
 const REFUSALS: [&str; 4] =
     ["waits to be taken in", "is being added to the cluster", "is leaving the cluster", "is no member in epoch"];
+/// The texts of `uncertain` and `contended`, with which a write fails if its replicas are too slow.
+const TIMEOUTS: [&str; 2] = ["replicas needed have confirmed", "too many concurrent writes to this key"];
 
 /// The reason why a request may fail without faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,11 +72,11 @@ impl Excuses {
         (self.locks_serially.get() && reply.show().contains("\"contended\"")).then_some(Excuse::SerialLocks)
     }
 
-    /// Excuses a write that is `unknown` after the whole of a short timeout, if tiny memtables may have throttled it.
+    /// Excuses a write that has waited for a whole short timeout, if tiny memtables may have throttled its replicas.
     pub(super) fn for_throttling(&self, plan: &Plan, took: Duration, reply: &Reply) -> Option<Excuse> {
         let has_timed_out = plan.has_short_timeout() && took >= plan.timeout;
-        let is_unconfirmed = reply.show().contains("replicas needed have confirmed");
-        (self.has_tiny_memtables.get() && has_timed_out && is_unconfirmed).then_some(Excuse::TinyMemtables)
+        let has_waited = TIMEOUTS.iter().any(|text| reply.show().contains(text));
+        (self.has_tiny_memtables.get() && has_timed_out && has_waited).then_some(Excuse::TinyMemtables)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -130,18 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn throttling_excuses_only_an_unconfirmed_write_after_a_short_timeout() {
+    fn throttling_excuses_only_a_write_that_has_waited_for_a_short_timeout() {
         let is_excused = |is_tiny, timeout_ms, took_ms, text: &str| {
             let excuses = Excuses { has_tiny_memtables: Cell::new(is_tiny), ..Excuses::default() };
             let plan = Plan { timeout: Duration::from_millis(timeout_ms), ..Plan::draw(0, 3) };
             let reply = Reply::Answer { status: 503, version: None, body: text.into() };
             excuses.for_throttling(&plan, Duration::from_millis(took_ms), &reply).is_some()
         };
-        let unconfirmed = "0 of the 1 replicas needed have confirmed";
-        assert!(is_excused(true, 300, 300, unconfirmed));
-        assert!(!is_excused(false, 300, 300, unconfirmed));
-        assert!(!is_excused(true, 300, 299, unconfirmed));
-        assert!(!is_excused(true, 2_000, 2_000, unconfirmed));
+        for text in TIMEOUTS {
+            assert!(is_excused(true, 300, 300, text));
+            assert!(!is_excused(false, 300, 300, text));
+            assert!(!is_excused(true, 300, 299, text));
+            assert!(!is_excused(true, 2_000, 2_000, text));
+        }
         assert!(!is_excused(true, 300, 300, "too few replicas can be read"));
     }
 
