@@ -2,6 +2,7 @@
 //!
 //! It loads records, or runs YCSB's mix of reads and updates, and prints one line of JSON. Every response is checked,
 //! and the first wrong one ends the run with an error. It uses only the standard library, so plain `rustc` builds it.
+//! With several ports, a request whose server is unavailable goes to the next, and its latency includes both attempts.
 
 #![expect(unsafe_code, reason = "the standard library cannot wait for several sockets")]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "it prints its results and its usage")]
@@ -14,11 +15,13 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::num::{NonZeroU32, NonZeroU64};
 use std::os::fd::AsRawFd;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const USAGE: &str = "usage: ycsb http|resp PORT RECORDS TIMEOUT_S (load | run READ_PERCENT SECONDS SEED [RATE])";
+const USAGE: &str = "usage: ycsb http|resp PORT[,PORT..] RECORDS TIMEOUT_S \
+    (load | run READ_PERCENT SECONDS SEED [RATE] [uniform] [mget] [until-eof] [connections=N] [requests=N])";
 const KEY_BYTES: usize = 20;
 const VALUE_BYTES: usize = 1000;
 const BATCH_RECORDS: u64 = 100;
@@ -26,6 +29,11 @@ const LOAD_CONNECTIONS: usize = 16;
 const RUN_CONNECTIONS: usize = 64;
 /// Values are cut from a random text of this length. Two values of one block then hardly ever overlap.
 const TEXT_BYTES: u64 = 4 << 20;
+/// The report has the highest p99 of any period of this many seconds.
+const WINDOW_S: u64 = 5;
+
+/// When the standard input ended, which ends a run with the option `until-eof`.
+static INPUT_ENDED: OnceLock<Instant> = OnceLock::new();
 
 fn main() -> Result<()> {
     // `cargo bench` adds the argument `--bench`, and passes no other when it runs all benchmarks.
@@ -35,73 +43,139 @@ fn main() -> Result<()> {
         eprintln!("skipped: the YCSB client needs a server: benches/compare.sh -only ycsb");
         return Ok(());
     }
-    let [protocol, port, records, timeout, work @ ..] = &words[..] else { return Err(USAGE.into()) };
+    let [protocol, ports, records, timeout, work @ ..] = &words[..] else { return Err(USAGE.into()) };
     let protocol = match *protocol {
         "http" => Protocol::Http,
         "resp" => Protocol::Resp,
         _ => return Err(USAGE.into()),
     };
-    let (work, seed, connections) = match work {
+    let (work, seed, connection_count) = match work {
         ["load"] => (Work::Load, 0, LOAD_CONNECTIONS),
-        ["run", read_percent, seconds, seed, rate @ ..] if rate.len() <= 1 => {
-            let length = Duration::from_secs(seconds.parse()?);
-            let rate = rate.first().map(|rate| rate.parse()).transpose()?;
-            (Work::Run { read_percent: read_percent.parse()?, length, rate }, seed.parse()?, RUN_CONNECTIONS)
+        ["run", read_percent, seconds, seed, options @ ..] => {
+            let mix = Mix::parse(read_percent, seconds, options)?;
+            if mix.until_eof {
+                std::thread::spawn(|| {
+                    io::copy(&mut io::stdin(), &mut io::sink()).expect("the standard input can be read");
+                    INPUT_ENDED.get_or_init(Instant::now);
+                });
+            }
+            (Work::Run(mix), seed.parse()?, mix.connections)
         }
         _ => return Err(USAGE.into()),
     };
-    let port = port.parse()?;
-    let mut connections = (0..connections).map(|_| Connection::open(port)).collect::<io::Result<Vec<_>>>()?;
-    let mut workload = Workload { protocol, work, records: Records::new(records.parse()?, seed), sent: 0 };
-
-    let began = Instant::now();
-    let mut latencies = drive(&mut workload, &mut connections, Duration::from_secs(timeout.parse()?))?;
-    let seconds = began.elapsed().as_secs_f64();
-    latencies.sort_unstable();
-    let requests = latencies.len();
-    if requests == 0 {
-        return Err("no request was sent".into());
+    let mut ports = ports.split(',').map(str::parse).collect::<std::result::Result<Vec<u16>, _>>()?;
+    let mut connections = Vec::new();
+    for _ in 0..connection_count {
+        connections.push(Connection::open(ports.clone())?);
+        ports.rotate_left(1);
     }
-    let [p50, p99] = [50, 99].map(|percent| latencies[requests * percent / 100].as_secs_f64() * 1000.0);
-    println!(r#"{{"requests":{requests},"seconds":{seconds},"p50_ms":{p50},"p99_ms":{p99}}}"#);
+    let mut workload = Workload { protocol, work, records: Records::new(records.parse()?, seed), sent: 0 };
+    let samples = drive(&mut workload, &mut connections, Duration::from_secs(timeout.parse()?))?;
+    print_report(samples, connections.iter().map(|connection| connection.retries).sum())
+}
+
+/// An answered request. Its times count from the start of the run.
+struct Sample {
+    due: Duration,
+    answered: Duration,
+    is_read: bool,
+}
+
+impl Sample {
+    fn latency_ms(&self) -> f64 {
+        (self.answered - self.due).as_secs_f64() * 1000.0
+    }
+}
+
+/// Prints the figures of a run, whose samples are in the order of their responses.
+fn print_report(mut samples: Vec<Sample>, retries: u64) -> Result<()> {
+    let length = samples.last().ok_or("no request was sent")?.answered;
+    let mut by_second = vec![0_u64; length.as_secs() as usize + 1];
+    let mut longest_pause = Duration::ZERO;
+    let mut previous = Duration::ZERO;
+    for sample in &samples {
+        by_second[sample.answered.as_secs() as usize] += 1;
+        longest_pause = longest_pause.max(sample.answered - previous);
+        previous = sample.answered;
+    }
+
+    samples.sort_unstable_by_key(|sample| sample.answered - sample.due);
+    let last_due_s = samples.iter().map(|sample| sample.due.as_secs()).max().unwrap_or(0);
+    let mut worst_p99_ms = 0.0;
+    for first in 0..=last_due_s.saturating_sub(WINDOW_S - 1) {
+        let window = first..first + WINDOW_S;
+        worst_p99_ms = percentile_ms(&samples, 99, |sample| window.contains(&sample.due.as_secs())).max(worst_p99_ms);
+    }
+    let figures = [
+        ("requests", samples.len() as f64),
+        ("retries", retries as f64),
+        ("seconds", length.as_secs_f64()),
+        ("p50_ms", percentile_ms(&samples, 50, |_| true)),
+        ("p99_ms", percentile_ms(&samples, 99, |_| true)),
+        ("max_ms", samples.last().map_or(0.0, Sample::latency_ms)),
+        ("read_p50_ms", percentile_ms(&samples, 50, |sample| sample.is_read)),
+        ("read_p99_ms", percentile_ms(&samples, 99, |sample| sample.is_read)),
+        ("write_p50_ms", percentile_ms(&samples, 50, |sample| !sample.is_read)),
+        ("write_p99_ms", percentile_ms(&samples, 99, |sample| !sample.is_read)),
+        ("worst_p99_ms", worst_p99_ms),
+        ("longest_pause_ms", longest_pause.as_secs_f64() * 1000.0),
+    ];
+    let fields = figures.map(|(name, value)| format!(r#""{name}":{value}"#)).join(",");
+    println!(r#"{{{fields},"by_second":{by_second:?}}}"#);
     Ok(())
 }
 
-/// Sends all requests of the workload, and returns the time from when each was due until its response.
-fn drive(workload: &mut Workload, connections: &mut [Connection], timeout: Duration) -> Result<Vec<Duration>> {
+/// Returns a percentile of the selected samples, or 0 if there are none. The samples are sorted by latency.
+fn percentile_ms(samples: &[Sample], percent: usize, is_selected: impl Fn(&&Sample) -> bool) -> f64 {
+    let count = samples.iter().filter(&is_selected).count();
+    samples.iter().filter(&is_selected).nth(count * percent / 100).map_or(0.0, Sample::latency_ms)
+}
+
+/// Sends all requests of the workload, and returns their samples in the order of the responses.
+fn drive(workload: &mut Workload, connections: &mut [Connection], timeout: Duration) -> Result<Vec<Sample>> {
     let mut sockets: Vec<PollFd> = connections.iter().map(|connection| PollFd::new(&connection.stream)).collect();
     let mut idle: VecDeque<usize> = (0..connections.len()).collect();
-    let mut latencies = Vec::new();
-    let mut request = Vec::new();
+    let mut samples = Vec::new();
     let began = Instant::now();
     loop {
         let mut until_due = None;
         while let Some(&index) = idle.front() {
             let now = began.elapsed();
             let Some(due) = workload.next_due(now) else { break };
+            if INPUT_ENDED.get().is_some_and(|&ended| began + due > ended) {
+                break;
+            }
             if due > now {
                 until_due = Some(due - now);
                 break;
             }
-            request.clear();
-            let read_key = workload.next_request(&mut request)?;
-            connections[index].stream.write_all(&request)?;
-            connections[index].pending = Some(Pending { due, read_key });
+            let connection = &mut connections[index];
+            connection.request.clear();
+            let expected = workload.next_request(&mut connection.request)?;
+            connection.pending = Some(Pending { due, expected });
+            if let Err(error) = connection.stream.write_all(&connection.request) {
+                sockets[index] = connection.fail_over(error.into())?;
+            }
             idle.pop_front();
         }
         if idle.len() == connections.len() && until_due.is_none() {
-            return Ok(latencies);
+            return Ok(samples);
         }
         let any_ready = wait_for_input(&mut sockets, until_due.unwrap_or(timeout))?;
         if !any_ready && until_due.is_none() {
             return Err(format!("no response within {timeout:?}").into());
         }
-        for (index, socket) in sockets.iter().enumerate() {
-            if socket.revents != 0
-                && let Some(answered) = connections[index].receive(workload.protocol)?
-            {
-                latencies.push(began.elapsed() - answered.due);
-                idle.push_back(index);
+        for (index, socket) in sockets.iter_mut().enumerate().filter(|(_, socket)| socket.revents != 0) {
+            let connection = &mut connections[index];
+            match connection.receive(workload.protocol) {
+                Ok(None) => {}
+                Ok(Some(Pending { due, expected })) => {
+                    let is_read = !matches!(expected, Expected::Acknowledgement);
+                    samples.push(Sample { due, answered: began.elapsed(), is_read });
+                    idle.push_back(index);
+                }
+                Err(error) if connection.is_overdue(began.elapsed(), timeout) => return Err(error),
+                Err(error) => *socket = connection.fail_over(error)?,
             }
         }
     }
@@ -111,8 +185,44 @@ fn drive(workload: &mut Workload, connections: &mut [Connection], timeout: Durat
 enum Work {
     /// Writes each record once, in batches.
     Load,
-    /// Reads and updates single records, at `rate` requests a second or else as fast as the server answers.
-    Run { read_percent: u64, length: Duration, rate: Option<NonZeroU32> },
+    /// Reads and updates records.
+    Run(Mix),
+}
+
+#[derive(Clone, Copy, Default)]
+struct Mix {
+    read_percent: u64,
+    length: Duration,
+    connections: usize,
+    /// Requests a second. Without a rate, they are sent as fast as the server answers.
+    rate: Option<NonZeroU32>,
+    /// The run ends early after this many requests.
+    requests: Option<u64>,
+    /// Whether the run ends early with the standard input. Requests that were due by then are still sent.
+    until_eof: bool,
+    /// Whether all keys are equally popular.
+    uniform: bool,
+    /// Whether each read is a `/mget` of `BATCH_RECORDS` keys, which only HTTP has.
+    mget: bool,
+}
+
+impl Mix {
+    fn parse(read_percent: &str, seconds: &str, options: &[&str]) -> Result<Self> {
+        let read_percent = read_percent.parse()?;
+        let length = Duration::from_secs(seconds.parse()?);
+        let mut mix = Self { read_percent, length, connections: RUN_CONNECTIONS, ..Self::default() };
+        for option in options {
+            match option.split_once('=').unwrap_or((option, "")) {
+                ("connections", count) => mix.connections = count.parse()?,
+                ("requests", count) => mix.requests = Some(count.parse()?),
+                ("until-eof", "") => mix.until_eof = true,
+                ("uniform", "") => mix.uniform = true,
+                ("mget", "") => mix.mget = true,
+                _ => mix.rate = Some(option.parse().or(Err(USAGE))?),
+            }
+        }
+        Ok(mix)
+    }
 }
 
 struct Workload {
@@ -127,18 +237,18 @@ impl Workload {
     fn next_due(&self, now: Duration) -> Option<Duration> {
         match self.work {
             Work::Load => (self.sent * BATCH_RECORDS < self.records.count).then_some(now),
-            Work::Run { length, rate, .. } => {
+            Work::Run(Mix { length, rate, requests, .. }) => {
                 let due = rate.map_or(now, |rate| Duration::from_secs(self.sent) / rate.get());
-                (due < length).then_some(due)
+                (due < length && requests != Some(self.sent)).then_some(due)
             }
         }
     }
 
-    /// Appends the next request to `out`. Returns its key if it is a read.
-    fn next_request(&mut self, out: &mut Vec<u8>) -> io::Result<Option<String>> {
+    /// Appends the next request to `out`. Returns what its response must contain.
+    fn next_request(&mut self, out: &mut Vec<u8>) -> io::Result<Expected> {
         let number = self.sent;
         self.sent += 1;
-        let Work::Run { read_percent, .. } = self.work else {
+        let Work::Run(mix) = self.work else {
             let first = number * BATCH_RECORDS;
             let end = self.records.count.min(first + BATCH_RECORDS);
             let mut batch = Vec::new();
@@ -147,15 +257,23 @@ impl Workload {
                 batch.push((key, value));
             }
             self.protocol.batch(&batch, out)?;
-            return Ok(None);
+            return Ok(Expected::Acknowledgement);
         };
-        let key = self.records.popular_key();
-        if self.records.random() % 100 < read_percent {
-            self.protocol.get(&key, out)?;
-            return Ok(Some(key));
+        let next_key = if mix.uniform { Records::uniform_key } else { Records::popular_key };
+        let key = next_key(&mut self.records);
+        if self.records.random() % 100 >= mix.read_percent {
+            self.protocol.put(&key, &self.records.new_value(&key), out)?;
+            return Ok(Expected::Acknowledgement);
         }
-        self.protocol.put(&key, &self.records.new_value(&key), out)?;
-        Ok(None)
+        if !mix.mget {
+            self.protocol.get(&key, out)?;
+            return Ok(Expected::ValueOf(key));
+        }
+        let mut keys: Vec<String> = (0..BATCH_RECORDS).map(|_| next_key(&mut self.records)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        http_request("POST /mget", &format!(r#"{{"keys":{keys:?}}}"#), out)?;
+        Ok(Expected::Rows(keys.len()))
     }
 }
 
@@ -176,6 +294,10 @@ impl Records {
     fn random(&mut self) -> u64 {
         self.state = self.state.wrapping_add(1);
         hash(self.state)
+    }
+
+    fn uniform_key(&mut self) -> String {
+        key_of(self.random() % self.count)
     }
 
     /// Draws a key from YCSB's scrambled Zipfian distribution: a rank among ten billion is hashed to a record.
@@ -266,8 +388,14 @@ impl Protocol {
         match self {
             Self::Http if head.starts_with("HTTP/1.1 200") => {
                 let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
-                let length: usize = length.ok_or("a response has no Content-Length")?.parse()?;
-                Ok(rest.get(..length))
+                match length {
+                    Some(length) => Ok(rest.get(..length.parse()?)),
+                    // A chunked body keeps the sizes of its chunks, which do not disturb the counting of rows.
+                    None => Ok(rest.strip_suffix("\r\n0\r\n\r\n")),
+                }
+            }
+            Self::Http if head.starts_with("HTTP/1.1 503") || head.starts_with("HTTP/1.1 504") => {
+                Err(io::Error::other(format!("the server is unavailable: {rest}")).into())
             }
             Self::Resp if head == "+OK" => Ok(Some("")),
             // No value contains a line end.
@@ -292,40 +420,83 @@ fn resp_command(words: &[&str], out: &mut Vec<u8>) -> io::Result<()> {
 /// A request that awaits its response.
 struct Pending {
     due: Duration,
-    read_key: Option<String>,
+    expected: Expected,
+}
+
+enum Expected {
+    Acknowledgement,
+    ValueOf(String),
+    Rows(usize),
 }
 
 struct Connection {
+    /// The ports of all servers, beginning with the one that is connected.
+    ports: Vec<u16>,
     stream: TcpStream,
+    request: Vec<u8>,
+    buffer: Vec<u8>,
     received: Vec<u8>,
     pending: Option<Pending>,
+    retries: u64,
 }
 
 impl Connection {
-    fn open(port: u16) -> io::Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream, received: Vec::new(), pending: None })
+    fn open(ports: Vec<u16>) -> io::Result<Self> {
+        let stream = connect(ports[0])?;
+        let buffer = vec![0; BATCH_RECORDS as usize * VALUE_BYTES];
+        Ok(Self { ports, stream, request: Vec::new(), buffer, received: Vec::new(), pending: None, retries: 0 })
+    }
+
+    fn is_overdue(&self, now: Duration, timeout: Duration) -> bool {
+        self.pending.as_ref().is_some_and(|request| now > request.due + timeout)
+    }
+
+    /// Connects to another server after an I/O error, and repeats the pending request. Other errors end the run.
+    fn fail_over(&mut self, error: Box<dyn Error>) -> Result<PollFd> {
+        if !error.is::<io::Error>() {
+            return Err(error);
+        }
+        for _ in 1..self.ports.len() {
+            self.ports.rotate_left(1);
+            let Ok(stream) = connect(self.ports[0]) else { continue };
+            self.stream = stream;
+            self.received.clear();
+            if self.pending.is_none() || self.stream.write_all(&self.request).is_ok() {
+                self.retries += u64::from(self.pending.is_some());
+                return Ok(PollFd::new(&self.stream));
+            }
+        }
+        Err(error)
     }
 
     /// Reads from the socket once. Returns the request if that completes its response.
     fn receive(&mut self, protocol: Protocol) -> Result<Option<Pending>> {
-        let mut buffer = [0; 2 * VALUE_BYTES];
-        let length = self.stream.read(&mut buffer)?;
+        let length = self.stream.read(&mut self.buffer)?;
         if length == 0 {
-            return Err("the server has closed a connection".into());
+            return Err(io::Error::other("the server has closed a connection").into());
         }
-        self.received.extend_from_slice(&buffer[..length]);
+        self.received.extend_from_slice(&self.buffer[..length]);
         let Some(body) = protocol.body(str::from_utf8(&self.received)?)? else { return Ok(None) };
         let request = self.pending.take().ok_or("a response has no request")?;
-        if let Some(key) = &request.read_key
-            && (body.len() != VALUE_BYTES || !body.starts_with(key))
-        {
-            return Err(format!("{key} has the wrong value: {body}").into());
+        match &request.expected {
+            Expected::ValueOf(key) if body.len() != VALUE_BYTES || !body.starts_with(key) => {
+                return Err(format!("{key} has the wrong value: {body}").into());
+            }
+            // A colon follows each key, and no key or value contains one.
+            Expected::Rows(count) if body.matches(':').count() != *count => {
+                return Err(format!("a response does not have {count} rows: {body}").into());
+            }
+            _ => {}
         }
         self.received.clear();
         Ok(Some(request))
     }
+}
+
+fn connect(port: u16) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 /// The `struct pollfd` of the C library.

@@ -11,9 +11,12 @@ from processes import SERVER_CORE, Failed, Process, free_ports, require, running
 from settings import Settings
 
 
-def configuration(settings: Settings) -> str:
-    """Returns the settings that were fastest in short trials, which benches/README.md lists, and those of -kvrocks."""
+def configuration(port: int, data: Path, memory_mb: int, overrides: Sequence[str]) -> str:
+    """Returns the settings that were fastest in short trials, which benches/README.md lists, and the overrides."""
     options: dict[str, str | int] = {
+        "bind": "127.0.0.1",
+        "port": port,
+        "dir": str(data),
         "rocksdb.write_options.sync": "yes",
         "rocksdb.compression": "lz4",
         "rocksdb.compression_start_level": 0,
@@ -24,14 +27,14 @@ def configuration(settings: Settings) -> str:
         "rocksdb.partition_filters": "no",
         "rocksdb.cache_index_and_filter_blocks": "no",
         # The rest of the memory serves as page cache, where blocks stay compressed.
-        "rocksdb.block_cache_size": settings.memory_mb // 10,
-        "rocksdb.write_buffer_size": settings.memory_mb // 8,
+        "rocksdb.block_cache_size": memory_mb // 10,
+        "rocksdb.write_buffer_size": memory_mb // 8,
         "rocksdb.max_write_buffer_number": 2,
         # Old logs are kept only for replicas.
         "rocksdb.wal_ttl_seconds": 0,
         "rocksdb.wal_size_limit_mb": 0,
     }
-    for setting in settings.kvrocks:
+    for setting in overrides:
         name, _, value = setting.partition("=")
         options[name] = value
     return "".join(f"{name} {value}\n" for name, value in options.items())
@@ -58,7 +61,7 @@ def server(settings: Settings, launcher: Sequence[str]) -> Iterator[Server]:
     (port,) = free_ports(1)
     with tempfile.TemporaryDirectory(dir=settings.dir) as home:
         log = Path(home, "log")
-        Path(home, "kvrocks.conf").write_text(f"bind 127.0.0.1\nport {port}\ndir data\n{configuration(settings)}")
+        Path(home, "kvrocks.conf").write_text(configuration(port, Path("data"), settings.memory_mb, settings.kvrocks))
         with running([*launcher, *SERVER_CORE, "kvrocks", "-c", "kvrocks.conf"], log) as process:
             wait_until_listening(process, port, log)
             started = Server(settings, process, port)

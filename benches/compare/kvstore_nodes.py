@@ -82,15 +82,15 @@ def cluster(
         for process, port in zip(processes, ports):
             wait_until_listening(process, port, home / f"{port}.log")
         for port in ports:
-            wait_for_all_replicas(settings, port)
+            wait_for_all_replicas(port, settings.timeout)
         yield Cluster(settings, processes, ports)
 
 
-def wait_for_all_replicas(settings: Settings, port: int) -> None:
+def wait_for_all_replicas(port: int, timeout_s: int) -> None:
     deadline = time.monotonic() + START_TIMEOUT_S
     while True:
         try:
-            http_request(port, "GET", "/scan?limit=1&consistency=all", None, settings.timeout)
+            http_request(port, "GET", "/scan?limit=1&consistency=all", None, timeout_s)
             return
         except Failed:
             if time.monotonic() > deadline:

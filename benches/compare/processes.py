@@ -94,6 +94,14 @@ def bytes_written(process: Process) -> int:
     return int(fields["write_bytes"])
 
 
+def peak_memory_mib(process: Process) -> float:
+    """Returns the largest resident size that a process has had, which does not include the page cache."""
+    fields = dict(line.split(":", 1) for line in Path(f"/proc/{process.pid}/status").read_text().splitlines())
+    if "VmHWM" not in fields:
+        raise Failed("the server has exited")
+    return int(fields["VmHWM"].split()[0]) / 1024
+
+
 def wait_until_idle(processes: Sequence[Process], quiet_s: float = 0.2) -> None:
     """Waits for a period of `quiet_s` in which the processes write nothing and use almost no CPU."""
     deadline = time.monotonic() + IDLE_TIMEOUT_S

@@ -45,11 +45,11 @@ FIGURES = {
 }
 
 
-def client_program(settings: Settings) -> str:
-    program = settings.dir / "ycsb"
-    if not program.exists():
+def client_program(folder: Path) -> str:
+    program = folder / "ycsb"
+    source = Path(__file__).parent.parent / "ycsb.rs"
+    if not program.exists() or program.stat().st_mtime < source.stat().st_mtime:
         require("rustc")
-        source = Path(__file__).parent.parent / "ycsb.rs"
         output_of(["rustc", "--edition", "2024", "-O", str(source), "-o", str(program)])
     return str(program)
 
@@ -76,7 +76,7 @@ class Store:
 
     def client(self, *work: str | int) -> Run:
         words = [self.protocol, self.port, self.records, self.settings.timeout, *work]
-        report = json.loads(output_of([*CLIENT_CORE, client_program(self.settings), *map(str, words)]))
+        report = json.loads(output_of([*CLIENT_CORE, client_program(self.settings.dir), *map(str, words)]))
         requests = report["requests"]
         return Run(requests / report["seconds"], report["p50_ms"], report["p99_ms"], requests=requests)
 
@@ -153,7 +153,7 @@ def run(settings: Settings, results: Results) -> None:
         for name in names:
             with results.measuring(name, figures):
                 # The client is built first, so that the build does not count as part of the load.
-                client_program(settings)
+                client_program(settings.dir)
                 store = start(settings, name, stack)
                 say(f"loading {settings.ycsb_mb} MB into {name}")
                 with store.turn():

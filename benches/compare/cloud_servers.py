@@ -1,0 +1,181 @@
+"""Starts the servers of cloud.py on their volumes, with their data."""
+
+import contextlib
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import cgroup
+import kvrocks
+from cloud_client import TIMEOUT_S, Client
+from cloud_settings import Settings
+from kvstore_nodes import wait_for_all_replicas
+from processes import (
+    IDLE_TIMEOUT_S,
+    SERVER_CORE,
+    Failed,
+    free_ports,
+    http_request,
+    output_of,
+    require,
+    running,
+    wait_until_idle,
+    wait_until_listening,
+)
+from results import say
+from volume import UNLIMITED, Volume
+from ycsb import QUIET_S, VALUE_BYTES, client_program
+
+# A worker blocks while it waits for the disk, so a slow disk needs more of them.
+KVROCKS_SETTINGS = ["workers=32", "rocksdb.write_buffer_size=64"]
+
+
+@dataclass(frozen=True)
+class Setup:
+    data_mb: int
+    memory_mb: int | None = None
+    cores: int = 1
+    members: int = 1
+    # Settings of kvstore, each as NAME=VALUE.
+    env: tuple[str, ...] = ()
+    starts_empty: bool = False
+
+
+class Server:
+    """A process that can be restarted, and is killed when the stack closes."""
+
+    def __init__(self, command: list[str], port: int, log: Path, stack: contextlib.ExitStack) -> None:
+        self.command = command
+        self.port = port
+        self.log = log
+        self.stack = stack
+        self.start()
+
+    def start(self) -> None:
+        self.process = self.stack.enter_context(running(self.command, self.log))
+        wait_until_listening(self.process, self.port, self.log)
+
+    def stop(self) -> None:
+        self.process.terminate()
+        try:
+            self.process.wait(TIMEOUT_S)
+        except subprocess.TimeoutExpired as error:
+            raise Failed(f"the server did not stop within {TIMEOUT_S} s") from error
+
+    def metrics(self) -> bytes:
+        return http_request(self.port, "GET", "/metrics", None, TIMEOUT_S)
+
+
+@dataclass(frozen=True)
+class Store:
+    """A running system: Kvrocks, one node or a cluster."""
+
+    settings: Settings
+    program: str
+    servers: list[Server]
+    client: Client
+    # The words that run a command within the system's memory limit.
+    launcher: list[str]
+    volumes: Sequence[Volume] = ()
+
+    @property
+    def is_kvrocks(self) -> bool:
+        return self.program == "kvrocks"
+
+    def command(self, words: str) -> str:
+        """Runs a command of kvstore with the addresses of all nodes."""
+        urls = [f"http://127.0.0.1:{server.port}" for server in self.servers]
+        return output_of([self.program, *words.split(), *urls])
+
+    def apply_limits(self) -> None:
+        for volume in self.volumes:
+            volume.limit(self.settings.limits)
+
+    def disk_reads(self) -> int:
+        return sum(volume.traffic().reads for volume in self.volumes)
+
+    def wait_until_healthy(self) -> None:
+        """Waits as the build's manual says for an upgrade. With `-wait`, that includes filling the caches."""
+        if "-wait" in output_of([self.program, "status", "-help"]):
+            self.command(f"status -wait {IDLE_TIMEOUT_S}s")
+            return
+        deadline = time.monotonic() + IDLE_TIMEOUT_S
+        while time.monotonic() < deadline:
+            with contextlib.suppress(Failed):
+                self.command("status")
+                if not any(json.loads(server.metrics()).get("hint_bytes") for server in self.servers):
+                    return
+            time.sleep(0.5)
+        raise Failed(f"the nodes are not healthy after {IDLE_TIMEOUT_S} s")
+
+
+@contextlib.contextmanager
+def started(settings: Settings, system: str, setup: Setup, folders: list[Path], label: str) -> Iterator[Store]:
+    """Runs a server in each folder. The label begins the names of their logs."""
+    program = {"kvstore": settings.bin, "old": settings.old, "kvrocks": "kvrocks"}[system]
+    require(program)
+    ports = free_ports(len(folders))
+    records = settings.scaled(setup.data_mb * 1_000_000 // VALUE_BYTES)
+    client = Client(client_program(settings.dir), "resp" if system == "kvrocks" else "http", ports, records)
+    peers = ["-peers", ",".join(f"127.0.0.1:{port}" for port in ports)] if len(ports) > 1 else []
+    affinity = SERVER_CORE if setup.cores == 1 else ["env", "KVSTORE_SHARED_CPUS=true"]
+    with contextlib.ExitStack() as stack:
+        launcher = stack.enter_context(cgroup.memory_limit(setup.memory_mb)) if setup.memory_mb else []
+        servers = []
+        for number, (port, folder) in enumerate(zip(ports, folders), start=1):
+            log = settings.dir / f"logs/{label}-{system}-{number}.log"
+            if system == "kvrocks":
+                assert setup.memory_mb, "the rows with Kvrocks limit its memory"
+                text = kvrocks.configuration(port, folder, setup.memory_mb, KVROCKS_SETTINGS + settings.kvrocks)
+                log.with_suffix(".conf").write_text(text)
+                command = [program, "-c", str(log.with_suffix(".conf"))]
+            else:
+                flags = ["-port", str(port), "-dir", str(folder), "-cores", str(setup.cores), *peers]
+                command = ["env", *setup.env, *settings.env, program, *flags]
+            servers.append(Server([*launcher, *affinity, *command], port, log, stack))
+        if system != "kvrocks":
+            for port in ports:
+                wait_for_all_replicas(port, TIMEOUT_S)
+        yield Store(settings, program, servers, client, launcher)
+
+
+def data_set(settings: Settings, system: str, setup: Setup) -> Path:
+    """Returns a loaded data directory on the local disk. Later runs reuse it, so -env and -kvrocks do not apply."""
+    folder = settings.dir / f"data/{system}-{settings.scaled(setup.data_mb)}mb-{setup.cores}cores"
+    if not folder.exists():
+        say(f"loading {folder}")
+        partial = folder.with_suffix(".partial")
+        shutil.rmtree(partial, ignore_errors=True)
+        with started(replace(settings, env=[], kvrocks=[]), system, setup, [partial], "data") as store:
+            store.client.load()
+            wait_until_idle([store.servers[0].process], QUIET_S)
+            if setup.cores > 1:
+                # Much of the data would otherwise be in the many memtables.
+                store.command("compact -q")
+            store.servers[0].stop()
+        partial.rename(folder)
+    return folder
+
+
+@contextlib.contextmanager
+def on_volumes(settings: Settings, system: str, setup: Setup, volumes: list[Volume], label: str) -> Iterator[Store]:
+    """Runs a system with a volume for each member. The volumes have no limits until `Store.apply_limits`."""
+    folders = [volume.path / "data" for volume in volumes]
+    for volume, folder in zip(volumes, folders):
+        volume.limit(UNLIMITED)
+        shutil.rmtree(folder, ignore_errors=True)
+        if not setup.starts_empty:
+            shutil.copytree(data_set(settings, system, setup), folder)
+        volume.drop_page_cache()
+    with started(settings, system, setup, folders, label) as store:
+        if not setup.starts_empty:
+            # A start may flush what it has recovered from its log, and then compact.
+            volumes[0].wait_until_idle()
+        yield replace(store, volumes=volumes)
+        if not store.is_kvrocks:
+            for server in store.servers:
+                server.log.with_suffix(".json").write_bytes(server.metrics())

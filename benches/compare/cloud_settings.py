@@ -1,0 +1,75 @@
+"""The flags of cloud.py."""
+
+import argparse
+from dataclasses import dataclass
+from pathlib import Path
+
+from settings import positive, program
+from volume import Limits
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The fields are the flags of the same names."""
+
+    only: list[str]
+    systems: list[str]
+    bin: str
+    old: str
+    env: list[str]
+    kvrocks: list[str]
+    dir: Path
+    seconds: int
+    percent: int
+    volume_mb: int
+    iops: int
+    mb_per_s: int
+    read_ms: float
+    write_ms: float
+
+    @property
+    def limits(self) -> Limits:
+        return Limits(self.iops, self.mb_per_s, self.read_ms, self.write_ms)
+
+    def scaled(self, amount: int) -> int:
+        return amount * self.percent // 100
+
+
+def assignment(text: str) -> str:
+    if "=" not in text:
+        raise ValueError(text)
+    return text
+
+
+def parse(rows: list[str]) -> Settings:
+    parser = argparse.ArgumentParser(usage="%(prog)s [flags]; -help lists them", add_help=False)
+    add = parser.add_argument
+    add("-help", "--help", "-h", action="help", help=argparse.SUPPRESS)
+    add("-only", metavar="ROW,..", help=f"any of {', '.join(rows)}; all by default")
+    add("-systems", metavar="NAME,..", help="any of kvstore, old and kvrocks; all by default")
+    add("-bin", metavar="PATH", type=program, default="target/release/kvstore", help="the kvstore to measure")
+    add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
+    for name, system in [("-env", "both builds"), ("-kvrocks", "Kvrocks")]:
+        meaning = f"a setting of {system} that overrides the row's; may be repeated"
+        add(name, metavar="NAME=VALUE", type=assignment, action="append", default=[], help=meaning)
+    add("-dir", metavar="target/cloud", type=Path, default="target/cloud", help="where data sets and logs are kept")
+    add("-seconds", metavar="10", type=positive, default=10, help="length of one measurement")
+    add("-percent", metavar="100", type=positive, default=100, help="scales data and fixed rates, for a smoke test")
+    add("-volume-mb", metavar="5120", type=positive, default=5120, help="MiB of the volume; further members get half")
+    add("-iops", metavar="3000", type=positive, default=3000, help="the volume's operations a second")
+    add("-mb-per-s", metavar="125", type=positive, default=125, help="the volume's MB a second")
+    add("-read-ms", metavar="0.6", type=float, default=0.6, help="the latency of a read")
+    add("-write-ms", metavar="1", type=float, default=1, help="the latency of a write")
+    flags = parser.parse_args()
+
+    def selected(flag: str, text: str | None, known: list[str]) -> list[str]:
+        names = text.split(",") if text else known
+        if not set(names) <= set(known):
+            parser.error(f"{flag} takes any of {', '.join(known)}")
+        return names
+
+    systems = ["kvstore", "old", "kvrocks"] if flags.old else ["kvstore", "kvrocks"]
+    flags.systems = selected("-systems", flags.systems, systems)
+    flags.only = selected("-only", flags.only, rows)
+    flags.dir = flags.dir.resolve()
+    return Settings(**vars(flags))
