@@ -221,6 +221,10 @@ pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 pub const ACCEPT_WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum interval between checks of the connection deadlines.
 pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// After a core has not run for this long, it refuses the waiting writes of clients that have closed their connections.
+pub(crate) const STALL_MIN: Duration = Duration::from_secs(1);
+/// The longest time for which an idle core sleeps, and so the accuracy with which it measures a stall.
+pub(crate) const PARK_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;
@@ -391,6 +395,8 @@ pub(crate) const RESERVED_WATCHES_PER_TOKEN: usize = 32;
 /// The interval at which a watch stream sends its resume token as a heartbeat. A longer silence means that the
 /// connection is broken.
 pub const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);
+/// The shortest `heartbeat` for which a watch stream may ask. A shorter one gets 400.
+pub(crate) const WATCH_HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 /// The number of changes in its shards after which a watch stream sends its resume token early, so that the token's
 /// positions are still in the change feeds when the client resumes.
 pub(crate) const WATCH_HEARTBEAT_CHANGES: u64 = 1024;

@@ -47,7 +47,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use self::args::flag::Syntax;
-use self::args::subcommand::expand_help_and_version;
+use self::args::subcommand::{expand_help_and_version, move_command_first};
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
 use crate::rt::log::journald;
@@ -122,7 +122,9 @@ fn install_panic_hook() {
 
 /// Runs the subcommand that the command line names, or a node if it names none.
 fn dispatch() -> Result<ExitCode, StartError> {
-    let argv = expand_help_and_version(std::env::args_os().skip(1).collect());
+    let mut argv: Vec<OsString> = std::env::args_os().skip(1).collect();
+    move_command_first(&mut argv, commands::completion::syntax_of);
+    let argv = expand_help_and_version(argv);
     if let Some((command, rest)) = client::command(&argv) {
         return client::run(command, rest);
     }

@@ -1,12 +1,15 @@
 //! A keep-alive HTTP connection to one server at a time, with one request in flight.
 
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::dial::dial;
 use super::{RESPONSE_BYTES_MAX, Request, Server};
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
+use crate::http::fields;
 use crate::http::query::decode_path;
 use crate::http::request::Method;
 use crate::rt::threaded::Clock;
@@ -18,13 +21,14 @@ const BUFFER_BYTES: usize = 64 << 10;
 const RATE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RATE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The index of the connection's socket, which is the only one in its `Sockets`.
-const SOCKET: usize = 0;
-
 /// A blocking HTTP client connection, owned by one thread. It connects on demand, and is reused as long as possible.
 pub struct Connection {
     clock: Clock,
     sockets: Sockets,
+    /// The number of the only open socket.
+    socket: usize,
+    /// True from [`Connection::open`] until the first request.
+    is_new: bool,
     /// The server to which the connection is open, if any.
     server: Option<Server>,
     parser: ResponseParser,
@@ -51,6 +55,8 @@ pub(crate) struct LastFields {
     pub next_window: Option<Vec<u8>>,
     /// The members in `X-KV-Skipped`, each with the reason why a scan has not read it.
     pub skipped: Vec<(String, String)>,
+    /// True for `X-Content-Type-Options: nosniff`, which every node sends and proxies pass on.
+    pub has_nosniff: bool,
 }
 
 /// A response, with the headers that clients of kvstore use.
@@ -59,7 +65,7 @@ pub struct Response {
     pub status: u16,
     /// The value of `X-KV-Version`.
     pub version: Option<Version>,
-    /// True if the `Server` header identifies a kvstore node.
+    /// True if a `Server` header identifies a kvstore node.
     pub ours: bool,
     /// The key at which a scan continues, encoded for a query. `None` if the scan is complete.
     pub next: Option<String>,
@@ -80,6 +86,8 @@ impl Connection {
         Ok(Connection {
             clock,
             sockets: Sockets::new()?,
+            socket: 0,
+            is_new: false,
             server: None,
             parser: ResponseParser::new(RESPONSE_BYTES_MAX),
             input: Vec::new(),
@@ -90,9 +98,17 @@ impl Connection {
         })
     }
 
+    /// Connects to one of the addresses of the server `name`, for the next request.
+    pub(crate) fn open(&mut self, name: &str, addresses: &[SocketAddr], timeout: Duration) -> io::Result<Server> {
+        self.close();
+        self.socket = dial(&mut self.sockets, name, addresses, timeout)?;
+        self.is_new = true;
+        Ok(self.server.insert(Server { host: name.to_owned(), address: addresses[self.socket] }).clone())
+    }
+
     /// Closes the connection, and discards any partial response.
     pub fn close(&mut self) {
-        self.sockets.close(SOCKET);
+        self.sockets.close(self.socket);
         self.server = None;
         self.input.clear();
         self.parser = ResponseParser::new(RESPONSE_BYTES_MAX);
@@ -118,7 +134,8 @@ impl Connection {
     /// example because the server has closed its end.
     pub(crate) fn is_open_to(&mut self, server: &Server) -> bool {
         let is_open = self.server.as_ref() == Some(server)
-            && (self.sockets.read(SOCKET, &mut self.buffer)).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+            && (self.sockets.read(self.socket, &mut self.buffer))
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if !is_open {
             self.close();
         }
@@ -143,7 +160,13 @@ impl Connection {
         let mut written = 0;
         let method = request.method;
         let bytes = request.bytes(&server.host);
-        let outcome = self.connect(server).and_then(|()| self.exchange(method, &bytes, &mut written, timeout));
+        let outcome = self.connect(server).and_then(|()| {
+            // The kernel must not deliver a request that was given up, as it would when a partition ends.
+            self.sockets.set_reset_on_close(self.socket, true)?;
+            let response = self.exchange(method, &bytes, &mut written, timeout)?;
+            self.sockets.set_reset_on_close(self.socket, false)?;
+            Ok(response)
+        });
         match outcome {
             Ok((response, keep_alive)) => {
                 if !keep_alive {
@@ -182,10 +205,11 @@ impl Connection {
     /// Reuses the open connection, or opens a new one. Replacing a connection that the server has closed is safe,
     /// because no request was in flight on it.
     fn connect(&mut self, server: &Server) -> io::Result<()> {
-        if self.is_open_to(server) {
+        let is_new = std::mem::take(&mut self.is_new) && self.server.as_ref() == Some(server);
+        if is_new || self.is_open_to(server) {
             return Ok(());
         }
-        super::open(&mut self.sockets, SOCKET, &server.host, server.address)?;
+        super::open(&mut self.sockets, self.socket, &server.host, server.address)?;
         self.server = Some(server.clone());
         Ok(())
     }
@@ -202,7 +226,7 @@ impl Connection {
         let deadline = self.clock.now() + timeout;
         loop {
             while *written < request.len() {
-                match self.sockets.write(SOCKET, &request[*written..]) {
+                match self.sockets.write(self.socket, &request[*written..]) {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     wrote => *written += wrote?,
                 }
@@ -215,7 +239,7 @@ impl Connection {
                 return Err(ErrorKind::TimedOut.into());
             }
             self.sockets.wait(left, &mut Vec::new())?;
-            if let Some(error) = self.sockets.error(SOCKET) {
+            if let Some(error) = self.sockets.error(self.socket) {
                 return Err(error);
             }
         }
@@ -225,7 +249,7 @@ impl Connection {
     fn receive(&mut self, method: Method) -> io::Result<Option<(Response, bool)>> {
         self.is_mid_response = false;
         loop {
-            let read = match self.sockets.read(SOCKET, &mut self.buffer) {
+            let read = match self.sockets.read(self.socket, &mut self.buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 read => read?,
             };
@@ -282,7 +306,7 @@ impl Response {
         Ok(Response {
             status: answer.status,
             version,
-            ours: answer.field("server") == Some(b"kvstore"),
+            ours: fields::values(answer.fields(), "server").any(|name| name == b"kvstore"),
             next: answer.field("x-kv-next").map(|next| String::from_utf8_lossy(next).into_owned()),
             body: answer.body.to_vec(),
         })
@@ -303,7 +327,9 @@ impl LastFields {
             skipped.push((String::from_utf8_lossy(&decode(name.as_bytes())).into_owned(), reason.to_owned()));
         }
         let next_window = answer.field("x-kv-next-window").map(decode);
-        LastFields { version, read_time, cursor: answer.field("x-kv-cursor").map(Vec::from), next_window, skipped }
+        let cursor = answer.field("x-kv-cursor").map(Vec::from);
+        let has_nosniff = answer.field("x-content-type-options") == Some(b"nosniff");
+        LastFields { version, read_time, cursor, next_window, skipped, has_nosniff }
     }
 }
 
@@ -339,6 +365,16 @@ mod tests {
             drop(stream);
             closed.send(()).unwrap();
         }
+    }
+
+    #[test]
+    fn a_connection_is_reset_when_its_request_is_given_up() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = Connection::new(Clock::start()).unwrap();
+        let server = client.open("h", &[listener.local_addr().unwrap()], TIMEOUT).unwrap();
+        let (mut stream, _) = listener.accept().unwrap();
+        assert!(client.send(&server, &Request::new(Method::Put, "/"), Duration::ZERO).unwrap_err().sent);
+        assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 pub(crate) mod client;
 pub mod connection;
+mod dial;
 pub mod once;
 
 use std::io;

@@ -5,35 +5,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::connection::{Connection, Response};
+use super::dial::dial;
 use super::{Request, Server};
 use crate::http::request::Method;
 use crate::rt::threaded::Clock;
 use crate::rt::threaded::net::Sockets;
-use crate::rt::tls::is_tls_failure;
 
-/// The connection timeout for each address of a server.
+/// How long a server may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that `address` accepts connections.
 pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<()> {
-    connect_as("", address, timeout)
-}
-
-fn connect_as(name: &str, address: SocketAddr, timeout: Duration) -> io::Result<()> {
-    let mut sockets = Sockets::new()?;
-    let clock = Clock::start();
-    super::open(&mut sockets, 0, name, address)?;
-    let mut ready = Vec::new();
-    let deadline = clock.now() + timeout;
-    sockets.wait(timeout, &mut ready)?;
-    while ready.is_empty() && clock.now() < deadline {
-        sockets.wait(deadline - clock.now(), &mut ready)?;
-    }
-    match sockets.error(0) {
-        Some(error) => Err(error),
-        None if ready.is_empty() => Err(io::ErrorKind::TimedOut.into()),
-        None => Ok(()),
-    }
+    dial(&mut Sockets::new()?, "", &[address], timeout).map(drop)
 }
 
 /// Returns the first of a server's addresses that accepts connections.
@@ -43,15 +26,7 @@ pub fn reachable(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
 
 /// Like [`reachable`], with a TLS handshake if `name` begins with `https://`.
 pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
-    let mut why = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    for address in addresses {
-        match connect_as(name, *address, CONNECT_TIMEOUT) {
-            Ok(()) => return Ok(*address),
-            Err(error) if is_tls_failure(&error) => return Err(error),
-            Err(error) => why = error,
-        }
-    }
-    Err(why)
+    Ok(addresses[dial(&mut Sockets::new()?, name, addresses, CONNECT_TIMEOUT)?])
 }
 
 /// Sends a GET, and returns the status and body of the response. `authorization` is the value of the `Authorization`
@@ -70,6 +45,11 @@ pub fn get(
 #[must_use]
 pub fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
     send_get(&server.into(), "/health", None, timeout).is_ok_and(|response| response.ours)
+}
+
+/// True if `server` shows the front page of a node. Unlike the `Server` header, that passes through any proxy.
+pub(crate) fn has_front_page(server: &Server, authorization: Option<&str>, timeout: Duration) -> bool {
+    send_get(server, "/", authorization, timeout).is_ok_and(|response| response.body.starts_with(b"kvstore "))
 }
 
 fn send_get(server: &Server, path: &str, authorization: Option<&str>, timeout: Duration) -> io::Result<Response> {

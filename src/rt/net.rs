@@ -12,6 +12,7 @@ use std::task::Context;
 use super::tls::session::Session;
 use super::tls::{Binding, Tls};
 use super::{Inner, Rt, linux, sim};
+use crate::base::limits::PARK_TIME_MAX;
 use crate::base::time::Instant;
 
 /// Identifies one connection of one [`Net`]. Tokens are never reused, so a stale token matches no connection.
@@ -26,6 +27,15 @@ pub enum Event {
     /// The connection is readable, writable or both. Readable means that `read` returns data, the end of the stream or
     /// an error.
     Ready { token: Token, readable: bool, writable: bool },
+}
+
+/// What has arrived on a connection, and has not been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unread {
+    Nothing,
+    Bytes,
+    /// The peer has closed its sending side or reset the connection, perhaps after some bytes.
+    End,
 }
 
 /// A connection on its way from one core to another; dropping it closes the connection.
@@ -163,6 +173,11 @@ impl Net {
         net!(self, net => net.read(token, buf))
     }
 
+    /// Tells what has arrived, without reading it. This costs a system call.
+    pub(crate) fn unread(&mut self, token: Token) -> Unread {
+        net!(self, bare net => net.unread(token)).unwrap_or(Unread::Nothing)
+    }
+
     /// Returns the number of bytes that the socket accepted, or `WouldBlock` if it is full. The next write must begin
     /// with the bytes that were not accepted.
     pub fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
@@ -205,6 +220,15 @@ impl Net {
     /// Closes and forgets the connection. Unknown tokens are ignored.
     pub fn close(&mut self, token: Token) {
         net!(self, net => net.close(token))
+    }
+
+    /// Returns the time at which a core that parks `now` must wake, so that it can tell a stall from idleness. A
+    /// simulated core has no such timer, which would hide deadlocks.
+    pub(crate) fn park_limit(&self, now: Instant) -> Option<Instant> {
+        match self.0 {
+            NetInner::Linux(_) | NetInner::Tls(_) => Some(now + PARK_TIME_MAX),
+            NetInner::Sim(_) => None,
+        }
     }
 
     /// Waits until a socket is ready, the time `until` is reached, or `ready` returns true. `ready` is called before

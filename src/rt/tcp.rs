@@ -79,6 +79,16 @@ pub(super) fn send(socket: &TcpStream, buf: &[u8]) -> io::Result<usize> {
     usize::try_from(count).map_err(|_| io::Error::last_os_error())
 }
 
+/// Returns the flags of poll(2) for input, its end and errors, without waiting.
+pub(super) fn poll_input(socket: &TcpStream) -> io::Result<i16> {
+    let mut entry = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLIN | libc::POLLRDHUP, revents: 0 };
+    // SAFETY: the kernel accesses one entry, which outlives the call.
+    if unsafe { libc::poll(&raw mut entry, 1, 0) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(entry.revents)
+}
+
 /// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the
 /// source port. If nothing listens there, TCP's simultaneous open then makes the socket look connected.
 pub(super) fn is_self_connected(socket: &Socket, to: SocketAddr) -> bool {

@@ -78,8 +78,15 @@ fn the_cluster_survives_a_kill_keeps_its_data_and_leaves_no_node_behind() {
     signal("KILL", printed.rsplit(" pid ").next().unwrap().split(' ').next().unwrap());
     dev.wait_for("To start it again");
     run("put greeting again").exits(0);
-    signal("TERM", &dev.child.id().to_string());
-    dev.wait_for("Stopped");
+    assert!(printed.contains(&format!("KVSTORE_URL=localhost:{port},localhost:{},", port + 1)), "{printed}");
+    // A node that was started again by hand holds this lock.
+    let lock = File::open(dir.path().join("data/dev/node3/LOCK")).unwrap();
+    lock.lock().unwrap();
+    // A terminal that is closed sends two signals. Different ones cannot be merged by the kernel.
+    let pid = dev.child.id();
+    output(Command::new("sh").args(["-c", &format!("kill -TERM {pid}; kill -HUP {pid}")])).exits(0);
+    assert!(dev.wait_for("Stopped").contains("still runs: ./data/dev/node3"));
+    drop(lock);
     assert!(dev.child.wait().unwrap().success() && !is_any_listening(port));
 
     run(&format!("dev -nodes 2 -port {port}")).exits(1).says(&format!("-nodes 3 -port {port}"));
@@ -96,7 +103,7 @@ fn a_failed_start_says_why_and_leaves_no_node_behind() {
     let port = first_port();
     let run = || command(dir.path()).run(&format!("dev -dir d -port {port}")).exits(1);
     let taken = TcpListener::bind(("127.0.0.1", port + 2)).unwrap();
-    run().says("is in use");
+    run().says("is in use").says("-port 9081 -dir ");
     drop(taken);
     std::fs::create_dir(dir.path().join("d")).expect("no node has created it");
     std::fs::write(dir.path().join("d/node2"), "").unwrap();

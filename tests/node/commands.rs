@@ -5,6 +5,7 @@ mod du;
 mod natural;
 mod prefixes;
 mod rotation;
+mod silence;
 
 use std::fs::File;
 use std::io::{Read, Write};

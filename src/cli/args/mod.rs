@@ -153,6 +153,9 @@ fn usage_error(error: ArgError, argv: &[String]) -> StartError {
         }
         (None, None) if argument.starts_with('-') => ALL_FLAGS.to_string(),
         (None, None) => match nearest_command(&argument) {
+            Some(_) if argument.eq_ignore_ascii_case("ttl") => {
+                "kvstore get -json KEY shows when a key ends, and kvstore expire KEY TTL changes that".to_owned()
+            }
             Some(command) => format!("did you mean kvstore {command}? {ALL_COMMANDS}"),
             None => ALL_COMMANDS.to_string(),
         },

@@ -3,6 +3,8 @@
 
 use std::ffi::OsString;
 
+use super::flag::{Operands, Syntax};
+
 /// A subcommand, as `kvstore -help` lists it.
 pub(in crate::cli) struct Subcommand {
     pub(in crate::cli) name: &'static str,
@@ -50,7 +52,12 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 33] = [
     command("import", "kvstore import < FILE", "store rows from a file", &[]),
     command("backup", "kvstore backup -to DIR [URL]", "back up a running cluster", &["snapshot"]),
     command("restore", "kvstore restore DIR DATA_DIR", "restore one member from a backup", &["recover"]),
-    command("cluster", "kvstore cluster [add ..]", "show and change the members", &["members", "nodes", "ring"]),
+    command(
+        "cluster",
+        "kvstore cluster [add ..]",
+        "show and change the members",
+        &["member", "members", "nodes", "ring"],
+    ),
     command("status", "kvstore status [URL..]", "show the state of nodes", &["state", "health", "ping"]),
     command("top", "kvstore top [URL..]", "show the busiest keys and clients", &["hot", "hotkeys", "monitor"]),
     command("config", "kvstore config [URL..]", "show the settings in force", &["settings", "configuration", "env"]),
@@ -104,6 +111,19 @@ pub(in crate::cli) fn expand_help_and_version(mut argv: Vec<OsString>) -> Vec<Os
         _ => {}
     }
     argv
+}
+
+/// Moves a subcommand in front of its own flags, so that `-url U get k` becomes `get -url U k`.
+pub(in crate::cli) fn move_command_first(argv: &mut [OsString], syntax_of: fn(&[&str]) -> Option<Syntax>) {
+    for at in 0..argv.len() {
+        let command = COMMANDS.iter().find(|command| argv[at] == command.name);
+        let Some(syntax) = command.and_then(|command| syntax_of(&[command.name])) else { continue };
+        // In `-dir export`, the word is the value of a flag, which does not parse without it.
+        let flags_only = Syntax { operands: Operands::None, ..syntax };
+        if at == 0 || flags_only.parse(&argv[..at], "").is_ok() {
+            return argv[..=at].rotate_right(1);
+        }
+    }
 }
 
 /// Returns the subcommand of which `word` is a synonym or a likely misspelling, if there is one.

@@ -150,14 +150,16 @@ pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
     // If standard input is redirected, a word that is also a file name is a host: `kvstore import db1 < db1`.
     let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
-    let (action, options, hint) = match flags::parse(command, argv, is_input_file)? {
+    let invocation = flags::parse(command, argv, is_input_file);
+    let (action, options, hint) = match invocation.map_err(|error| flags::with_right_form(error, command, argv))? {
         Invocation::Help => {
             print(syntax::syntax(command).help().as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
         Invocation::Run(action, options, hint) => (action, options, hint),
     };
-    let quiet = options.quiet;
+    // The error of an import says where to resume, which its exit code cannot.
+    let quiet = options.quiet && command != Command::Import;
     if let Some(hint) = hint {
         print_hint(quiet, &hint);
     }

@@ -17,7 +17,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use crate::base::limits::{IMPORT_LINE_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
+use crate::node::api::request::write_options::{BAD_EXPIRY_TIME, BAD_TTL, parse_expiry_time, parse_ttl};
 use crate::node::api::response::json::line_separators;
 
 /// One parsed line of an export, or one element of another import format.
@@ -61,7 +61,7 @@ pub(super) struct RowFields {
     pub(super) delete: Option<bool>,
     pub(super) ttl: Option<Value>,
     /// The expiry time, in milliseconds since the Unix epoch.
-    pub(super) ends: Option<u64>,
+    pub(super) ends: Option<Value>,
     pub(super) version: Option<Value>,
     /// True in the end marker, whose `rows` is the row count.
     pub(super) end: Option<bool>,
@@ -160,7 +160,7 @@ impl RowFields {
             (Some(key), (None, None, true), None, None) => (key, None),
             _ => return Err("expected a key, and one of value and base64".into()),
         };
-        let expiry = Expiry::of(self.ttl.as_ref(), self.ends)?;
+        let expiry = Expiry::of(self.ttl.as_ref(), self.ends.as_ref().filter(|_| value.is_some()))?;
         let version = self.version;
         match (key.len(), value.as_ref().map_or(0, Vec::len)) {
             (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry, version })),
@@ -172,15 +172,16 @@ impl RowFields {
 
 impl Expiry {
     /// Reads the fields `ttl` and `ends` as `/batch` does.
-    pub(super) fn of(ttl: Option<&Value>, ends: Option<u64>) -> Result<Expiry, &'static str> {
-        let text = match (ttl, ends) {
-            (None, ends) => return Ok(ends.map_or(Expiry::Unspecified, Expiry::At)),
-            (Some(_), Some(_)) => return Err("a row has only one of ttl and ends"),
-            (Some(Value::String(text)), None) if text == "none" => return Ok(Expiry::Never),
-            (Some(Value::String(text)), None) => text.clone(),
-            (Some(other), None) => other.to_string(),
-        };
-        parse_ttl(text.as_bytes()).map(Expiry::After).ok_or(BAD_TTL)
+    pub(super) fn of(ttl: Option<&Value>, ends: Option<&Value>) -> Result<Expiry, &'static str> {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let ends = ends.map(|ends| parse_expiry_time(text(ends).as_bytes()).ok_or(BAD_EXPIRY_TIME)).transpose()?;
+        match (ttl.map(text).as_deref(), ends) {
+            (None, None | Some(0)) => Ok(Expiry::Unspecified),
+            (None, Some(ends)) => Ok(Expiry::At(ends)),
+            (Some("none"), None | Some(0)) => Ok(Expiry::Never),
+            (Some(ttl), None | Some(0)) => parse_ttl(ttl.as_bytes()).map(Expiry::After).ok_or(BAD_TTL),
+            (Some(_), Some(_)) => Err("a row has only one of ttl and ends"),
+        }
     }
 }
 

@@ -19,9 +19,9 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Txn => txn(),
         Command::Lock => lock(),
         Command::Watch => watch(),
-        Command::Export => bulk_command(export()),
-        Command::Import => bulk_command(import()),
-        Command::Backup => bulk_command(backup()),
+        Command::Export => bulk_command(export(), NO_PROGRESS),
+        Command::Import => bulk_command(import(), switch("q", "print no progress")),
+        Command::Backup => bulk_command(backup(), NO_PROGRESS),
         Command::Compact => compact(),
         Command::Repair => repair(),
         Command::Config => config(),
@@ -87,7 +87,7 @@ fn key_command(mut syntax: Syntax) -> Syntax {
 }
 
 /// Adds what `export`, `import` and `backup` share.
-fn bulk_command(mut syntax: Syntax) -> Syntax {
+fn bulk_command(mut syntax: Syntax, quiet: Flag) -> Syntax {
     syntax.flags.extend([
         URLS,
         // The default is long because a node may have to flush or compact first.
@@ -97,7 +97,7 @@ fn bulk_command(mut syntax: Syntax) -> Syntax {
             "60s",
             "how long to wait for an answer; export and import also retry a request for this long",
         ),
-        NO_PROGRESS,
+        quiet,
     ]);
     syntax.notes = vec![
         TOKEN_NOTE,

@@ -99,7 +99,7 @@ fn candidates(before: &[&str], word: &str) -> Vec<String> {
 }
 
 /// Returns the syntax of the command that `words` begin with, or `None` if there is no such command.
-fn syntax_of(words: &[&str]) -> Option<Syntax> {
+pub(in crate::cli) fn syntax_of(words: &[&str]) -> Option<Syntax> {
     Some(match words {
         [] | ["help" | "version", ..] => args::node_syntax(),
         [first, ..] if first.starts_with('-') => args::node_syntax(),

@@ -16,9 +16,12 @@ use crate::rt::net::Token;
 /// open.
 const ACCEPTS_PER_ITERATION: usize = 16;
 
-/// The pauses in accepting, which a lack of descriptors or memory causes.
+/// The state of a core's listeners.
 #[derive(Default)]
 pub(super) struct Accepting {
+    /// True from a stall of the core until no connection waits to be accepted.
+    pub has_waited_in_stall: bool,
+    /// The end of a pause, which a lack of descriptors or memory causes.
     pub paused_until: Option<Instant>,
     /// Until this time, a further pause is not logged.
     quiet_until: Option<Instant>,
@@ -28,7 +31,9 @@ impl EventLoop<'_> {
     /// Accepts connections and serves each at once, until the time budget is used up, because a first request may be
     /// costly. Connections that are left waiting are reported again.
     pub(super) fn accept(&mut self) -> io::Result<()> {
-        let deadline = self.rt.now() + LOOP_ITERATION_BUDGET;
+        let now = self.rt.now();
+        self.check_for_stall(now);
+        let deadline = now + LOOP_ITERATION_BUDGET;
         for _ in 0..ACCEPTS_PER_ITERATION {
             match self.net.accept() {
                 Ok(Some((token, client))) => {
@@ -37,7 +42,10 @@ impl EventLoop<'_> {
                         break;
                     }
                 }
-                Ok(None) => break,
+                Ok(None) => {
+                    self.accepting.has_waited_in_stall = false;
+                    break;
+                }
                 Err(error) => {
                     // The process is out of descriptors or memory. The listener stays ready, so an immediate retry
                     // would spin.
@@ -70,7 +78,10 @@ impl EventLoop<'_> {
         let now = self.now;
         if self.clients.conns.len() < CONNECTIONS_PER_CORE_MAX {
             self.counters.count(Metric::ConnectionsAccepted);
-            let conn = Conn::new(token, client, now);
+            let mut conn = Conn::new(token, client, now);
+            if self.accepting.has_waited_in_stall {
+                conn.on_core_stall(&mut self.net);
+            }
             self.clients.conns.insert(token, Box::new(conn));
             self.count_connections();
             self.serve_connection(token, |conn, context, input| conn.on_ready(context, input, true, false));

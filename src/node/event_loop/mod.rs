@@ -28,6 +28,7 @@ mod monitoring;
 mod peers;
 mod scheduler;
 mod shutdown;
+mod stall;
 pub(super) mod start;
 
 use std::collections::VecDeque;
@@ -85,6 +86,8 @@ pub(crate) struct EventLoop<'r> {
     /// When this iteration last began to serve small work. That is exact enough for deadlines, and saves a clock read
     /// per request.
     now: Instant,
+    /// When the loop should run next, or `None` while it is parked without a deadline.
+    due_at: Option<Instant>,
     /// The number of messages, finished writes, finished tasks and ready sockets in this iteration.
     items_served: usize,
     bulk: Bulk,
@@ -124,6 +127,7 @@ impl<'r> EventLoop<'r> {
             completions: Vec::new(),
             events: Vec::new(),
             now: rt.now(),
+            due_at: None,
             items_served: 0,
             bulk: Bulk::default(),
             accepting: Accepting::default(),
@@ -166,10 +170,12 @@ impl<'r> EventLoop<'r> {
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
+            self.net.park_limit(self.now),
         ]
         .into_iter()
         .flatten()
         .min();
+        self.due_at = until.map(|until| until.max(self.now));
         let stopping = self.shutdown.has_begun();
         let rt = &self.rt;
         let coordinator = &self.coordinator;
@@ -201,6 +207,7 @@ impl<'r> EventLoop<'r> {
     /// Serves everything except bulk work, which is only queued. Returns true if there was any work.
     fn serve_small_work(&mut self) -> io::Result<bool> {
         self.now = self.rt.now();
+        self.check_for_stall(self.now);
         self.coordinator.tick(self.now);
         self.reload_credentials();
         self.reload_prefix_rules();
@@ -214,6 +221,10 @@ impl<'r> EventLoop<'r> {
         self.deliver_outcomes();
         let mut events = std::mem::take(&mut self.events);
         self.bulk.connections.clear();
+        if self.accepting.has_waited_in_stall && self.accepting.paused_until.is_none() {
+            // No event reports that the listeners' queues are empty.
+            events.push(Event::Accept);
+        }
         self.net.poll(&mut events)?;
         worked |= !events.is_empty();
         self.items_served += events.len();

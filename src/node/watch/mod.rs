@@ -35,8 +35,7 @@ use crate::base::changefeed::WatchedKeys;
 use crate::base::changefeed::durable::ChangesResponse;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
-    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, WATCH_HEARTBEAT,
-    WATCHES_PER_CORE_MAX,
+    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, WATCHES_PER_CORE_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
@@ -52,6 +51,8 @@ use crate::wire::protocol::{Message, RefusalReason};
 const TICK: Duration = Duration::from_millis(250);
 /// The time from the first tick after a change until a token is sent. A client may commit rows only with a token.
 const TOKEN_DELAY: Duration = Duration::from_millis(500);
+/// The interval at which a watch forgets which sources have refused its requests.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(15);
 
 /// What a client watches, and from where on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,8 @@ pub(crate) struct WatchOptions {
     pub start: WatchStart,
     /// How long the watch waits for a source that is down.
     pub failover: Duration,
+    /// The longest time between two lines.
+    pub heartbeat: Duration,
 }
 
 /// The parts of a core that its watches use.
@@ -119,6 +122,9 @@ struct Watch {
     until: Option<Instant>,
     /// When the client is next sent its position, as a heartbeat.
     heartbeat_at: Instant,
+    heartbeat: Duration,
+    /// When the sources that have refused a request may be chosen again.
+    forget_refusals_at: Instant,
     /// When the client is sent its position because of a change.
     token_at: Option<Instant>,
     chooser: SourceChooser,
@@ -180,7 +186,9 @@ impl Watches {
             connection,
             tenant,
             until,
-            heartbeat_at: now + WATCH_HEARTBEAT,
+            heartbeat_at: now + options.heartbeat,
+            heartbeat: options.heartbeat,
+            forget_refusals_at: now + REFUSAL_MEMORY,
             token_at: None,
             chooser: SourceChooser::new(options.failover),
             is_paused: false,
@@ -443,11 +451,15 @@ impl Watch {
 
     fn tick(&mut self, now: Instant, context: ExpiryContext) {
         self.state.poll_expiries(context);
-        if !std::mem::take(&mut self.is_paused) && self.heartbeat_at <= now {
-            self.chooser.forget_refusals();
+        let was_paused = std::mem::take(&mut self.is_paused);
+        if self.forget_refusals_at <= now {
+            self.forget_refusals_at = now + REFUSAL_MEMORY;
+            if !was_paused {
+                self.chooser.forget_refusals();
+            }
         }
         if self.heartbeat_at <= now {
-            self.heartbeat_at = now + WATCH_HEARTBEAT;
+            self.heartbeat_at = now + self.heartbeat;
             self.state.heartbeat();
         }
         self.token_at = self.state.needs_token().then(|| self.token_at.unwrap_or(now + TOKEN_DELAY));

@@ -35,7 +35,7 @@ pub(super) enum Choice {
 pub(super) struct SourceChooser {
     /// How long the watch waits for a source that is down.
     failover: Duration,
-    /// The nodes that have refused a request since the last heartbeat, where `None` is this node.
+    /// The nodes that have recently refused a request, where `None` is this node.
     excluded: Vec<(Option<NodeId>, Failure)>,
     /// Since when each member has been failing to answer.
     down_since: BTreeMap<NodeId, Instant>,

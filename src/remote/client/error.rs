@@ -1,6 +1,6 @@
 //! Pure. Maps a response, or the lack of one, to an error, and decides whether another node may be tried.
 
-use std::io::{self, ErrorKind};
+use std::io;
 
 use serde_json::Value;
 
@@ -140,18 +140,23 @@ pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
     kind == RequestKind::Read || is_from_node && json["outcome"] != "unknown" && !is_partly_done
 }
 
+/// True if this client or a proxy has stopped waiting for a node, which may still begin the request.
+pub(super) fn is_left_open(outcome: &Result<Response, ClientError>) -> bool {
+    match outcome {
+        Ok(response) => matches!(response.status, 502 | 504) && !response.ours,
+        Err(failure) => failure.sent && failure.error.kind() == io::ErrorKind::TimedOut,
+    }
+}
+
 /// True if the request may be sent to another node after this connection error.
 pub(super) fn may_fail_over(client_error: &ClientError, kind: RequestKind) -> bool {
-    // A node that ends resets the connections that it has not yet accepted, and closes those in a TLS handshake.
-    let is_gone = matches!(
-        client_error.error.kind(),
-        ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
-    );
-    kind != RequestKind::Write || !client_error.sent && is_gone
+    kind != RequestKind::Write || !client_error.sent
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use super::*;
 
     fn error(status: u16, ours: bool, body: &str, kind: RequestKind) -> Error {
@@ -195,10 +200,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_fails_over_only_if_the_node_was_gone_before_it_was_sent() {
+    fn a_write_fails_over_only_if_nothing_was_sent() {
         for (sent, cause, fails_over, kind) in [
             (false, ErrorKind::ConnectionRefused, true, Kind::NotDone),
-            (false, ErrorKind::TimedOut, false, Kind::NotDone),
+            (false, ErrorKind::TimedOut, true, Kind::NotDone),
             (true, ErrorKind::ConnectionReset, false, Kind::Unknown),
             (false, ErrorKind::ConnectionReset, true, Kind::NotDone),
             (false, ErrorKind::BrokenPipe, true, Kind::NotDone),

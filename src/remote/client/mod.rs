@@ -14,24 +14,24 @@ use serde_json::Value;
 
 pub(crate) use self::credentials::Credentials;
 pub(crate) use self::error::{Cause, Error, Kind, RequestKind};
-use self::error::{is_declined, is_from_node, may_fail_over};
+use self::error::{is_declined, is_from_node, is_left_open, may_fail_over};
 pub(crate) use self::options::{Options, Ttl, WriteOptions};
 use crate::base::condition::Condition;
 use crate::base::history::read_time::ReadTime;
-use crate::base::limits::WATCH_HEARTBEAT;
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
 use crate::http::fields::PREFIX_LENGTH_FIELD;
 use crate::http::request::Method;
 use crate::remote::connection::{ClientError, Connection, LastFields, Response};
-use crate::remote::{Request, Server, resolve};
+use crate::remote::{Request, Server, once, resolve};
 use crate::rt::linux::random_u64;
 use crate::rt::threaded::Clock;
-use crate::rt::tls::is_tls_failure;
 
 /// The initial and the maximum backoff before a request is retried.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How long a node may take to accept a connection while others remain to be tried. It allows for one lost packet.
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(crate) struct Client {
@@ -47,6 +47,10 @@ pub(crate) struct Client {
     rate_wait_max: Duration,
     /// True once any node has answered.
     has_reached_node: bool,
+    /// True once an attempt of a write was given up that a node may still begin.
+    pub(crate) has_open_attempt: bool,
+    /// The last server that has turned out to be a proxy in front of nodes.
+    proxy: Option<Server>,
     credentials: Credentials,
 }
 
@@ -60,6 +64,8 @@ impl Client {
             options,
             is_bulk: false,
             has_reached_node: false,
+            has_open_attempt: false,
+            proxy: None,
             node_index: 0,
             server: None,
             connection,
@@ -236,7 +242,15 @@ impl Client {
         let length = deleted_prefix.map(|prefix| prefix.len().to_string());
         let mut request = Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
         request.body = Some(body);
-        self.call(request, RequestKind::Write).map(drop)
+        match self.call(request, RequestKind::Write) {
+            // By default, nginx refuses a body of more than 1 MiB.
+            Err(error) if error.status() == Some(413) && error.kind == Kind::NotDone && items.len() > 1 => {
+                let (first, second) = items.split_at(items.len() / 2);
+                self.batch(first, deleted_prefix)?;
+                self.batch(second, deleted_prefix)
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
     /// Adds the consistency level to `target`: the given replica count or level or, in a bulk operation, a quorum.
@@ -324,7 +338,7 @@ impl Client {
             pause = BACKOFF_MAX.min(pause * 2);
             // The nodes are tried one at a time, so that each node's failure is reported.
             let node = self.current().to_owned();
-            let error = match self.send_authorized(&node, &mut request) {
+            let error = match self.send_authorized(&mut request, self.options.timeout) {
                 Ok(response) if response.status == 200 && is_from_node(&response) => return Ok(response.body),
                 Ok(response) => Error::of_response(&response, RequestKind::Read, &node),
                 Err(failure) => Error::no_answer(failure, RequestKind::Read, &node),
@@ -339,10 +353,16 @@ impl Client {
         }
     }
 
-    /// Returns the next lines of the open stream, or the reason why it has ended.
-    pub(crate) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
-        let lines = self.connection.more_lines(WATCH_HEARTBEAT + self.options.timeout);
-        lines.map_err(|error| format!("{}: {error}", self.options.nodes[self.node_index]))
+    /// Returns the next lines of the open stream, or the reason why it has ended. A node whose `heartbeat` is overdue
+    /// is left for the next one.
+    pub(crate) fn more_lines(&mut self, heartbeat: Duration) -> Result<Vec<u8>, String> {
+        self.connection.more_lines(heartbeat + self.options.timeout).map_err(|error| {
+            let why = format!("{}: {error}", self.current());
+            if error.kind() == ErrorKind::TimedOut {
+                self.switch_to_next();
+            }
+            why
+        })
     }
 
     pub(crate) fn switch_to_next(&mut self) {
@@ -363,7 +383,9 @@ impl Client {
         loop {
             let node = self.current().to_owned();
             let is_last = tried.len() + 1 == self.options.nodes.len();
-            let outcome = self.send_authorized(&node, request);
+            let timeout = self.options.timeout;
+            let connect_timeout = if is_last { timeout } else { timeout.min(FAILOVER_CONNECT_TIMEOUT) };
+            let outcome = self.send_authorized(request, connect_timeout);
             tried.push(node);
             let client_error = match outcome {
                 Ok(response) if is_last || !is_declined(&response, kind) => return Ok(response),
@@ -389,49 +411,50 @@ impl Client {
         }
     }
 
-    /// Sends a request to one node. During a token rotation, a request that gets a 401 is repeated with the other
-    /// token.
-    fn send_authorized(&mut self, node: &str, request: &mut Request) -> Result<Response, ClientError> {
-        let is_connected = (self.server.as_ref()).is_some_and(|server| self.connection.is_open_to(server));
-        if !is_connected {
-            self.credentials.reload();
-        }
-        self.credentials.authorize(request);
-        let response = self.send(node, request)?;
+    /// Sends a request to the current node. During a token rotation, a request that gets a 401 is repeated with the
+    /// other token.
+    fn send_authorized(&mut self, request: &mut Request, connect_timeout: Duration) -> Result<Response, ClientError> {
+        let server = self.connect(connect_timeout).map_err(|error| ClientError { sent: false, error })?;
+        let response = self.send(&server, request)?;
         if response.status != 401 || !self.credentials.switch_token() {
             return Ok(response);
         }
-        self.credentials.authorize(request);
-        self.send(node, request)
+        self.send(&server, request)
     }
 
-    /// Sends a request to one node, trying each of its addresses until any bytes could be sent.
-    fn send(&mut self, node: &str, request: &Request) -> Result<Response, ClientError> {
-        let unsent = |error| ClientError { sent: false, error };
-        let servers: Vec<Server> = match &self.server {
-            Some(server) => vec![server.clone()],
-            None => {
-                let addresses = resolve(node).map_err(unsent)?;
-                let server = |address| Server { host: node.to_owned(), address };
-                addresses.into_iter().map(server).collect()
-            }
+    /// Connects to the current node, unless a connection is open. It stays with an address that has answered.
+    fn connect(&mut self, timeout: Duration) -> io::Result<Server> {
+        let node = &self.options.nodes[self.node_index];
+        let addresses = match &self.server {
+            Some(server) if self.connection.is_open_to(server) => return Ok(server.clone()),
+            Some(server) => vec![server.address],
+            None => resolve(node)?,
         };
-        let mut why = unsent(ErrorKind::AddrNotAvailable.into());
-        for server in servers {
-            match self.connection.send_within_rate(&server, request, self.options.timeout, self.rate_wait_max) {
-                Ok(response) => {
-                    self.server = Some(server);
-                    self.has_reached_node = true;
-                    return Ok(response);
-                }
-                // Another address would repeat a request that was sent, or hide what is wrong with a certificate.
-                Err(client_error) if client_error.sent || is_tls_failure(&client_error.error) => {
-                    return Err(client_error);
-                }
-                Err(client_error) => why = client_error,
-            }
+        self.credentials.reload();
+        self.connection.open(node, &addresses, timeout)
+    }
+
+    fn send(&mut self, server: &Server, request: &mut Request) -> Result<Response, ClientError> {
+        self.credentials.authorize(request);
+        let outcome = self.connection.send_within_rate(server, request, self.options.timeout, self.rate_wait_max);
+        self.has_open_attempt |= request.method != Method::Get && is_left_open(&outcome);
+        let mut response = outcome?;
+        self.server = Some(server.clone());
+        self.has_reached_node = true;
+        if response.status == 200 && !is_from_node(&response) && self.last_fields().has_nosniff {
+            response.ours = self.is_proxy_of_node(server, request);
         }
-        Err(why)
+        Ok(response)
+    }
+
+    /// True if `server`, which has answered `request` with another `Server` header, is a proxy in front of nodes.
+    fn is_proxy_of_node(&mut self, server: &Server, request: &Request) -> bool {
+        if self.proxy.as_ref() != Some(server) {
+            let authorization = request.fields.iter().find(|(name, _)| *name == "Authorization");
+            let authorization = authorization.map(|(_, value)| value.as_str());
+            self.proxy = once::has_front_page(server, authorization, self.options.timeout).then(|| server.clone());
+        }
+        self.proxy.is_some()
     }
 }
 

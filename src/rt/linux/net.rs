@@ -34,7 +34,7 @@ use super::{Core, preflight, reactor_yield, retry_if_interrupted};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::rt::epoll::{BROKEN, EDGE, Epoll, PEER_CLOSED, READABLE, WRITABLE};
-use crate::rt::net::{Event, Token};
+use crate::rt::net::{Event, Token, Unread};
 use crate::rt::tcp::{self, accept_one, is_self_connected, listener};
 
 /// With more ready sockets than this, the core does not busy-poll. The load keeps it busy anyway, and polling would
@@ -245,6 +245,15 @@ impl Net {
         }
         connection.was_served = connection.pending;
         read
+    }
+
+    pub(in crate::rt) fn unread(&mut self, token: Token) -> io::Result<Unread> {
+        let connection = self.connection(token)?;
+        Ok(match retry_if_interrupted(|| tcp::poll_input(&connection.socket))? {
+            0 => Unread::Nothing,
+            libc::POLLIN => Unread::Bytes,
+            _ => Unread::End,
+        })
     }
 
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {

@@ -17,7 +17,7 @@ use crate::rt::stop::Stop;
 const INTERRUPTED: i32 = 130;
 
 /// A signal this soon after the first is part of the same request.
-const DEBOUNCE: Duration = Duration::from_secs(1);
+pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Installs the signal handling. The first signal raises `stop` and calls `announce`, which must not block. A later
 /// signal prints `exit_message` and exits immediately.
@@ -56,7 +56,7 @@ pub(crate) fn handle_signals(
                 continue;
             }
             match first_signal_at {
-                Some(first_signal_at) if first_signal_at.elapsed() > DEBOUNCE => force_exit(exit_message),
+                Some(first_signal_at) if first_signal_at.elapsed() > SIGNAL_DEBOUNCE => force_exit(exit_message),
                 Some(_) => {}
                 None => {
                     first_signal_at = Some(Instant::now());

@@ -14,7 +14,7 @@ use super::exec::{Exec, Sleep};
 use super::net::{Endpoint, Host, Network, Packet, Pipe, node_of};
 use super::{Process, World};
 use crate::base::time::Instant;
-use crate::rt::net::{Event, Token};
+use crate::rt::net::{Event, Token, Unread};
 
 /// Events of one `poll`.
 const EVENTS_MAX: usize = 256;
@@ -152,6 +152,16 @@ impl Net {
                 (None, true) => Ok(0),
                 (None, false) => Err(io::ErrorKind::WouldBlock.into()),
             }
+        })
+    }
+
+    pub(in crate::rt) fn unread(&mut self, token: Token) -> io::Result<Unread> {
+        self.with_endpoint(token, |network, _| {
+            Ok(match &network.endpoints[&token.0] {
+                end if end.eof || end.error.is_some() => Unread::End,
+                end if end.inbox.is_empty() => Unread::Nothing,
+                _ => Unread::Bytes,
+            })
         })
     }
 

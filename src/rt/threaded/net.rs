@@ -89,6 +89,13 @@ impl Sockets {
         }
     }
 
+    /// Chooses whether closing the socket, even by the end of the process, resets the connection. The kernel then
+    /// discards the bytes that it has not delivered.
+    pub(crate) fn set_reset_on_close(&mut self, number: usize, resets: bool) -> io::Result<()> {
+        let (socket, _) = opened(&mut self.slots, number)?;
+        socket2::SockRef::from(&*socket).set_linger(resets.then_some(Duration::ZERO))
+    }
+
     /// Why a connection could not be opened or broke, if that is known.
     pub fn error(&self, number: usize) -> Option<io::Error> {
         let slot = self.slots.get(number)?;

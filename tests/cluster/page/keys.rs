@@ -211,6 +211,8 @@ fn an_earlier_value_is_put_back(user: &mut User) {
     user.post("/delete?key=past", "");
     user.click("#changes button", "Conflict");
 
+    user.list("pa*");
+    user.sees("#listed", "no wildcards");
     user.list("past");
     user.sees("#listed", "History of this key");
     user.on("#deleted", "click()");

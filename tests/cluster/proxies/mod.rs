@@ -1,6 +1,7 @@
 //! Clusters behind nginx, haproxy and Caddy, each started with its file from `deploy/proxy`.
 
 mod clients;
+mod commands;
 mod limits;
 mod proxy;
 mod resending;

@@ -78,6 +78,27 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/import.md", 1, &[
         Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
         recipe("import -key id", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
+        Recipe {
+            prepare: r#"echo '[{"key":"c/a","flags":0,"value":"aGk="},{"key":"c/b","value":""}]' >consul.json"#,
+            undo: r#"[ "$(kvstore get c/a)" = hi ] && kvstore get c/b"#,
+            ..recipe("consul.json", Procedure)
+        },
+        Recipe {
+            prepare: r#"echo '{"kvs":[{"key":"ZQ==","value":"aGk="},{"key":"Zg=="},{"key":"Zw==","lease":7}]}' >etcd.json"#,
+            undo: r#"[ "$(kvstore get e)" = hi ] && kvstore get f && ! kvstore get g"#,
+            ..recipe("etcd.json", Procedure)
+        },
+        Recipe {
+            prepare: r#"jq -n '[{key:"w/a",value:"aGk=",base64:true}, {key:"w/b",value:"",expiration_ttl:600},
+                {key:"w/c",value:"",expiration:(now + 600 | floor)}]' >cloudflare.json"#,
+            undo: r#"[ "$(kvstore get w/a)" = hi ] && [ "$(kvstore scan w/ | grep -c ends)" = 2 ]"#,
+            ..recipe("cloudflare.json", Procedure)
+        },
+        Recipe {
+            prepare: r#"echo '{"key":"r/a","ttl":-1,"value":"hi"} {"key":"r/b","ttl":600,"value":[1]}' >redis.json"#,
+            undo: r#"[ "$(kvstore get r/a)" = hi ] && [ "$(kvstore scan r/ | grep -c ends)" = 1 ]"#,
+            ..recipe("redis.json", Procedure)
+        },
     ]),
     page("docs/metrics.md", 1, &[recipe("8081/metrics", Procedure).prints(&["wal_syncs", "kvstore_ready 1"])]),
     page("docs/bench.md", 3, &[

@@ -26,6 +26,19 @@ fn natural_command_lines_work_or_get_a_hint() {
     assert_eq!([out("cluster status"), out("cluster list")], [out("cluster"), out("cluster")]);
 
     let url = format!("localhost:{}", node.port);
+    assert_eq!(out(&format!("-url {url} -q get app/dash")), "-");
+    assert!(out("-dir export -version").starts_with("kvstore "));
+    for (line, form) in [
+        ("ttl k", "get -json KEY"),
+        ("put k v EX 60", "put -ttl 60s"),
+        ("put k v nx", "put -if absent"),
+        ("get a/ --prefix", "kvstore scan PREFIX"),
+        ("del a/ --prefix", "del -prefix PREFIX"),
+        ("get a b", "get for each key"),
+        ("member list", "kvstore cluster"),
+    ] {
+        node.run(line).exits(2).says(form);
+    }
     out(&format!("bench -n 1 -c 1 -m PUT -d v -url {url}/kv/a,b"));
     assert_eq!(out("get a,b"), "v");
     out(&format!("bench -n 2 -c 2 -workload put -url {url},{url}"));

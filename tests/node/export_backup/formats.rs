@@ -305,3 +305,39 @@ fn the_rows_of_a_pipe_are_stored_when_it_stalls_in_the_middle_of_the_next() {
         test_node.run_ok("del -prefix k");
     }
 }
+
+#[test]
+fn an_expiry_means_the_same_as_in_a_batch() {
+    let test_node = TestNode::new();
+    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
+    let value_and_expiry = || {
+        let row: serde_json::Value = serde_json::from_str(&test_node.run_ok("scan")).unwrap_or_default();
+        test_node.run_ok("put k old");
+        (row["value"].clone(), row["ends"].is_u64())
+    };
+    test_node.run_ok("put k old");
+    for ends in ["0", "0,\"ttl\":600", "1", "-1", "NOW", "NOW000", "\"NOW000\"", "NOW000000"] {
+        let ends = ends.replace("NOW", &seconds.to_string());
+        let body = format!(r#"{{"items":[{{"key":"k","value":"new","ends":{ends}}}]}}"#);
+        let is_accepted = test_node.0.request("POST /batch", "", &body).status == 200;
+        let expected = value_and_expiry();
+        let run = test_node.run_with_input("import -q", &body).exits(if is_accepted { 0 } else { 3 });
+        assert_eq!((run.stderr.is_empty(), value_and_expiry()), (is_accepted, expected), "{ends}");
+    }
+    test_node.run_with_input("import -q -key id", "id,n\n1,a\n1,b\n").exits(0).says("is not unique");
+}
+
+#[test]
+fn the_export_of_another_store_is_referred_to_the_manual() {
+    let test_node = TestNode::new();
+    for (store, input) in [
+        ("Consul", r#"[{"key":"a","flags":0,"value":"aGk="}]"#),
+        ("etcd", r#"{"header":{},"kvs":[{"key":"YQ==","value":"aGk="}]}"#),
+        ("Cloudflare", r#"[{"key":"a","value":"aGk=","base64":true}]"#),
+        ("Cloudflare", r#"[{"key":"a","value":"hi","expiration_ttl":60}]"#),
+        ("Redis", r#"{"key":"a","ttl":-1,"value":"hi"}"#),
+    ] {
+        let run = test_node.run_with_input("import", input).exits(3).says(store).says("import.md#from-other-stores");
+        assert!(!run.err().contains("-key"), "{run:?}");
+    }
+}

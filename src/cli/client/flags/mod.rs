@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
+pub(super) use self::mistakes::with_right_form;
 use super::Command;
 use super::backup::Backup;
 use super::delete::DeleteMode;

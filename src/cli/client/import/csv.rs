@@ -444,7 +444,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
                 ("ttl", text) => fields.ttl = Some(text.into()),
                 (_, text) => {
                     let not_a_time = |_| self.parse_error(index, format!("ends is in ms since 1970, not {text:.40?}"));
-                    fields.ends = Some(text.parse().map_err(not_a_time)?);
+                    fields.ends = Some(text.parse::<u64>().map_err(not_a_time)?.into());
                 }
             }
         }

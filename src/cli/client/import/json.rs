@@ -8,6 +8,7 @@ use std::io::BufRead;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
+use super::foreign::conversion_hint;
 use super::json_text::Position;
 use super::records::{KEY_HINT, RecordKey, is_record};
 use super::rows::{ParseError, Parsed, Parser};
@@ -284,9 +285,10 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
         let mut parsed = span.row();
         if let Err(error) = &mut parsed.content
             && self.shape == Shape::Array
-            && is_record(&span.text)
+            && let Some(hint) =
+                conversion_hint(&span.text).or_else(|| is_record(&span.text).then(|| KEY_HINT.to_owned()))
         {
-            error.why = format!("{}; {KEY_HINT}", error.why);
+            error.why = format!("{}; {hint}", error.why);
         }
         parsed
     }
@@ -314,7 +316,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
             return self.enter(b'[', ParserState::InArray);
         }
         let span = self.scanner.value()?;
-        let (ttl, expires_at_ms): (Option<Value>, Option<u64>) = match name {
+        let (ttl, expires_at_ms): (Option<Value>, Option<Value>) = match name {
             _ if CONSISTENCY_FIELDS.contains(&name) => return Ok(()),
             _ if !EXPIRY_FIELDS.contains(&name) => {
                 return Err(span.parse_error(format!("unknown field {name:?} beside items")));
@@ -328,7 +330,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
             "ttl" => (span.parse()?, None),
             _ => (None, span.parse()?),
         };
-        match (self.expiry, Expiry::of(ttl.as_ref(), expires_at_ms).map_err(|why| span.parse_error(why))?) {
+        match (self.expiry, Expiry::of(ttl.as_ref(), expires_at_ms.as_ref()).map_err(|why| span.parse_error(why))?) {
             (_, Expiry::Unspecified) => {}
             (Expiry::Unspecified, expiry) => self.expiry = expiry,
             _ => return Err(span.parse_error("a batch has only one of ttl and ends")),

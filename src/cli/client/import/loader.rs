@@ -104,6 +104,11 @@ impl Loader {
         }
     }
 
+    /// True if a node may still begin a request that was given up. Call it after [`Loader::flush`].
+    pub(super) fn has_open_attempt(&self) -> bool {
+        self.senders.iter().any(|sender| sender.nodes.has_open_attempt)
+    }
+
     pub(super) fn print_summary(mut self) {
         let SkippedRows { expired, present } = self.skipped;
         self.progress.rows -= expired + present;

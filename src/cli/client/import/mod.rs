@@ -2,6 +2,7 @@
 
 mod batches;
 mod csv;
+mod foreign;
 mod format;
 #[cfg(fuzzing)]
 #[path = "../../../../tests/fuzz/harness/import.rs"]
@@ -31,13 +32,18 @@ use super::ndjson::{Expiry, Row};
 use super::{not_done, warn};
 use crate::base::condition::Condition;
 use crate::base::limits::IMPORT_BATCH_ROWS;
+use crate::base::quote::quoted;
 use crate::cli::StartError;
+use crate::node::api::request::write_options::check_expiry_time;
 use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, format_ttl};
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::wall_ms;
 
 /// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
 const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
+
+const OPEN_ATTEMPT_WARNING: &str = "a node has not answered an attempt to store some rows; it may still store them, \
+    and so undo later writes to their keys; wait until kvstore status shows all nodes before you change those keys";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
@@ -84,13 +90,17 @@ pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartErro
     let input = open(import)?;
     let loader = RefCell::new(Loader::new(options, import.if_absent)?);
     let mut repeats = Repeats::new(TRACKED_KEYS_MAX);
-    let read = read_rows(FlushingInput { input, loader: &loader }, &import.input, options.quiet, &mut repeats);
+    let read = read_rows(FlushingInput { input, loader: &loader }, &import.input, &mut repeats);
     // The rows before a bad one are stored too.
     let mut loader = loader.into_inner();
     loader.flush();
     if let Some(text) = import.input.record_key.as_ref().and_then(|key| repeats.warning(&key.field)) {
         loader.progress.clear_line();
-        warn(options.quiet, &text);
+        warn(false, &text);
+    }
+    if loader.has_open_attempt() {
+        loader.progress.clear_line();
+        warn(false, OPEN_ATTEMPT_WARNING);
     }
     if let Some(failure) = loader.failure.take() {
         return Err(failure);
@@ -101,17 +111,21 @@ pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartErro
 }
 
 /// Passes the rows to the input's loader, until they end or it fails.
-fn read_rows(
-    input: FlushingInput<'_>,
-    options: &InputOptions,
-    quiet: bool,
-    repeats: &mut Repeats,
-) -> Result<(), StartError> {
+fn read_rows(input: FlushingInput<'_>, options: &InputOptions, repeats: &mut Repeats) -> Result<(), StartError> {
     let loader = input.loader;
-    let mut rows = format::open(input, options, Box::new(move |text| warn(quiet, text)))?;
+    let mut rows = format::open(input, options, Box::new(|text| warn(false, text)))?;
     while loader.borrow().failure.is_none() {
         let resume_skip = rows.position();
         let Some((row, length)) = rows.next()? else { break };
+        if let Expiry::At(ends) = row.expiry
+            && let Err(why) = check_expiry_time(ends, wall_ms())
+        {
+            let resume = format!("-skip {resume_skip} resumes at this row, -skip {} after it", rows.position());
+            return Err(StartError::new(
+                format!("the row with the key {}: {why}", quoted(row.key.as_bytes())),
+                format!("only the rows before it are stored; {resume}"),
+            ));
+        }
         if options.record_key.is_some() {
             repeats.add(&row.key);
         }
@@ -134,7 +148,7 @@ impl Sender {
 
     fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, Error> {
         let mut skipped = SkippedRows::default();
-        // Each chunk is one request, so a refusal has stored nothing of it.
+        // After a refusal, the whole chunk is sent again.
         for chunk in rows.chunks(if if_absent { 1 } else { IMPORT_BATCH_ROWS }) {
             let sends_none = self.old_node.as_deref() != Some(self.nodes.current())
                 && chunk.iter().any(|row| row.expiry == Expiry::Never);
@@ -175,6 +189,10 @@ fn write_rows(nodes: &mut Client, rows: &[Row], if_absent: bool, sends_none: boo
         let overrides_rule = sends_none && row.expiry == Expiry::Never;
         if matches!(row.expiry, Expiry::At(_)) && ttl < Some(REMAINING_TTL_MIN) {
             skipped.expired += 1;
+            // As in `/batch`, the key's earlier value must not outlive the row.
+            if !if_absent {
+                items.push(Item { key: &row.key, delete: true, ..Item::default() });
+            }
         } else if if_absent {
             let write_options = WriteOptions {
                 condition: Some(Condition::Absent),

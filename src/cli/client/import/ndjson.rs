@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 
 use super::csv::{Dialect, has_delimiter};
+use super::foreign::conversion_hint;
 use super::json_text::Position;
 use super::records::{KEY_HINT, RecordKey, is_record};
 use super::rows::Rows;
@@ -159,6 +160,9 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
     /// Returns the hint for the current text, which is invalid and follows line `before`.
     fn hint(&mut self, before: u64) -> String {
         let resume = resume_hint(before, self.possible_end.unwrap_or(self.lines));
+        if let Some(conversion) = conversion_hint(self.trimmed_text()).filter(|_| self.record_key.is_none()) {
+            return format!("{conversion}; {resume}");
+        }
         let may_be_other_format = self.is_empty && self.record_key.is_none();
         let Some(other) = may_be_other_format.then(|| other_format_hint(self.trimmed_text())).flatten() else {
             return resume;

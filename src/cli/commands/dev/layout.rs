@@ -55,6 +55,7 @@ impl Layout {
         let program = quoted_line([self.program.as_str()]);
         let first = address(*self.ports.start());
         let last = address(*self.ports.end());
+        let all = self.addresses().join(",");
         // Each command has `-url`, because `KVSTORE_URL` may name a cluster with real data.
         text + &format!(
             "\nStatus page: http://{first}/ui\n\n\
@@ -62,6 +63,8 @@ impl Layout {
              {program} put -url {first} greeting hello\n    \
              {program} get -url {last} greeting\n    \
              {program} history -url {first} greeting\n\n\
+             To let commands use whichever node is up:\n\n    \
+             export KVSTORE_URL={all}\n\n\
              Each node logs to node.log in its directory. Ctrl-C stops all nodes, and keeps their data.\n"
         )
     }

@@ -25,6 +25,8 @@ const NODES_MAX: u64 = 16;
 const CORES_MAX: usize = 2;
 /// How long to wait for a port, which a node of the previous run may still hold.
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+const OTHER_CLUSTER_HINT: &str =
+    "stop what uses it, or choose other ports and another directory, as in kvstore dev -port 9081 -dir ./data/dev2";
 
 /// The command line of `kvstore dev`.
 pub(super) fn syntax() -> Syntax {
@@ -132,7 +134,10 @@ fn check_ports(layout: &Layout) -> Result<(), StartError> {
     let loopback = Settings::defaults().listen;
     for port in layout.ports.clone() {
         let addresses: Vec<_> = loopback.iter().map(|address| SocketAddr::new(*address, port)).collect();
-        linux::await_port(&addresses, PORT_TIMEOUT)?;
+        linux::await_port(&addresses, PORT_TIMEOUT).map_err(|error| match error {
+            linux::StartError::PortTaken { .. } => StartError::new(error.to_string(), OTHER_CLUSTER_HINT),
+            _ => error.into(),
+        })?;
     }
     Ok(())
 }

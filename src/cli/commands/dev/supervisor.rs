@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -9,6 +10,7 @@ use serde_json::Value;
 use super::layout::{Layout, address};
 use crate::cli::{StartError, print_to};
 use crate::remote::{Server, once};
+use crate::rt::linux::{self, SIGNAL_DEBOUNCE};
 use crate::rt::threaded::child::OwnProgram;
 use crate::rt::threaded::inbox::{Inbox, boot_time};
 use crate::rt::threaded::process::{SIGCONT, SIGKILL, SIGTERM, catch_signals};
@@ -31,11 +33,17 @@ struct Supervisor<'a> {
     nodes: BTreeMap<u16, OwnProgram>,
 }
 
-/// Runs the cluster until a signal arrives or no node is left. All nodes have ended when this returns.
+/// Runs the cluster until a signal arrives or no node is left. Its own nodes have ended when this returns.
 pub(super) fn run(layout: &Layout, out: &mut dyn Write) -> Result<(), StartError> {
     let mut supervisor = Supervisor { layout, inbox: Inbox::new(), nodes: BTreeMap::new() };
     let served = supervisor.serve(out);
     let stopped = supervisor.stop();
+    for port in layout.ports.clone() {
+        if let Err(locked @ linux::StartError::DirLocked { .. }) = linux::hold_stopped(Path::new(&layout.dir_of(port)))
+        {
+            print_to(out, &format!("\nA node that this command has not started still runs: {locked}.\n"));
+        }
+    }
     served.and(stopped)?;
     print_to(out, &format!("\nStopped. The data is in {}.\n", layout.dir));
     Ok(())
@@ -78,8 +86,10 @@ impl Supervisor<'_> {
     fn start(&mut self) -> io::Result<()> {
         let mut next_signal = catch_signals()?;
         self.inbox.spawn(move |send| {
+            let mut quiet_until = None;
             while let Some(signal) = next_signal() {
-                if !signal.is_user_defined() {
+                if !signal.is_user_defined() && Some(boot_time()) > quiet_until {
+                    quiet_until = Some(boot_time() + SIGNAL_DEBOUNCE);
                     send(Event::Signal);
                 }
             }

@@ -43,6 +43,7 @@ use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure};
 use crate::node::shared::quota::Tenant;
+use crate::rt::net::Unread;
 
 impl Responder {
     /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
@@ -53,6 +54,7 @@ impl Responder {
         let waiting = match *op {
             Op::Data(_) if context.connectivity == Connectivity::Pending => Err(Failure::Closed.into()),
             Op::Data(ref op) if context.is_leaving() => Err(leaving_error(op)),
+            Op::Data(ref op) if self.has_waited_in_stall && self.is_abandoned(context, op) => Err(ApiError::Abandoned),
             Op::Data(DataOp::Get { ref key, level, after, ref mut tags }) => {
                 match context.coordinator.admission().read_quorum(level) {
                     Ok(needed) => {
@@ -66,6 +68,12 @@ impl Responder {
             _ => return self.dispatch(context, options, op.take()),
         };
         self.wait_or_refuse(context, options, waiting);
+    }
+
+    /// True for a write whose client has closed the connection, and so has probably given up.
+    #[cold]
+    fn is_abandoned(&self, context: &mut Context<'_>, op: &DataOp<'_>) -> bool {
+        op.writes() && (self.eof || context.net.unread(self.token) == Unread::End)
     }
 
     /// Passes an operation to its endpoint. The match has no wildcard, so a new operation does not compile until it has

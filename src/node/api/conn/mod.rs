@@ -13,7 +13,7 @@
 //! * A read sees every earlier write of this connection and no later one, because reads and writes wait for each other.
 //!   Consecutive reads run concurrently, and so do consecutive writes.
 //! * A request is executed only once it has arrived completely. A client that closes its sending side still gets its
-//!   responses.
+//!   responses, but its writes are refused if they have waited during a stall of the core.
 //!
 //! Parsing stops at `PIPELINE_REQUESTS_MAX` requests in progress or `OUTPUT_BYTES_HIGH` unsent bytes, and the socket is
 //! not read meanwhile. An idle connection holds no buffer. It reads into and writes from the core's shared buffers, and
@@ -52,7 +52,7 @@ use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
 use crate::node::shared::mesh::InboundPeer;
-use crate::rt::net::Token;
+use crate::rt::net::{Net, Token, Unread};
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -211,11 +211,20 @@ impl Conn {
         if context.closing && self.is_idle() {
             self.responder.close_after_responses();
         }
+        if self.responder.has_waited_in_stall && self.is_idle() {
+            self.responder.has_waited_in_stall = context.net.unread(self.responder.token) != Unread::Nothing;
+        }
         let action = self.responder.flush(context, self.stalled, has_memory);
         let (is_handshaking, tls_bytes) = context.net.tls_progress(self.responder.token);
         self.tls_bytes = tls_bytes as u32;
         self.update_stage(context.now, has_memory, is_handshaking);
         action
+    }
+
+    /// Notes whether any request of this connection has waited during the stall of the core that has just ended.
+    #[cold]
+    pub(crate) fn on_core_stall(&mut self, net: &mut Net) {
+        self.responder.has_waited_in_stall = !self.is_idle() || net.unread(self.responder.token) != Unread::Nothing;
     }
 
     /// Handles the shutdown of the node: completes the requests that have begun, and then closes the connection.

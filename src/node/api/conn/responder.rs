@@ -76,6 +76,8 @@ pub(crate) struct Responder {
     conn_state: ConnState,
     /// True if the client has closed its sending side.
     pub eof: bool,
+    /// True from a stall of the core until the requests that have waited meanwhile are answered.
+    pub has_waited_in_stall: bool,
     /// True if the client waits for `100 Continue`, which must follow all earlier responses.
     pub needs_continue: bool,
     /// True if responses are ready that did not fit into the output limit. The connection must then wait for
@@ -99,6 +101,7 @@ impl Responder {
             has_download: false,
             conn_state: ConnState::Open,
             eof: false,
+            has_waited_in_stall: false,
             needs_continue: false,
             has_more: false,
             read_estimate: READ_BYTES_GUESS as u32,

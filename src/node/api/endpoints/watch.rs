@@ -72,7 +72,12 @@ impl WatchResponse {
         coordinator.replicas().check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
         let start = std::mem::replace(&mut request.start, WatchStart::Present);
-        let options = WatchOptions { keys: request.keys.clone(), start, failover: request.failover };
+        let options = WatchOptions {
+            keys: request.keys.clone(),
+            start,
+            failover: request.failover,
+            heartbeat: request.heartbeat,
+        };
         let tenant = tenant_of(request.authorization.as_deref());
         let id = watches.start(&mut core, request_id.token, tenant, options, deadline);
         Ok(WatchResponse {

@@ -231,6 +231,8 @@ pub(crate) struct WatchRequest {
     pub start: WatchStart,
     /// How long the stream waits for a source that is down.
     pub failover: Duration,
+    /// The longest time between two lines.
+    pub heartbeat: Duration,
     pub mode: WatchMode,
     /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
     /// been revoked.

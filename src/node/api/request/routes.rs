@@ -134,7 +134,7 @@ pub(super) const SCAN_PARAMS: [&str; 15] = [
 ];
 pub(super) const HISTORY_PARAMS: [&str; 6] = ["key", "limit", "cursor", "format", "consistency", "r"];
 pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];
-pub(super) const WATCH_PARAMS: [&str; 5] = ["prefix", "key", "after", "state", "failover"];
+pub(super) const WATCH_PARAMS: [&str; 6] = ["prefix", "key", "after", "state", "failover", "heartbeat"];
 pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];

@@ -8,7 +8,7 @@ use super::{NO_KEY, parameters, validate_key};
 use crate::base::changefeed::WatchedKeys;
 use crate::base::changefeed::durable::StateReason;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX, WATCH_FAILOVER_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX, WATCH_FAILOVER_MAX, WATCH_HEARTBEAT, WATCH_HEARTBEAT_MIN};
 use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
@@ -17,14 +17,20 @@ use crate::node::api::response::error::ApiError;
 use crate::node::watch::resume_token::WatchStart;
 
 const BAD_FAILOVER: &str = "failover is at most 24 hours: a whole number of seconds, or with a unit as in 30s, 5m, 1h";
+const BAD_HEARTBEAT: &str = "heartbeat is from 1 to 15 seconds: a whole number, or with a unit as in 1500ms, 5s";
 
 pub(crate) fn parse_failover(text: &[u8]) -> Option<Duration> {
     str::from_utf8(text).ok().and_then(parse_seconds).filter(|failover| *failover <= WATCH_FAILOVER_MAX)
 }
 
+fn parse_heartbeat(text: &[u8]) -> Option<Duration> {
+    let heartbeat = parse_seconds(str::from_utf8(text).ok()?)?;
+    (WATCH_HEARTBEAT_MIN..=WATCH_HEARTBEAT).contains(&heartbeat).then_some(heartbeat)
+}
+
 /// Decodes a request to `/watch`.
 pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
-    let [prefix, key, after, state, failover] = parameters(request, &WATCH_PARAMS)?;
+    let [prefix, key, after, state, failover, heartbeat] = parameters(request, &WATCH_PARAMS)?;
     let exact = key.is_some();
     let prefix = match (prefix, key) {
         (Some(_), Some(_)) => {
@@ -43,6 +49,8 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     };
     let failover = failover.map_or(Some(Duration::ZERO), |text| parse_failover(&text));
     let failover = failover.ok_or(ApiError::BadParameter(BAD_FAILOVER))?;
+    let heartbeat = heartbeat.map_or(Some(WATCH_HEARTBEAT), |text| parse_heartbeat(&text));
+    let heartbeat = heartbeat.ok_or(ApiError::BadParameter(BAD_HEARTBEAT))?;
     // An `EventSource` reconnects with its original query, so `Last-Event-ID` is newer than `after` and takes
     // precedence.
     let pairs = fields::pairs(request.fields);
@@ -52,6 +60,7 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         keys: WatchedKeys { prefix: prefix.into(), exact },
         start: after.map_or(without_token, WatchStart::parse),
         failover,
+        heartbeat,
         mode: if Accept::names(request.fields, "text/event-stream") { WatchMode::Events } else { WatchMode::Lines },
         authorization: request.authorization.map(Box::from),
     }))))
@@ -72,6 +81,7 @@ pub(super) fn poll(
         keys: WatchedKeys { prefix: key.into(), exact: true },
         start: WatchStart::State(StateReason::Start),
         failover: Duration::ZERO,
+        heartbeat: WATCH_HEARTBEAT,
         mode: WatchMode::LongPoll(LongPoll { wait, level, after }),
         authorization: request.authorization.map(Box::from),
     }))))

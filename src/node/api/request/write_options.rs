@@ -25,7 +25,7 @@ use crate::node::coordinator::expiry::Expiry;
 
 pub(crate) const BAD_TTL: &str =
     "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
-pub(super) const BAD_EXPIRY_TIME: &str = "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
+pub(crate) const BAD_EXPIRY_TIME: &str = "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
 const EXPIRY_IN_SECONDS: &str =
     "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
 const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
@@ -81,7 +81,7 @@ pub(crate) fn parse_condition(text: &[u8]) -> Option<(Condition, bool)> {
 }
 
 /// Parses a value of `ends`, the expiry time in milliseconds since 1970.
-pub(super) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
     let digits = str::from_utf8(text).ok().filter(|text| !text.starts_with('+'));
     digits?.parse().ok()
 }
@@ -96,11 +96,15 @@ pub(super) fn expiry_of(ttl: Option<Expiry>, expires_at_ms: Option<u64>) -> Resu
     }
 }
 
-/// Refuses an `ends` that is too far ahead, or that would be a valid future time if it counted seconds.
 pub(in crate::node::api) fn check_expiry(expiry: Option<Expiry>, now_ms: u64) -> Result<(), &'static str> {
-    let Some(Expiry::At(ends)) = expiry else {
-        return Ok(());
-    };
+    match expiry {
+        Some(Expiry::At(ends)) => check_expiry_time(ends, now_ms),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses an `ends` that is too far ahead, or that would be a valid future time if it counted seconds.
+pub(crate) fn check_expiry_time(ends: u64, now_ms: u64) -> Result<(), &'static str> {
     let latest_ms = now_ms + EXPIRY_AHEAD_MAX.as_millis() as u64;
     if ends > latest_ms {
         Err(BAD_EXPIRY_TIME)

@@ -39,6 +39,9 @@ const USE_TLS: &str = "this port speaks TLS: use https://";
 const TOO_MANY_WATCHES: &str =
     "too many clients watch or wait here; ask another node, or watch a prefix instead of many keys";
 
+const ABANDONED: &str =
+    "the node was stalled, and the client has closed the connection since; nothing was done; outcome: not_applied";
+
 const LIMIT: &str = "limit must be a whole number above 0";
 
 const AFTER: &str = "X-KV-After must be a version in the form of X-KV-Version";
@@ -93,6 +96,8 @@ pub(crate) enum ApiError {
     /// The values of a multi-get exceed `MGET_BYTES_MAX`.
     TooManyValueBytes,
     TooManyWatches,
+    /// A write has waited during a stall of the core, and its client has closed the connection.
+    Abandoned,
     Backup(BackupError),
     Change(ChangeError),
     /// The consistency level is malformed.
@@ -565,6 +570,7 @@ impl ApiError {
             ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
             ApiError::TooManyKeys | ApiError::TooManyValueBytes => (bad, "too_many_keys", too_many_keys(self)),
             ApiError::TooManyWatches => (unavailable, "too_many_watches", TOO_MANY_WATCHES.into()),
+            ApiError::Abandoned => (unavailable, "abandoned", ABANDONED.into()),
             ApiError::Backup(error) => describe_backup_error(error),
             ApiError::Change(declined) => describe_reconfig_error(declined),
             ApiError::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
@@ -655,6 +661,7 @@ impl ApiError {
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Rejected { .. }
+            | ApiError::Abandoned
             | ApiError::Declined(_)
             | ApiError::QuotaExceeded(_)
             | ApiError::RateLimited { .. }

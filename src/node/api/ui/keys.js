@@ -82,7 +82,8 @@ class KeyBrowser {
     this.#showPager(place, page.next);
     if (page.error) return this.#showError(page.error);
     this.#showEntries(page.entries, levels.join(""));
-    const none = place.cursors.length ? "There are no further keys." : "There are no keys here.";
+    let none = place.cursors.length ? "There are no further keys." : "There are no keys here.";
+    if (place.prefix.endsWith("*")) none += " A prefix has no wildcards, so leave out the *.";
     say(this.#message, page.warning ?? (page.entries.length ? "" : none), page.warning && "warn");
     // A deleted key is in no list, so its name is typed as the prefix.
     const isUnlisted = place.prefix && !place.cursors.length && page.entries[0]?.key !== place.prefix;

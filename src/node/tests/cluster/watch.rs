@@ -361,12 +361,26 @@ fn lines_and_events_escape_unicode_line_separators() {
 }
 
 #[test]
+fn a_stream_gets_the_heartbeats_that_it_asks_for() {
+    let cluster = standalone();
+    for (target, expected) in [("/watch", 0..=0), ("/watch?heartbeat=1s", 4..=5)] {
+        let mut stream = cluster.open(A, target, "");
+        stream.events(Duration::from_millis(2500));
+        let received = cluster.world.run(&cluster.client, stream.client.receive_for(Duration::from_secs(5)));
+        let lines = memchr::memchr_iter(b'\n', &received).count();
+        assert!(expected.contains(&lines), "{target}: {lines}");
+    }
+}
+
+#[test]
 fn bad_queries_say_what_is_allowed() {
     let cluster = standalone();
     for (target, words) in [
         ("/watch?key=", "missing query parameter"),
         ("/watch?key=a&prefix=", "not both"),
         ("/watch?state=maybe", "yes or no"),
+        ("/watch?heartbeat=999ms", "from 1 to 15 seconds"),
+        ("/watch?heartbeat=16s", "from 1 to 15 seconds"),
         ("/watch?failover=25h", "at most 24 hours"),
         (&format!("/watch?prefix={}", "k".repeat(4097)), "4096"),
         ("/kv/k?wait=11m", "at most 10 minutes"),

@@ -1,0 +1,23 @@
+//! Pure. Recognises the exports of other stores. `-key` would store their values still encoded, and without expiry.
+
+use serde_json::Value;
+
+/// Says how to import the JSON object `text`, if it seems to come from another store.
+pub(super) fn conversion_hint(text: &[u8]) -> Option<String> {
+    let object: Value = serde_json::from_slice(text).ok()?;
+    let has = |name: &str| object.get(name).is_some();
+    let store = if object["kvs"].is_array() {
+        "etcd"
+    } else if !has("key") || !has("value") {
+        return None;
+    } else if has("flags") {
+        "Consul"
+    } else if object["base64"].is_boolean() || has("expiration_ttl") || has("expiration") {
+        "Cloudflare KV"
+    } else if object["ttl"] == -1 || has("ttl") && has("type") {
+        "Redis"
+    } else {
+        return None;
+    };
+    Some(format!("this looks like data from {store}; convert it as docs/import.md#from-other-stores shows"))
+}

@@ -1,0 +1,97 @@
+//! Nodes that are frozen, and addresses that do not answer.
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::process::Stdio;
+
+use super::{answer_once, url};
+use crate::client::request;
+use crate::process::{Node, Run, command, scratch};
+use crate::three_nodes::wait_until;
+
+/// Stops a node, and waits until none of its threads runs.
+fn freeze(node: &Node) {
+    node.signal("STOP");
+    wait_until("frozen", || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it exists");
+        let mut states = threads.flatten().flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+        states.find(|state| !state.contains(") T ") && !state.contains("(iou-")).map_or(Ok(()), Err)
+    });
+}
+
+#[test]
+fn a_node_that_wakes_up_refuses_only_the_writes_that_were_given_up() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let [mut open, mut idle] = [node.connect(), node.connect()];
+    for connection in [&mut open, &mut idle] {
+        connection.put("before", "1").unwrap();
+    }
+    freeze(&node);
+    let [mut new, mut reader, mut patient] = [(); 3].map(|()| node.connect());
+    let items = r#"{"items":[{"key":"batch","value":""}]}"#;
+    for (connection, line, body) in
+        [(&mut open, "PUT /kv/open", ""), (&mut new, "POST /batch", items), (&mut reader, "GET /kv/before", "")]
+    {
+        connection.send(&request(line, "Accept: application/json", body)).unwrap();
+        connection.finish_sending().unwrap();
+    }
+    patient.send(&request("PUT /kv/patient", "", "")).unwrap();
+    node.run("put -timeout 1100ms command 1").exits(4);
+    node.signal("CONT");
+
+    for mut connection in [open, new] {
+        let text = connection.answer().unwrap().text();
+        assert!(text.contains(r#""error":"abandoned""#) && text.contains(r#""outcome":"not_applied""#), "{text}");
+    }
+    assert_eq!([reader.answer().unwrap().status, patient.answer().unwrap().status], [200, 200]);
+    for mut connection in [idle, patient, node.connect()] {
+        connection.send(&request("PUT /kv/later", "", "")).unwrap();
+        connection.finish_sending().unwrap();
+        assert_eq!(connection.answer().unwrap().status, 200);
+    }
+    assert_eq!(node.run("scan -keys").out(), "before\nlater\npatient\n");
+}
+
+#[test]
+fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = listener.local_addr().unwrap();
+    let run =
+        |line: &str| node.command().input("key,value\nk,1\n").run(&format!("{line} -url {silent},{}", url(&node)));
+    run("import -q -timeout 2s").exits(0).says("may still store them");
+    // A listener whose queue is full ignores further clients. The import's connection is still in that queue.
+    socket2::SockRef::from(&listener).listen(0).unwrap();
+    assert_eq!(run("incr -timeout 60s k").exits(0).text(), "2\n");
+}
+
+#[test]
+fn a_watch_leaves_a_frozen_node() {
+    let dirs = [scratch(), scratch()];
+    let [first, second] = dirs.each_ref().map(|dir| Node::start(dir.path(), &[], &["-cores", "1"]));
+    second.run("put second 1").exits(0);
+    let mut watch = first.command();
+    watch.args(["watch", "-q", "-timeout", "2s", "-url", &format!("{},{}", url(&first), url(&second))]);
+    let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    lines.next().unwrap();
+    freeze(&first);
+    let has_moved = lines.any(|line| line.contains("second"));
+    child.kill().and(child.wait()).unwrap();
+    assert!(has_moved);
+}
+
+#[test]
+fn a_watch_works_with_a_node_that_knows_no_heartbeat() {
+    let dir = scratch();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("watch -url {}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        answer_once(&listener, 400, "json", r#"{"error":"unknown_parameter","message":"heartbeat"}"#);
+        answer_once(&listener, 200, "x-ndjson", "{\"next\":\"a\"}\n");
+        answer_once(&listener, 400, "json", "{}");
+    });
+    assert_eq!(command(dir.path()).run(&line).exits(3).out(), "{\"next\":\"a\"}\n");
+}
