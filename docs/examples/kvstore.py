@@ -1,4 +1,4 @@
-"""A client for kvstore, to copy into your program. It needs Python 3.10 and only the standard library.
+"""A client for kvstore, to install or to copy. It needs Python 3.10 and only the standard library.
 
     kv = Client(["localhost:8081", "localhost:8082", "localhost:8083"])
     kv.put("greeting", "hello")
@@ -10,23 +10,39 @@ not been applied; otherwise it raises UnknownOutcome. docs/recipes.md shows what
 
 import base64
 import json
+import logging
+import math
+import os
 import random
 import selectors
+import socket
+import ssl
+import struct
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any
 from urllib.parse import urlencode, urlsplit
+from weakref import WeakSet
 
 Json = dict[str, Any]
 Query = Mapping[str, str | int | None]
 
-# A watch gets a line at least every 15 s, so a longer silence means that its connection is broken.
+# A watch asks for a line every second, so a silence of this length means that its connection is broken.
+HEARTBEAT_SILENCE_SECONDS = 4.0
+# Nodes up to 0.12.0 send a line only every 15 s.
 WATCH_SILENCE_SECONDS = 20.0
+CONNECT_SECONDS = 3.0
+# For this long, a node that has not answered comes after all others, even after those that refuse requests.
+AVOID_SECONDS = 10.0
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
+IDLE_CONNECTIONS_PER_NODE = 64
+
+_log = logging.getLogger("kvstore")
 
 
 class Error(Exception):
@@ -38,7 +54,11 @@ class Error(Exception):
 
 
 class ConditionFailed(Error):
-    """A condition or a bound is false. Nothing was written."""
+    """A condition or a bound is false. Nothing was written. After `incr`, `ttl` is the counter's seconds left."""
+
+    def __init__(self, message: str, code: str = "", ttl: int | None = None) -> None:
+        super().__init__(message, code)
+        self.ttl = ttl
 
 
 class Unavailable(Error):
@@ -50,14 +70,17 @@ class Unavailable(Error):
 
 
 class UnknownOutcome(Error):
-    """The write may have been applied, or may still be applied later."""
+    """The write, or a part of a batch, may have been applied, or may still be applied later."""
 
 
 @dataclass(frozen=True)
 class Row:
+    """`ttl` is the seconds that were left when the row was read, rounded up, or None if it does not expire."""
+
     key: str
     value: bytes
     version: str
+    ttl: int | None = field(default=None, compare=False)
 
 
 def unchanged(row: Row | None) -> str:
@@ -66,9 +89,10 @@ def unchanged(row: Row | None) -> str:
 
 
 class Client:
-    """Talks to one of `nodes` at a time, each given as host:port or as a URL. Use one client per thread.
+    """Talks to one of `nodes` at a time, each given as host:port or as a URL. Threads and forks may share it.
 
     `timeout` is the seconds to wait for one node, and `retry_for` the seconds after which no further attempt begins.
+    `tls` is the context for https:// URLs, such as ssl.create_default_context(cafile="ca.pem").
     """
 
     def __init__(
@@ -78,10 +102,11 @@ class Client:
         consistency: str = "quorum",
         timeout: float = 10,
         retry_for: float = 30,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         if isinstance(nodes, str) or not nodes:
             raise ValueError('nodes must be a list such as ["localhost:8081"]')
-        self._nodes = [urlsplit(node if "://" in node else f"http://{node}") for node in nodes]
+        self._nodes = [_Node(node, tls) for node in nodes]
         random.shuffle(self._nodes)
         self._headers = {"Accept": "application/json"}
         if token:
@@ -89,10 +114,11 @@ class Client:
         self._consistency = consistency
         self._timeout = timeout
         self._retry_for = retry_for
-        self._connection = self._new_connection(timeout)
 
     def close(self) -> None:
-        self._connection.close()
+        """Closes the idle connections. A later request opens a new one."""
+        for node in self._nodes:
+            node.close_idle()
 
     def get(self, key: str) -> Row | None:
         try:
@@ -101,17 +127,67 @@ class Client:
             if error.code == "not_found":
                 return None
             raise
-        return Row(key, value, response.headers["X-KV-Version"])
+        return Row(key, value, response.headers["X-KV-Version"], _seconds(response, "X-KV-TTL"))
 
-    def put(self, key: str, value: str | bytes, condition: str | None = None, ttl: str | None = None) -> str:
-        """Writes a value, and returns its version."""
-        data = value.encode() if isinstance(value, str) else value
+    def mget(self, keys: Iterable[str]) -> dict[str, Row]:
+        """Reads up to 1,000 keys in one request, and returns the rows of those that have a value."""
+        if isinstance(keys, str):
+            raise TypeError('keys must be a list such as ["a", "b"]')
+        wanted = list(keys)
+        if not wanted:
+            return {}
+        query = {"format": "ndjson", "consistency": self._consistency}
+        _, body = self._request("POST", "/mget", query, {"keys": wanted})
+        return {row.key: row for row in _rows(body)}
+
+    def put(
+        self,
+        key: str,
+        value: str | bytes,
+        condition: str | None = None,
+        ttl: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> str:
+        """Writes a value, and returns its version. A repeated call is recognised by its `idempotency_key`."""
         query = {"if": condition, "ttl": ttl, "consistency": self._consistency}
-        response, _ = self._request("POST", "/put", query, {"key": key, "base64": base64.b64encode(data).decode()})
+        response, _ = self._request("POST", "/put", query, _item(key, value), idempotency_key)
         return response.headers["X-KV-Version"]
 
-    def delete(self, key: str, condition: str | None = None) -> None:
-        self._request("POST", "/delete", {"key": key, "if": condition, "consistency": self._consistency})
+    def delete(self, key: str, condition: str | None = None, idempotency_key: str | None = None) -> None:
+        query = {"key": key, "if": condition, "consistency": self._consistency}
+        self._request("POST", "/delete", query, None, idempotency_key)
+
+    def batch(self, values: Mapping[str, str | bytes | None], ttl: str | None = None) -> None:
+        """Writes many keys, and deletes those whose value is None. Unlike a transaction, it is not atomic."""
+        items = [{"key": key, "delete": True} if value is None else _item(key, value) for key, value in values.items()]
+        self._request("POST", "/batch", {"ttl": ttl, "consistency": self._consistency}, {"items": items})
+
+    def incr(
+        self,
+        key: str,
+        by: int = 1,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: str | None = None,
+        condition: str | None = None,
+    ) -> int:
+        """Adds to a counter, and returns its new value. `ttl` applies only if this creates the counter."""
+        query: Query = {"key": key, "by": by, "min": minimum, "max": maximum, "ttl": ttl, "if": condition}
+        _, body = self._request("POST", "/incr", {**query, "consistency": self._at_least_quorum()})
+        return int(body)
+
+    def expire(
+        self, key: str, ttl: str, condition: str | None = None, idempotency_key: str | None = None
+    ) -> str | None:
+        """Sets a new expiry, or removes it with "none". Returns the new version, or None if the key has no value."""
+        query = {"key": key, "ttl": ttl, "if": condition, "consistency": self._at_least_quorum()}
+        try:
+            response, _ = self._request("POST", "/expire", query, None, idempotency_key)
+        except Error as error:
+            if error.code == "not_found":
+                return None
+            raise
+        return response.headers["X-KV-Version"]
 
     def transaction(self, *items: Json) -> list[Json]:
         """Applies all items or none, and returns their results. docs/transactions.md describes both."""
@@ -125,11 +201,7 @@ class Client:
         query |= {"format": "ndjson", "consistency": self._consistency}
         while True:
             response, body = self._request("GET", "/scan", query)
-            for text in body.splitlines():
-                line = json.loads(text)
-                if "key" in line:
-                    value = line["value"].encode() if "value" in line else base64.b64decode(line["base64"])
-                    yield Row(line["key"], value, line["version"])
+            yield from _rows(body)
             query["cursor"] = response.getheader("X-KV-Cursor")
             if query["cursor"] is None:
                 return
@@ -144,49 +216,67 @@ class Client:
         """Yields the lines of a watch (docs/watch.md) for ever, and resumes it after a failure.
 
         The line {"state": "begin"} may come at any time. The whole state follows it, and replaces what came before.
-        `on_break` is called before the watch goes back to its last token.
+        `on_break` is called before the watch goes back to its last token. The logger "kvstore" gets the reason.
         """
+        reported: set[str] = set()
         while True:
-            pause = random.uniform(0, LONGEST_PAUSE_SECONDS)
+            node = self._best_node()
             try:
-                for line in self._watch_one_node({"prefix": prefix, "after": after, "failover": failover}):
+                for line in self._watch_one_node(node, {"prefix": prefix, "after": after, "failover": failover}):
                     after = line.get("next", after)
+                    reported.clear()
                     yield line
             except Unavailable as error:
-                pause += error.retry_after
-            on_break()
-            self._fail_over()
-            time.sleep(pause)
+                node.avoid(0)
+                if str(error) not in reported:
+                    reported.add(str(error))
+                    _log.warning("the watch of %r tries again: %s", prefix, error)
+                on_break()
+                time.sleep(error.retry_after + random.uniform(0, LONGEST_PAUSE_SECONDS))
 
-    def _watch_one_node(self, query: Query) -> Iterator[Json]:
+    def _watch_one_node(self, node: "_Node", query: Query) -> Iterator[Json]:
         try:
-            with closing(self._new_connection(WATCH_SILENCE_SECONDS)) as connection:
-                connection.request("GET", _target("/watch", query), None, self._headers)
-                response = connection.getresponse()
+            yield from self._stream(node, {**query, "heartbeat": "1s"}, HEARTBEAT_SILENCE_SECONDS)
+        except Error as error:
+            if error.code != "unknown_parameter":
+                raise
+            yield from self._stream(node, query, WATCH_SILENCE_SECONDS)
+
+    def _stream(self, node: "_Node", query: Query, silence: float) -> Iterator[Json]:
+        """Yields the lines of one connection, and raises an Error when it ends."""
+        try:
+            with closing(node.connect(silence)) as connection:
+                response = connection.send("GET", _target("/watch", query), None, self._headers)
                 if response.status != 200:
                     raise _error(response, response.read(), is_write=False)
                 # A line without its end was cut off by a broken connection.
-                while (text := response.readline()).endswith(b"\n"):
+                while not connection.is_inherited() and (text := response.readline()).endswith(b"\n"):
                     line = json.loads(text)
                     if "error" in line:
-                        return
+                        raise Unavailable(f"{node.name}: {line.get('message')}", line["error"])
                     yield line
         except (OSError, HTTPException) as error:
-            raise Unavailable(str(error)) from error
+            node.avoid(AVOID_SECONDS)
+            raise Unavailable(f"no answer from {node.name}: {error}") from error
+        raise Unavailable(f"the stream from {node.name} has ended")
 
-    def _request(self, method: str, path: str, query: Query, body: Json | None = None) -> tuple[HTTPResponse, bytes]:
+    def _request(
+        self, method: str, path: str, query: Query, body: Json | None = None, idempotency_key: str | None = None
+    ) -> tuple[HTTPResponse, bytes]:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         data = None if body is None else json.dumps(body).encode()
+        headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
         deadline = time.monotonic() + self._retry_for
         backoff = FIRST_PAUSE_SECONDS
         while True:
+            node = self._best_node()
             try:
-                return self._attempt(method, _target(path, query), data)
+                return self._attempt(node, method, _target(path, query), data, headers)
             except UnknownOutcome:
-                self._fail_over()
+                node.avoid(0)
                 raise
             except Unavailable as error:
-                self._fail_over()
+                node.avoid(0)
                 # The random part keeps clients that have failed together from coming back together.
                 pause = error.retry_after + random.uniform(0, backoff)
                 if time.monotonic() + pause > deadline:
@@ -194,43 +284,153 @@ class Client:
             time.sleep(pause)
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
 
-    def _attempt(self, method: str, target: str, data: bytes | None) -> tuple[HTTPResponse, bytes]:
-        is_write = method != "GET"
-        node = self._nodes[0].netloc
+    def _attempt(
+        self, node: "_Node", method: str, target: str, data: bytes | None, headers: Mapping[str, str]
+    ) -> tuple[HTTPResponse, bytes]:
+        is_write = method != "GET" and not target.startswith("/mget?")
+        connection = node.take_idle() or node.connect(self._timeout)
         try:
-            self._connect()
-        except OSError as error:
-            raise Unavailable(f"cannot connect to {node}: {error}") from error
-        try:
-            self._connection.request(method, target, data, self._headers)
-            response = self._connection.getresponse()
+            response = connection.send(method, target, data, headers)
             body = response.read()
         except (OSError, HTTPException) as error:
+            connection.reset()
+            node.avoid(AVOID_SECONDS)
             kind = UnknownOutcome if is_write else Unavailable
-            raise kind(f"no answer from {node}: {error}") from error
+            raise kind(f"no answer from {node.name}: {error}") from error
+        except BaseException:
+            # KeyboardInterrupt and the timeouts of web frameworks give up a request too.
+            connection.reset()
+            raise
+        node.keep_idle(connection)
         if response.status != 200:
             raise _error(response, body, is_write)
         return response, body
 
-    def _connect(self) -> None:
+    def _best_node(self) -> "_Node":
+        return min(self._nodes, key=lambda node: node.avoided_until)
+
+    def _at_least_quorum(self) -> str:
+        return "all" if self._consistency == "all" else "quorum"
+
+
+class _Connection:
+    """An open connection. One thread uses it at a time, and only in the process that has opened it."""
+
+    def __init__(self, http: HTTPConnection) -> None:
+        self._http = http
+        self._socket: socket.socket = http.sock
+        self._pid = os.getpid()
+        _sockets.add(self._socket)
+
+    def send(self, method: str, target: str, data: bytes | None, headers: Mapping[str, str]) -> HTTPResponse:
+        self._http.request(method, target, data, headers)
+        return self._http.getresponse()
+
+    def is_inherited(self) -> bool:
+        # A server that forks in C, as uWSGI does, may not run the hooks of os.register_at_fork.
+        return self._pid != os.getpid()
+
+    def is_reusable(self) -> bool:
+        if self.is_inherited() or self._http.sock is None or self._socket.fileno() < 0:
+            return False
         # An idle connection is readable if the node has closed it. A write sent there would have an unknown outcome.
-        if self._connection.sock is not None:
-            with selectors.DefaultSelector() as selector:
-                selector.register(self._connection.sock, selectors.EVENT_READ)
-                if not selector.select(timeout=0):
-                    return
-        self._connection.close()
-        self._connection.connect()
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._socket, selectors.EVENT_READ)
+            return not selector.select(timeout=0)
 
-    def _new_connection(self, timeout: float) -> HTTPConnection:
-        node = self._nodes[0]
-        kind = HTTPSConnection if node.scheme == "https" else HTTPConnection
-        return kind(node.netloc, timeout=timeout)
+    def reset(self) -> None:
+        """Closes the connection and discards unsent bytes, which the kernel would deliver when a partition ends."""
+        with suppress(OSError):
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.close()
 
-    def _fail_over(self) -> None:
-        self._connection.close()
-        self._nodes.append(self._nodes.pop(0))
-        self._connection = self._new_connection(self._timeout)
+    def close(self) -> None:
+        self._http.close()
+
+
+class _Node:
+    """A node and the idle connections to it. It has no lock, because a fork could copy one while it is held."""
+
+    def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
+        url = urlsplit(address if "://" in address else f"http://{address}")
+        self._is_https = url.scheme == "https"
+        if tls is not None and not self._is_https:
+            raise ValueError(f"tls needs https:// URLs, but got {address}")
+        self._tls = tls
+        self._idle: deque[_Connection] = deque()
+        self.name = url.netloc
+        self.avoided_until = -math.inf
+
+    def avoid(self, seconds: float) -> None:
+        """Ranks the node behind those that have failed before, and those that will fail within `seconds`."""
+        self.avoided_until = max(self.avoided_until, time.monotonic() + seconds)
+
+    def connect(self, timeout: float) -> _Connection:
+        http = HTTPSConnection(self.name, context=self._tls) if self._is_https else HTTPConnection(self.name)
+        http.timeout = min(timeout, CONNECT_SECONDS)
+        try:
+            http.connect()
+        except OSError as error:
+            http.close()
+            self.avoid(AVOID_SECONDS)
+            raise Unavailable(f"cannot connect to {self.name}: {error}") from error
+        http.sock.settimeout(timeout)
+        return _Connection(http)
+
+    def take_idle(self) -> _Connection | None:
+        while True:
+            try:
+                connection = self._idle.pop()
+            except IndexError:
+                return None
+            if connection.is_reusable():
+                return connection
+            connection.close()
+
+    def keep_idle(self, connection: _Connection) -> None:
+        if len(self._idle) < IDLE_CONNECTIONS_PER_NODE:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def close_idle(self) -> None:
+        while connection := self.take_idle():
+            connection.close()
+
+
+_sockets: WeakSet[socket.socket] = WeakSet()
+
+
+def _close_inherited_sockets() -> None:
+    """Closes a child's copies of the sockets, which would keep a connection open after its parent has reset it."""
+    for inherited in list(_sockets):
+        # socket.close would wait for the responses of threads that do not exist in the child.
+        with suppress(OSError):
+            os.close(inherited.detach())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited_sockets)
+
+
+def _item(key: str, value: str | bytes) -> Json:
+    data = value.encode() if isinstance(value, str) else value
+    return {"key": key, "base64": base64.b64encode(data).decode()}
+
+
+def _rows(ndjson: bytes) -> Iterator[Row]:
+    now = time.time()
+    for text in ndjson.splitlines():
+        line = json.loads(text)
+        if "key" in line:
+            value = line["value"].encode() if "value" in line else base64.b64decode(line["base64"])
+            ttl = max(0, math.ceil(line["ends"] / 1000 - now)) if "ends" in line else None
+            yield Row(line["key"], value, line["version"], ttl)
+
+
+def _seconds(response: HTTPResponse, header: str) -> int | None:
+    text = response.getheader(header, "")
+    return int(text) if text.isdecimal() else None
 
 
 def _target(path: str, query: Query) -> str:
@@ -247,11 +447,11 @@ def _error(response: HTTPResponse, body: bytes, is_write: bool) -> Error:
     code = fields.get("error", "")
     message = f"{response.status}: {fields.get('message') or body.decode(errors='replace').strip()}"
     if response.status == 412:
-        return ConditionFailed(message, code)
+        return ConditionFailed(message, code, _seconds(response, "X-KV-TTL"))
     is_unexplained = response.status >= 500 and not code
-    if is_write and (fields.get("outcome") == "unknown" or is_unexplained):
+    is_partial_batch = response.status >= 500 and "failed_items" in fields
+    if is_write and (fields.get("outcome") == "unknown" or is_unexplained or is_partial_batch):
         return UnknownOutcome(message, code)
     if response.status in (429, 502, 503, 504):
-        seconds = response.getheader("Retry-After", "")
-        return Unavailable(message, code, int(seconds) if seconds.isdecimal() else 0)
+        return Unavailable(message, code, _seconds(response, "Retry-After") or 0)
     return Error(message, code)

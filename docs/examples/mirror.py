@@ -7,6 +7,7 @@ import base64
 import os
 import sqlite3
 import sys
+import time
 
 from kvstore import Client
 
@@ -19,6 +20,19 @@ INSERT OR IGNORE INTO position VALUES (1, '0');
 
 
 def mirror(kv: Client, prefix: str, db: sqlite3.Connection) -> None:
+    """Runs for ever. If another program locks the file, it begins again at the stored token."""
+    while True:
+        try:
+            follow(kv, prefix, db)
+        except sqlite3.OperationalError as error:
+            if "is locked" not in str(error):
+                raise
+            print(f"{error}; trying again", file=sys.stderr, flush=True)
+            db.rollback()
+            time.sleep(1)
+
+
+def follow(kv: Client, prefix: str, db: sqlite3.Connection) -> None:
     db.executescript(SCHEMA)
     (token,) = db.execute("SELECT token FROM position").fetchone()
     is_complete = True
@@ -35,8 +49,9 @@ def mirror(kv: Client, prefix: str, db: sqlite3.Connection) -> None:
             value = line["value"].encode() if "value" in line else base64.b64decode(line["base64"])
             db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?)", [line["key"], value])
         # Rows are committed only with the token that follows them. Readers keep the old rows until a state is complete.
-        if "next" in line and is_complete:
-            db.execute("UPDATE position SET token = ?", [line["next"]])
+        if "next" in line and is_complete and (db.in_transaction or line["next"] != token):
+            token = line["next"]
+            db.execute("UPDATE position SET token = ?", [token])
             db.commit()
 
 

@@ -26,6 +26,8 @@ fn run_scenario(name: &str) {
         match line.split_once(' ') {
             Some(("kill", at)) => nodes.kill(at.parse().expect("a number")),
             Some(("start", at)) => nodes.start_node(at.parse().expect("a number")),
+            Some(("freeze", at)) => nodes.node(at.parse().expect("a number")).signal("STOP"),
+            Some(("thaw", at)) => nodes.node(at.parse().expect("a number")).signal("CONT"),
             _ => panic!("unknown request: {line}"),
         }
         writeln!(replies).expect("the script waits for this");
@@ -66,4 +68,27 @@ fn leases_let_each_job_finish_once() {
 #[ignore = "long run"]
 fn the_sqlite_mirror_fetches_the_state_only_once() {
     run_scenario("mirror");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_session_is_its_users_own_and_stays_logged_out() {
+    run_scenario("sessions");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_rate_limit_holds_and_says_how_long_to_wait() {
+    run_scenario("rates");
+}
+
+#[test]
+#[ignore = "long run"]
+fn workers_renew_leases_limit_attempts_and_rarely_compete() {
+    run_scenario("workers");
+}
+
+#[test]
+fn threads_and_forks_share_a_client_that_resets_what_it_gives_up() {
+    run_scenario("sharing");
 }

@@ -1,19 +1,24 @@
-"""scenarios.py NAME NODES: runs a recipe of docs/recipes.md amid kills, and then without each of its safeguards."""
+"""scenarios.py NAME NODES: runs a recipe of docs/recipes.md amid faults, and then without its safeguards."""
 
 import json
+import multiprocessing
 import random
 import re
 import signal
+import socket
 import sqlite3
+import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+import traceback
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from itertools import count, pairwise
+from itertools import chain, count, pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase, mock
@@ -21,12 +26,17 @@ from unittest import TestCase, mock
 DOCS = Path(__file__).parents[3] / "docs"
 sys.path.insert(0, str(DOCS / "examples"))
 from kvstore import Client, ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
+from mirror import mirror as mirror_into
 
 NODES = sys.argv[2].split(",")
-WORKERS = 4
-STEPS_PER_PHASE = 12
+THREADS = 2
+FORKS = 2
+WORKERS = THREADS + FORKS
+STEPS_PER_PHASE = 8
+TIME_LIMIT_SECONDS = 600
 raises = TestCase().assertRaises
-unique = count()
+unique = count(1_000_000)
+forking = multiprocessing.get_context("fork")
 
 
 class Violation(Exception):
@@ -44,10 +54,22 @@ def control(action, *nodes):
         input()
 
 
+def settled(write, *arguments, **options):
+    """Repeats a write until its outcome is known."""
+    while True:
+        with suppress(UnknownOutcome):
+            return write(*arguments, **options)
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.05)
+
+
 def load_recipes(edits):
     """Returns the functions of the page, after replacing the keys of `edits` in their text."""
     code = "\n".join(re.findall(r"```python\n(.*?)```", (DOCS / "recipes.md").read_text(), re.DOTALL))
-    for old, new in edits.items():
+    for old, new in {"LEASE_SECONDS = 30": "LEASE_SECONDS = 1", **edits}.items():
         assert old in code, old
         code = code.replace(old, new)
     names = {"position": [None]}
@@ -81,32 +103,48 @@ class Overtaken(Client):
         return super().transaction(*items)
 
 
-def amid_kills(step):
-    """Calls step(client, number) from several threads, while each node is killed and started again."""
-    finished = []
-    stop = threading.Event()
+def amid_faults(step):
+    """Calls step(client, number) from threads and forks with one client, while each node is frozen and killed.
 
-    def work():
-        client = LosesAnswers(NODES, retry_for=120)
-        while not stop.is_set():
-            number = next(unique)
-            step(client, number)
-            finished.append(number)
+    Returns the result for each number.
+    """
+    shared = LosesAnswers(NODES, timeout=2, retry_for=120)
+    shared.get("opens a connection for the forks to inherit")
+    reports = forking.SimpleQueue()
+    stop = forking.Event()
+    results = {}
 
-    with ThreadPoolExecutor(WORKERS) as pool:
-        workers = [pool.submit(work) for _ in range(WORKERS)]
+    def work(first):
+        if multiprocessing.parent_process():
+            signal.alarm(TIME_LIMIT_SECONDS)
         try:
-            for node in range(len(NODES)):
-                for action in ("kill", "start"):
-                    target = len(finished) + STEPS_PER_PHASE
-                    while len(finished) < target and not any(worker.done() for worker in workers):
-                        time.sleep(0.01)
-                    control(action, node)
-        finally:
-            stop.set()
-    for worker in workers:
-        worker.result()
-    return sorted(finished)
+            for number in count(first, WORKERS):
+                if stop.is_set():
+                    break
+                reports.put(("step", (number, step(shared, number))))
+            reports.put(("end", None))
+        except Exception:  # noqa: BLE001
+            reports.put(("failure", traceback.format_exc()))
+
+    def receive(wanted, times):
+        while times > 0:
+            kind, content = reports.get()
+            assert kind != "failure", content
+            if kind == "step":
+                results.update([content])
+            times -= kind == wanted
+
+    for first, kind in enumerate([forking.Process] * FORKS + [threading.Thread] * THREADS):
+        kind(target=work, args=[first], daemon=True).start()
+    for node in range(len(NODES)):
+        for action in ("freeze", "thaw", "kill", "start"):
+            while not reports.empty():
+                receive("step", 1)
+            receive("step", STEPS_PER_PHASE)
+            control(action, node)
+    stop.set()
+    receive("end", WORKERS)
+    return results
 
 
 def needs_safeguard(case, edits):
@@ -129,7 +167,7 @@ def updates():
         append(recipes, LosesAnswers(NODES), f"document{number}", number)
         check(f"document{number}", [number])
 
-    check("document", amid_kills(lambda client, number: append(recipes, client, "document", number)))
+    check("document", sorted(amid_faults(lambda client, number: append(recipes, client, "document", number))))
     needs_safeguard(lost_answer, {'{"key": receipt, "value": key, "if": "absent", "ttl": "7d"},': ""})
 
 
@@ -162,12 +200,9 @@ class ScansAtStaleNode(Client):
 
 
 def bookings():
-    confirmed = set()
-
     def step(client, number):
         start = number // WORKERS * 10 + random.Random(number).randrange(10)
-        if recipes.book(client, "hall", str(number), start, start + 8):
-            confirmed.add(f"bookings/hall/{number}")
+        return recipes.book(client, "hall", str(number), start, start + 8)
 
     def check(room):
         booked = [json.loads(row.value) for row in kv.scan(f"bookings/{room}/")]
@@ -186,7 +221,8 @@ def bookings():
         recipes.book(ScansAtStaleNode(consistency), room, "second", 1, 3)
         check(room)
 
-    attempts = amid_kills(step)
+    attempts = amid_faults(step)
+    confirmed = {f"bookings/hall/{number}" for number, is_booked in attempts.items() if is_booked}
     check("hall")
     assert 0 < len(confirmed) < len(attempts)
     assert confirmed == {row.key for row in kv.scan("bookings/hall/")}
@@ -202,6 +238,7 @@ def outbox():
     def place_and_relay(recipes, client, number):
         recipes.place_order(client, str(number), {})
         recipes.relay(client, lambda event: published.add(int(event.value)))
+        return published.copy()
 
     def check():
         orders = {int(row.key.removeprefix("orders/")) for row in kv.scan("orders/")}
@@ -211,55 +248,169 @@ def outbox():
         place_and_relay(recipes, Overtaken(lambda: place_and_relay(recipes, kv, next(unique))), next(unique))
         check()
 
-    assert amid_kills(lambda client, number: place_and_relay(recipes, client, number)) == sorted(published)
+    steps = amid_faults(lambda client, number: place_and_relay(recipes, client, number))
+    published.update(*steps.values())
+    assert set(steps) == published
     check()
     from_last_key = {'scan("outbox/")': 'scan("outbox/", position[0])', "kv.delete(event.key)": "position[0] = event.key"}
     needs_safeguard(slow_writer, from_last_key)
 
 
-def queue():
-    def add(client, number):
-        while client.get(f"runs/{number:06}") is None:
-            with suppress(ConditionFailed, UnknownOutcome):
-                runs = {"key": f"runs/{number:06}", "value": "0", "if": "absent"}
-                client.transaction(runs, {"key": f"jobs/{number:06}", "value": runs["key"]})
+def sessions():
+    def step(client, number):
+        session_id = recipes.log_in(client, number)
+        assert recipes.use_session(client, session_id) == number
+        recipes.log_out(client, session_id)
+        return session_id
 
-    def finish(recipes, client, claimed):
-        if claimed:
-            job, lease = claimed
-            recipes.finish(client, job, lease, {"key": job.value.decode(), "by": 1})
+    def aged_session():
+        session_id = recipes.log_in(kv, "data")
+        settled(kv.expire, recipes.session_key(session_id), "10m")
+        return session_id, kv.get(recipes.session_key(session_id))
+
+    def renewal_after_logout(recipes):
+        session_id, row = aged_session()
+        recipes.log_out(kv, session_id)
+        with mock.patch.object(kv, "get", return_value=row):
+            recipes.use_session(kv, session_id)
+        require(kv.get(row.key) is None, "the session is back")
+
+    session_id, row = aged_session()
+    assert session_id not in row.key
+    wait_until(lambda: recipes.use_session(kv, session_id) == "data" and kv.get(row.key).ttl > 600)
+    observed = mock.Mock(wraps=kv)
+    recipes.use_session(observed, session_id)
+    assert observed.method_calls == [mock.call.get(row.key)]
+    with_put = {'expire(row.key, f"{SESSION_SECONDS}s", unchanged(row))': "put(row.key, row.value)"}
+    needs_safeguard(renewal_after_logout, with_put)
+    for session_id in amid_faults(step).values():
+        assert recipes.use_session(kv, session_id) is None
+
+
+def rates():
+    waits = amid_faults(lambda client, number: recipes.seconds_to_wait(client, number // 20, limit=3, window="1h"))
+    admitted = Counter(number // 20 for number, seconds in waits.items() if seconds == 0)
+    assert max(admitted.values()) == 3, admitted
+    refused = [seconds for seconds in waits.values() if seconds]
+    assert 3600 - TIME_LIMIT_SECONDS <= min(refused) <= max(refused) <= 3601, refused
+
+
+def queue():
+    def names(client):
+        return [row.key.removeprefix("queue/jobs/") for row in client.scan("queue/jobs/")]
+
+    def finish(recipes, client, job):
+        return recipes.finish(client, job, {"key": f"runs/{job.text}", "by": 1})
+
+    def run_some(recipes, client):
+        """Returns the numbers of the jobs whose results it has stored."""
+        waiting = names(client)
+        jobs = [recipes.claim(client, name) for name in random.sample(waiting, min(2, len(waiting)))]
+        return [int(job.text) for job in jobs if job and finish(recipes, client, job)]
 
     def step(client, number):
-        add(client, number)
-        finish(recipes, client, recipes.claim(client, "2s"))
+        recipes.add_job(client, number, str(number))
+        return run_some(recipes, client)
 
     def drain(recipes):
-        while any(kv.scan("jobs/")):
-            finish(recipes, kv, recipes.claim(kv))
+        stored = []
+        while names(kv):
+            stored += run_some(recipes, kv)
             time.sleep(0.01)
+        return stored
 
     def check(numbers):
         for number in numbers:
-            runs = kv.get(f"runs/{number:06}")
-            require(runs.value == b"1", runs)
+            runs = kv.get(f"runs/{number}")
+            require(runs and runs.value == b"1", runs)
 
-    def stalled_worker(recipes, comes_back=True):
+    def stalled_worker(recipes):
         number = next(unique)
-        add(kv, number)
-        claimed = None
-        while not claimed and any(kv.scan("jobs/")):
-            claimed = recipes.claim(kv, "1s")
+        recipes.add_job(LosesAnswers(NODES), number, str(number))
+        while not (job := recipes.claim(kv, names(kv)[0])):
+            time.sleep(0.01)
         drain(recipes)
-        if comes_back:
-            finish(recipes, kv, claimed)
+        require(not finish(recipes, kv, job), "both workers have stored results")
         check([number])
 
-    numbers = amid_kills(step)
-    drain(recipes)
-    check(numbers)
-    needs_safeguard(stalled_worker, {', "if": f"present,{lease}"': ""})
-    delete_at_once = {'job.key, "if": "present"': 'job.key, "delete": True, "if": "present"'}
-    needs_safeguard(lambda recipes: stalled_worker(recipes, comes_back=False), delete_at_once)
+    steps = amid_faults(step)
+    assert sorted(chain(drain(recipes), *steps.values())) == sorted(steps)
+    check(steps)
+    needs_safeguard(stalled_worker, {', "if": f"present,{job.fence}"': ""})
+    needs_safeguard(stalled_worker, {'"value": "", "if": "absent", "ttl": "7d"': '"value": ""'})
+
+
+def workers():
+    recipes = load_recipes({"ATTEMPTS_MAX = 5": "ATTEMPTS_MAX = 2", "logging.error": "logging.debug"})
+    observed = mock.Mock(wraps=kv)
+    runs = []
+
+    def run(text):
+        runs.append(text)
+        if text == "bad":
+            raise ValueError(text)
+        if text == "long":
+            leases = (line for line in kv.watch("queue/leases/") if line.get("key", "").endswith("long"))
+            first = next(leases)
+            assert any(line.get("ends", 0) > first.get("ends", 0) for line in leases)
+        return [{"key": f"done/{text}", "by": 1}]
+
+    def requests_for(text):
+        before = len(observed.method_calls)
+        recipes.add_job(observed, text, text)
+        wait_until(lambda: not any(kv.scan("queue/jobs/")))
+        return len(observed.method_calls) - before
+
+    # With a single worker, only a renewal can extend a lease.
+    threading.Thread(target=recipes.work, args=[observed, run], daemon=True).start()
+    requests_for("long")
+    assert kv.get("done/long").value == b"1"
+    requests_for("bad")
+    assert [row.value for row in kv.scan("failed/")] == [b"bad"] and runs.count("bad") <= 2
+    # A busy machine is slow to report a lease, so the leases and the pauses are now longer.
+    recipes.work.__globals__.update(LEASE_SECONDS=30, WAKE_SECONDS_MAX=10)
+    for _ in range(15):
+        threading.Thread(target=recipes.work, args=[observed, run], daemon=True).start()
+    wait_until(lambda: len(observed.watch.call_args_list) == 16)
+    assert any(requests_for(str(number)) < 6 for number in range(30))
+
+
+def sharing():
+    def read_own(key):
+        for _ in range(20):
+            assert kv.get(key).value == key.encode()
+
+    keys = [f"own/{number}" for number in range(8)]
+    settled(kv.batch, {key: key for key in keys})
+    forks = [forking.Process(target=read_own, args=[key]) for key in keys[:2]]
+    for fork in forks:
+        fork.start()
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(read_own, keys[2:]))
+    for fork in forks:
+        fork.join()
+        assert fork.exitcode == 0
+
+    def assert_reset(listener):
+        connection, _ = listener.accept()
+        with connection, raises(ConnectionResetError):
+            connection.makefile("rb").read()
+
+    def fork_and_interrupt():
+        forking.Process(target=time.sleep, args=[TIME_LIMIT_SECONDS], daemon=True).start()
+        raise KeyboardInterrupt
+
+    with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("random.shuffle"):
+        shared = Client([f"127.0.0.1:{silent.getsockname()[1]}", NODES[0]], timeout=1)
+        with mock.patch("http.client.HTTPResponse.begin", side_effect=fork_and_interrupt), raises(KeyboardInterrupt):
+            shared.put("interrupted", "")
+        assert_reset(silent)
+        with raises(UnknownOutcome):
+            shared.put("timed out", "")
+        assert_reset(silent)
+        with mock.patch("socket.create_connection", wraps=socket.create_connection) as connect:
+            ThreadPoolExecutor(1).submit(shared.get, "a").result()
+        assert connect.call_args_list[0].args[0] != silent.getsockname()
 
 
 @contextmanager
@@ -268,6 +419,9 @@ def answering(*answers):
     remaining = list(answers)
 
     class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.do_POST()
+
         def do_POST(self):
             status, body = remaining.pop(0)
             self.send_response_only(status)
@@ -287,18 +441,21 @@ def client():
     with answering(*refusals, (200, "")) as refused, mock.patch("time.sleep") as sleep:
         refused.delete("a")
         assert [int(call.args[0]) for call in sleep.call_args_list] == [3, 3]
-    for answer in [(503, '{"error":"uncertain","outcome":"unknown"}'), (502, "<html>")]:
+    partial_batch = (503, '{"error":"unavailable","outcome":"not_applied","failed_items":[1]}')
+    for answer in [(503, '{"error":"uncertain","outcome":"unknown"}'), (502, "<html>"), partial_batch]:
         with answering(answer) as uncertain, raises(UnknownOutcome):
             uncertain.delete("a")
 
-    def put(key, value):
-        while True:
-            with suppress(UnknownOutcome):
-                return kv.put(key, value)
+    with answering((400, '{"error":"unknown_parameter"}'), (200, '{"next":"a"}\n')) as older:
+        assert next(older.watch("")) == {"next": "a"}
+    without_tls = Client([f"https://{NODES[0]}"], tls=ssl.create_default_context())
+    with TestCase().assertLogs("kvstore") as logs, raises(SystemExit):
+        next(without_tls.watch("", on_break=sys.exit))
+    assert f"cannot connect to {NODES[0]}" in logs.output[0], logs.output
 
     values = {"p/a b+é&": b"\xff\n", "p/empty": b"", "p/text": "\u2028".encode()}
     for key, value in values.items():
-        put(key, value)
+        settled(kv.put, key, value)
     assert {row.key: row.value for row in kv.scan("p/", page_rows=2)} == values
     assert [kv.get(key) for key in values] == list(kv.scan("p/"))
     with raises(ConditionFailed):
@@ -307,11 +464,20 @@ def client():
         kv.get("")
     assert refusal.exception.code == "missing_key"
 
+    settled(kv.batch, {"p/empty": None, "p/new": b"\xff"}, ttl="1h")
+    rows = kv.mget(["p/empty", "p/new", "p/text"])
+    assert rows == {key: kv.get(key) for key in ["p/new", "p/text"]}
+    assert 0 < rows["p/new"].ttl <= 3601 and rows["p/text"].ttl is None
+    assert settled(kv.expire, "p/text", "1h") and 0 < kv.get("p/text").ttl <= 3601
+    assert settled(kv.expire, "absent", "1h") is None
+    assert len({settled(kv.put, "once", "", "absent", idempotency_key="a") for _ in range(2)}) == 1
+    assert settled(kv.incr, "counter", -5) <= -5
+
     lines = Client(NODES).watch("w/")
     assert next(lines)["state"] == "begin"
     for node in range(len(NODES)):
         control("kill", node)
-        put(f"w/{node}", "1")
+        settled(kv.put, f"w/{node}", "1")
         assert any(line.get("key") == f"w/{node}" for line in lines)
         control("start", node)
 
@@ -349,8 +515,12 @@ def mirror():
                 printed += program.stdout.read()
     assert printed == "fetching all keys: start\n", printed
 
+    locked = mock.Mock(**{"executescript.side_effect": [sqlite3.OperationalError("database is locked"), SystemExit]})
+    with raises(SystemExit):
+        mirror_into(kv, "m/", locked)
 
-signal.alarm(300)
+
+signal.alarm(TIME_LIMIT_SECONDS)
 kv = Client(NODES, retry_for=120)
 recipes = load_recipes({})
 globals()[sys.argv[1]]()
