@@ -367,8 +367,8 @@ def workers():
     assert kv.get("done/long").value == b"1"
     requests_for("bad")
     assert [row.value for row in kv.scan("failed/")] == [b"bad"] and runs.count("bad") <= 2
-    # A busy machine is slow to report a lease, so the leases and the pauses are now longer.
-    recipes.work.__globals__.update(LEASE_SECONDS=30, WAKE_SECONDS_MAX=10)
+    # On a busy machine, a short lease would expire before its job is finished.
+    recipes.work.__globals__.update(LEASE_SECONDS=30)
     for _ in range(15):
         threading.Thread(target=recipes.work, args=[observed, run], daemon=True).start()
     wait_until(lambda: len(observed.watch.call_args_list) == 16)
