@@ -21,7 +21,7 @@ use crate::three_nodes::{get, peer_list, plan, ports, put, start_member, wait_fo
 mod transactions;
 
 /// Commits whose programs may still be members of a cluster, oldest first.
-pub(crate) const RELEASED: [&str; 5] = ["7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315"];
+pub(crate) const RELEASED: [&str; 6] = ["7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315", "8c987c8d"];
 /// The releases that have no blob files, and that purge tombstones by their age alone.
 const BEFORE_0_9: [&str; 2] = [RELEASED[0], RELEASED[1]];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.

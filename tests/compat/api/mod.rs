@@ -11,4 +11,6 @@ mod v83fb99f;
 #[rustfmt::skip]
 mod v89180315;
 #[rustfmt::skip]
+mod v8c987c8d;
+#[rustfmt::skip]
 mod va67c2e1e;
