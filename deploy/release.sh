@@ -1,6 +1,7 @@
 #!/bin/sh
 # deploy/release.sh FOLDER [TAG]: builds the files of a release for this machine's architecture: an archive with the
-# static program, and the Debian package. It refuses a TAG, such as v0.12.0, that is not the version in Cargo.toml.
+# static program, the source of the C library in it, and the Debian package. It refuses a TAG, such as v0.12.0, that is
+# not the version in Cargo.toml.
 set -eu
 out=$(realpath -m "${1:?usage: deploy/release.sh FOLDER [TAG]}")
 cd "$(dirname "$0")/.."
@@ -13,14 +14,21 @@ name=kvstore-$version-$(uname -m)-linux
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
+# The LGPL requires that the source of glibc is offered beside a program that contains it.
+glibc=$(dpkg-query --show --showformat '${Version}' "libc6-dev:$(dpkg --print-architecture)")
+if ! (cd "$work" && apt-get download "glibc-source=$glibc" >&2); then
+    echo "error: cannot download the source of glibc $glibc: apt update && apt install libc6-dev" >&2
+    exit 1
+fi
+
 program=$(deploy/static.sh)
 install -D --strip "$program" "$work/$name/kvstore"
 KVSTORE_BIN=$work/$name/kvstore .ci/smoke >&2
-deploy/debian/notices.sh "$work/$name"
-# The static program also contains the C library.
-cp /usr/share/doc/libc6/copyright "$work/$name/copyright.glibc"
-cp /usr/share/common-licenses/LGPL-2.1 "$work/$name/"
+deploy/static-notices.sh "$work/$name"
 mkdir -p "$out"
 tar -C "$work" --owner=0 --group=0 -czf "$out/$name.tar.gz" "$name"
 echo "$out/$name.tar.gz"
 deploy/debian/build.sh "$out"
+source=$out/glibc-source-$(uname -m).deb
+mv "$work"/glibc-source_*.deb "$source"
+echo "$source"

@@ -10,12 +10,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility tests build the released commits
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - name: Cache the programs of old releases
-        uses: actions/cache@v4
+        uses: actions/cache@v6
         with:
           path: ~/.cache/kvstore-ci
           key: releases-ubuntu-24.04-${{ hashFiles('.ci/run') }}

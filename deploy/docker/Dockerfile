@@ -3,13 +3,15 @@
 # Tried with podman 4.3 and runc, on a base image made by debootstrap; try.sh builds it and runs a cluster of it.
 FROM rust:1-slim-bookworm AS build
 # The build script of glommio runs git, although it needs nothing from it, and the slim image has none.
-RUN apt-get update && apt-get install -y --no-install-recommends git && rm -rf /var/lib/apt/lists/*
+# The script for the notices needs perl.
+RUN apt-get update && apt-get install -y --no-install-recommends git perl && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN program=$(deploy/static.sh) && cp "$program" /kvstore && mkdir /data
+RUN program=$(deploy/static.sh) && cp "$program" /kvstore && deploy/static-notices.sh /notices && mkdir /data
 
 FROM scratch
 COPY --from=build /kvstore /kvstore
+COPY --from=build /notices /usr/share/doc/kvstore
 # A new volume takes its owner from here.
 COPY --from=build --chown=10001:10001 /data /data
 USER 10001:10001

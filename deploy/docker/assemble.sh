@@ -13,7 +13,10 @@ context=$(mktemp -d)
 trap 'rm -r "$context"' EXIT
 
 install -m 755 "$program" "$context/kvstore"
-mkdir "$context/data"
+mkdir "$context/data" "$context/notices"
+if ! "$here/../static-notices.sh" "$context/notices"; then
+    echo "warning: the licence notices need cargo and dpkg, and are left out; do not distribute this image" >&2
+fi
 sed -n '/^FROM scratch/,$ { s/--from=build //; p }' "$here/Dockerfile" >"$context/Dockerfile"
 for library in $(ldd "$program" 2>/dev/null | grep -o '/[^ ]*'); do
     install -D "$library" "$context$library"

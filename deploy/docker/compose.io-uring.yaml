@@ -1,4 +1,4 @@
-# Allows io_uring for the nodes of compose.yaml. In this directory, with CLUSTER_SECRET set:
+# Allows io_uring for the nodes of compose.yaml. In this directory:
 #
 #   docker compose -f compose.yaml -f compose.io-uring.yaml up
 

@@ -1,7 +1,9 @@
-# Three nodes on one machine: CLUSTER_SECRET=$(openssl rand -hex 32) docker compose -f deploy/docker/compose.yaml up
+# Three nodes on one machine: docker compose -f deploy/docker/compose.yaml up
 #
 # They share its cores and its disk, so this shows how a cluster behaves and not how fast it is. Where the engine's
 # seccomp profile refuses io_uring, the nodes use epoll; compose.io-uring.yaml allows io_uring.
+
+name: kvstore
 
 x-node: &node
   image: kvstore:0.12.0
@@ -13,7 +15,8 @@ x-node: &node
 
 x-settings: &settings
   KVSTORE_PEERS: kv1:8081,kv2:8081,kv3:8081
-  CLUSTER_SECRET: ${CLUSTER_SECRET:?set at least 16 bytes, as made by openssl rand -hex 32}
+  # The secret is optional while clients need no token. With CLIENT_TOKEN, a node refuses to start without it.
+  CLUSTER_SECRET: ${CLUSTER_SECRET:-}
   CLUSTER_CONSISTENCY: quorum
   # The ports below can be reached from this machine only. To open them to others, set CLIENT_TOKEN instead.
   KVSTORE_INSECURE_NO_AUTH: "true"
@@ -39,4 +42,8 @@ services:
     ports: ["127.0.0.1:8083:8081"]
     volumes: ["kv3:/data"]
 
-volumes: { kv1: {}, kv2: {}, kv3: {} }
+# Up to version 0.12.0 the project was called docker. The volumes keep that prefix, so that an upgrade finds its data.
+volumes:
+  kv1: { name: "${VOLUME_PREFIX:-docker}_kv1" }
+  kv2: { name: "${VOLUME_PREFIX:-docker}_kv2" }
+  kv3: { name: "${VOLUME_PREFIX:-docker}_kv3" }

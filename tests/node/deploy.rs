@@ -197,6 +197,28 @@ fn one_compose_service_builds_the_image() {
     assert_eq!(services.matches("pull_policy: never").count(), 2);
 }
 
+/// Compose expands variables for every command, so a required one would also be required by `down`, `ps` and `logs`.
+#[test]
+fn every_variable_of_compose_has_a_default() {
+    for rest in file("docker/compose.yaml").split("${").skip(1) {
+        let (variable, _) = rest.split_once('}').expect("a closing brace");
+        assert!(variable.contains(":-"), "{variable}");
+    }
+}
+
+#[test]
+fn the_image_is_built_with_its_scripts_and_without_local_settings() {
+    let text = file("docker/Dockerfile.dockerignore");
+    assert_eq!(text.lines().find(|line| !line.starts_with('#')), Some("*"));
+    let included: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("!/")).collect();
+    for path in ["deploy/static.sh", "deploy/static-notices.sh", "deploy/debian/notices.sh"] {
+        assert!(included.contains(&path), "{path}");
+    }
+    for path in [".env", "deploy/docker/.env", "rust-toolchain.toml"] {
+        assert!(!included.iter().any(|prefix| path.starts_with(prefix)), "{path}");
+    }
+}
+
 /// A file that cannot be parsed would be noticed only by those who use it.
 #[test]
 fn json_files_are_json() {

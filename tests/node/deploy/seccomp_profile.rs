@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::io::{BufRead, BufReader};
 use std::mem::transmute;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
@@ -84,6 +85,16 @@ fn load_profile() -> bool {
     true
 }
 
+/// An export ignores a failure to set its file's extended attribute, so its exit code does not show a refused call.
+fn assert_export_records_its_time(mut export: Command, dir: &Path) {
+    let file = std::fs::File::create(dir.join("export.ndjson")).expect("it is writable");
+    assert!(export.stdout(file.try_clone().expect("a descriptor")).status().expect("it starts").success());
+    // SAFETY: the name ends with NUL, and with a size of 0 the call writes nothing.
+    let length = unsafe { libc::fgetxattr(file.as_raw_fd(), c"user.kvstore.as-of".as_ptr(), std::ptr::null_mut(), 0) };
+    let error = std::io::Error::last_os_error();
+    assert!(length >= 0 || error.raw_os_error() == Some(libc::ENOTSUP), "{error}");
+}
+
 fn run_all_commands(dir: &Path) {
     let node = Node::start(dir, &[("HISTORY", "1h")], &["-cores", "1"]);
     let url = format!("http://localhost:{}", node.port);
@@ -98,6 +109,7 @@ fn run_all_commands(dir: &Path) {
     };
     std::fs::write(dir.join("rows.csv"), "key,value\na,b\n").expect("it is writable");
     ONLINE.iter().for_each(run);
+    assert_export_records_its_time(program("export"), dir);
     let input = dir.join("txn.json");
     std::fs::write(&input, r#"{"items":[{"key":"n","by":1}]}"#).expect("it is writable");
     let input = std::fs::File::open(input).expect("it exists");
