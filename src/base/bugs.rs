@@ -203,6 +203,10 @@ pub(crate) enum Bug {
     PastReadDoesNotWait,
     /// Streaming leaves out displaced rows.
     HistoryNotStreamed,
+    /// A member that is restored under another name uses the rows that it had kept as a former replica.
+    StaleRowsRestored,
+    /// A member with stale rows refuses to start, although other members could replace them.
+    StaleRowsRefused,
 }
 
 thread_local! {

@@ -122,7 +122,8 @@ struct AddTimes {
 pub enum HintDecision {
     /// Append the hint to the log.
     Keep,
-    /// Do not append the hint. Its slice has been marked as dirty instead, and the caller must persist the dirty flags.
+    /// Do not append the hint. If this node replicates its slice, that has been marked as dirty instead, and the caller
+    /// must persist the dirty flags.
     Overflow,
 }
 
@@ -205,7 +206,9 @@ impl Handoff {
     pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, is_local_replica: bool) -> HintDecision {
         let is_long_outage = !self.up && now - *self.down_since.get_or_insert(now) > OUTAGE_MAX;
         if (is_long_outage && is_local_replica) || self.pending.saturating_add(bytes) > self.bytes_max {
-            self.mark_dirty(slice);
+            if is_local_replica {
+                self.mark_dirty(slice);
+            }
             return HintDecision::Overflow;
         }
         self.pending += bytes;

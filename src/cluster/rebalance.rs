@@ -87,48 +87,34 @@ impl<'a> Rebalance<'a> {
     }
 }
 
-/// The slices that a member has given up through its settings. Their rows stay on its disk, where they miss all later
-/// deletions. Once the tombstones of those are purged, the member must not replicate the slices again.
+/// The slices that a member has lately given up through its settings. Their rows stay on its disk, where they miss all
+/// later deletions, so it can use them again only while the tombstones of those exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leftovers {
     slices: Slices,
     /// When the first of the slices was given up.
-    pub since_ms: u64,
+    since_ms: u64,
 }
 
 impl Leftovers {
-    pub(crate) fn slices(&self) -> &Slices {
-        &self.slices
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
 
-    /// True if a change could bring deleted keys back, given that tombstones up to `purged_ms` may have been purged.
-    pub(crate) fn would_resurrect(&self, change: &Rebalance<'_>, purged_ms: u64) -> bool {
-        self.since_ms < purged_ms && self.slices.intersects(&change.gained())
+    /// Returns the slices that are known to have been given up at `time_ms` or later.
+    pub(crate) fn given_up_since(&self, time_ms: u64) -> &Slices {
+        if self.since_ms >= time_ms { &self.slices } else { &Slices::NONE }
     }
 
-    pub(crate) fn apply(&mut self, change: &Rebalance<'_>, now_ms: u64) {
-        if self.is_empty() {
-            self.since_ms = now_ms;
-        }
-        self.slices.union(&change.given_up());
+    /// Records a change. Slices from before `recent_ms` are forgotten, so that they do not make the new ones look old.
+    pub(crate) fn apply(&mut self, change: &Rebalance<'_>, now_ms: u64, recent_ms: u64) {
+        let given_up = change.given_up();
         self.slices.subtract(&change.gained());
+        if !given_up.is_empty() && self.given_up_since(recent_ms).is_empty() {
+            *self = Leftovers { slices: Slices::NONE, since_ms: now_ms };
+        }
+        self.slices.union(&given_up);
     }
-}
-
-/// The slices that a start must search for rows, which this node may have although it was not their replica.
-#[derive(Default)]
-pub(crate) struct ForeignSlices {
-    /// The node replicates these from now on, and has no record of [`Leftovers`] in them. A backup and version 0.11.0
-    /// keep no such record.
-    pub gained: Slices,
-    /// These belong to other members, but the node may have taken writes for them while it ran without a cluster.
-    pub served_alone: Slices,
-    /// A value from before this time may have missed a deletion whose tombstone is gone.
-    pub purged_ms: u64,
 }
 
 #[cfg(test)]

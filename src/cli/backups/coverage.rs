@@ -65,6 +65,15 @@ impl Coverage {
         }))
     }
 
+    /// Returns the slices that other directories replicate, and `dir` does not. Returns `None` if `dir` belongs to
+    /// another cluster.
+    pub(in crate::cli) fn slices_of_others(&self, dir: &Path) -> Option<Slices> {
+        let own = Coverage::of_dir(dir).ok()?.filter(|own| own.members.is_subset(&self.members))?;
+        let mut slices = self.slices.clone();
+        slices.subtract(&own.slices);
+        Some(slices)
+    }
+
     /// True if every key in the `required` slices is in at least one directory.
     pub(in crate::cli) fn includes(&self, required: &Slices) -> bool {
         self.absent().is_empty() || required.iter().all(|slice| self.slices.contains(slice))

@@ -22,11 +22,11 @@ pub(in crate::cli) fn read_label(dir: &Path) -> Result<Option<BackupLabel>, Stri
     }
 }
 
-/// Records in the backup `dir` which members its set has left out, so that the restored node sends them their rows.
-pub(super) fn record_missing(dir: &Path, missing: &[String]) -> io::Result<()> {
+/// Changes the file `BACKUP` of a directory.
+pub(super) fn amend_label(dir: &Path, change: impl FnOnce(&mut BackupLabel)) -> io::Result<()> {
     let label = read_label(dir).map_err(io::Error::other)?;
     let mut label = label.ok_or(io::ErrorKind::NotFound)?;
-    label.missing = missing.to_vec();
+    change(&mut label);
     blocking_fs::replace_small(&dir.join(LABEL), &checksummed::encode(&label))
 }
 

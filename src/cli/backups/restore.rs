@@ -11,11 +11,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::label::read_label;
+use super::label::{amend_label, read_label};
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
 use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command, stream};
 use crate::base::checksummed;
+use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
@@ -42,6 +43,8 @@ struct RestoreOptions {
     is_stream: bool,
     data_dir: PathBuf,
     member: Option<String>,
+    /// True if the member is to hand over the rows that it has kept as a former replica.
+    keeps_stale: bool,
     quiet: bool,
 }
 
@@ -84,6 +87,13 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
         None => install(&dir, &label, restored.as_ref(), &options)?,
     }
     options.report_result(&label, missing_member.as_deref());
+    let may_have_stale_rows = |list: &MemberList| list.topology.replication_factor() < list.topology.members().len();
+    if label.unsent.is_none() && !options.keeps_stale && list.as_ref().is_some_and(may_have_stale_rows) {
+        options.report(
+            "keys that only former replicas have count as deleted; kvstore export -dir says if there are any, and \
+             -keep-stale restores them",
+        );
+    }
 
     let program = std::env::args_os().next().unwrap_or_else(|| "kvstore".into());
     let absolute = std::path::absolute(data_dir).map_err(io_failure(data_dir))?;
@@ -132,6 +142,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
         flags: vec![
             flag("member", "name", "", "the member to restore, as host:port; required if the backup has several")
                 .repeatable(),
+            switch("keep-stale", "also restore the keys that only former replicas have, even deleted ones"),
             switch("q", "print only the command"),
         ],
         notes: vec!["Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed"],
@@ -154,6 +165,7 @@ fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
         is_stream: stream::is_stream(Path::new(dir)),
         data_dir: data_dir.into(),
         member: member.map(str::to_owned),
+        keeps_stale: line.is_on("keep-stale")?,
         quiet: line.is_on("q")?,
     })
 }
@@ -392,6 +404,9 @@ fn install(
     let write = || -> io::Result<()> {
         remove_earlier_attempt(dir)?;
         copy_files(source, label, options)?;
+        if options.keeps_stale {
+            amend_label(dir, |label| label.unsent = Some(Box::new(Slices::ALL)))?;
+        }
         if let Some(restored) = restored {
             blocking_fs::replace_small(&dir.join(RESTORED), &checksummed::encode(restored))?;
         }

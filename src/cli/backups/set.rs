@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::io_failure;
-use super::label::{is_plain_path, read_label, record_missing};
+use super::label::{amend_label, is_plain_path, read_label};
 use crate::base::checksummed;
 use crate::base::limits::BACKUP_FOLDER_CHARS_MAX;
 use crate::cli::StartError;
@@ -77,7 +77,8 @@ impl BackupSet {
     pub(in crate::cli) fn write(&self, dir: &Path) -> Result<(), StartError> {
         for member in self.members.iter().filter(|_| !self.missing.is_empty()) {
             let folder = dir.join(&member.folder);
-            record_missing(&folder, &self.missing).map_err(io_failure(&folder))?;
+            // The restored node then sends those members their rows.
+            amend_label(&folder, |label| label.missing = self.missing.clone()).map_err(io_failure(&folder))?;
         }
         let path = dir.join(FILE);
         blocking_fs::replace_small(&path, &checksummed::encode(self)).map_err(io_failure(&path))

@@ -15,7 +15,7 @@ use crate::cli::server::identity::check_separator;
 use crate::cluster::quorum::scale_quorums;
 use crate::cluster::ring::ring_name;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
-use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
+use crate::node::shared::backup_files::{IDENTITY, LABEL, RESTORED, Replication, Restored};
 use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
@@ -29,6 +29,7 @@ pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, St
         return Ok(Vec::from_iter(nested));
     };
     restore_separator(settings, &dir, &list)?;
+    restore_token_names(settings, &dir, &list);
     let restored = if settings.reform { None } else { restore_settings(settings, &dir, &list)? };
     Ok(nested.into_iter().chain(restored).collect())
 }
@@ -43,6 +44,18 @@ fn restore_separator(settings: &mut Settings, dir: &Path, list: &MemberList) -> 
     check_separator(dir, stored, settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR"))))?;
     settings.group_separator = Some(stored);
     Ok(())
+}
+
+/// Gives a restored directory the token names of its last start, if the settings have none and name the same members.
+fn restore_token_names(settings: &mut Settings, dir: &Path, list: &MemberList) {
+    let is_restored = [LABEL, RESTORED].iter().any(|name| tree::exists(&dir.join(name)));
+    if is_restored
+        && !is_unused(dir)
+        && settings.token_names.is_empty()
+        && members_by_flags(settings).is_ok_and(|(names, _)| names == list.names())
+    {
+        settings.token_names = list.token_names();
+    }
 }
 
 /// Rejects a new data directory that contains a backup. If the directory already has data, returns a warning instead.

@@ -3,6 +3,7 @@
 //! The line with the row count is written last, and only after success, so a file without it is known to be truncated.
 
 mod resume;
+mod stale;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use self::resume::{Beginning, Moment};
+use self::stale::StaleSlices;
 use super::failure::prepend_hint;
 use super::pages::{Pages, Range, fix_time};
 use super::progress::Progress;
@@ -47,6 +49,8 @@ pub(super) struct Export {
     pub(super) partial: bool,
     /// Also print the values that have expired since the backup was made.
     pub(super) as_of_backup: bool,
+    /// Also print the keys of a backup that only former replicas have.
+    pub(super) keeps_stale: bool,
 }
 
 /// The destination of an export: standard output, or the file of `-continue`.
@@ -120,13 +124,19 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     for identity in locked.iter().filter_map(|dir| dir.identity) {
         requested.union(&requested_slices(identity.partitioner, &export.range));
     }
-    check_coverage(&dirs, &requested, &export, quiet)?;
+    let clusters = check_coverage(&dirs, &requested, &export, quiet)?;
+    let mut stale = Vec::new();
+    for dir in &locked {
+        let slices = StaleSlices::of(dir, &clusters).filter(|_| !export.keeps_stale);
+        stale.extend(std::iter::repeat_n(slices, dir.identity.map_or(0, |identity| identity.shards.into())));
+    }
     let backup_ms = export.as_of_backup.then(|| earliest_backup_ms(&dirs)).transpose()?;
     offline_dir::run_offline(&locked[0].dir, None, move |rt| {
         let export = export.clone();
         let trees = trees.clone();
+        let stale = stale.clone();
         let now_ms = backup_ms.unwrap_or_else(|| rt.wall_ms());
-        async move { Ok(from_trees(&rt, &trees, export, now_ms, quiet).await) }
+        async move { Ok(from_trees(&rt, &trees, &stale, export, now_ms, quiet).await) }
     })?
 }
 
@@ -155,11 +165,11 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
 
 /// Fails if a requested key may be in none of the directories. The check comes before the first row, because
 /// `-continue` would treat the rows as the beginning of a complete export.
-fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: bool) -> Result<(), StartError> {
+fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: bool) -> Result<Vec<Coverage>, StartError> {
     const PARTIAL_HINT: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
         Ok(clusters) => clusters,
-        Err(_) if export.partial => return Ok(()),
+        Err(_) if export.partial => return Ok(Vec::new()),
         Err(why) => {
             let error = format!("it is unknown which members these directories are: {why}");
             return Err(StartError::new(error, PARTIAL_HINT));
@@ -176,7 +186,7 @@ fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: 
         }
         warn(quiet, &format!("this reads {share}; rows that only others have are missing"));
     }
-    Ok(())
+    Ok(clusters)
 }
 
 /// Returns the slices that can contain keys of the range. Keys are placed by their hash, so only a range of a single
@@ -232,10 +242,11 @@ impl Committed {
     }
 }
 
-/// Exports the live rows of the given shards. Expiry times are compared with `now_ms`.
+/// Exports the live rows of the given shards. `stale` has an entry for each. Expiry times are compared with `now_ms`.
 async fn from_trees(
     rt: &Rt,
     trees: &[ShardFiles],
+    stale: &[Option<StaleSlices>],
     mut export: Export,
     now_ms: u64,
     quiet: bool,
@@ -250,12 +261,15 @@ async fn from_trees(
     let mut text = Vec::new();
     let mut rows = 0;
     let mut is_output_open = Ok(true);
-    let mut take = |row: Row<'_>| {
+    let mut left_out = 0;
+    let mut take = |row: Row<'_>, holders: &[usize]| {
         if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
         let entry = committed.new_entry(row).unwrap_or(row.entry);
-        if entry.is_live(now_ms) {
+        if holders.iter().all(|tree| stale[*tree].as_ref().is_some_and(|slices| slices.contains(row.key))) {
+            left_out += u64::from(entry.is_live(now_ms));
+        } else if entry.is_live(now_ms) {
             put_line(&mut text, Row { key: row.key, entry }, true);
             rows += 1;
         }
@@ -265,8 +279,15 @@ async fn from_trees(
         }
         is_output_open == Ok(true)
     };
-    let read = offline::rows(rt, trees, start.max(prefix), &mut take).await;
+    let read = offline::rows_with_holders(rt, trees, start.max(prefix), &mut take).await;
     read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
+    if left_out > 0 && stale.iter().flatten().any(|slices| !slices.is_certain) {
+        let warning = format!(
+            "left out {left_out} keys that only former replicas have; they were deleted, unless the backup was made \
+             while rows moved after a change of the settings; -keep-stale prints them"
+        );
+        warn(quiet, &warning);
+    }
     if is_output_open? && output.add(&text, rows)? { output.end() } else { Ok(()) }
 }
 

@@ -447,7 +447,7 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
         NodeError::File { why, .. } if why.starts_with(members_file::OUTDATED_ROWS) => (
             1,
             why.clone(),
-            "start all members with their earlier settings, then make the change with kvstore cluster set, add or remove",
+            "start all members with their earlier settings, then make the change with kvstore cluster set, add or remove; or start once with -reform, which accepts that risk",
         ),
         NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => {
             (1, why.clone(), "start this node with an empty -dir, then: kvstore cluster replace with its name")

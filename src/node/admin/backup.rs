@@ -22,6 +22,7 @@ use super::downloads::Downloads;
 use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::slab::Slab;
+use crate::base::slices::Slices;
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
@@ -40,6 +41,8 @@ pub(crate) struct Backups {
     job: Option<Box<BackupJob>>,
     pub holds: Holds,
     hold_steps: Slab<PendingHoldStep>,
+    /// The slices that this core had yet to hand over when the current holds began.
+    unsent_at_hold: Box<Slices>,
     /// Only core 0 uses this. It shares it with the tasks that list the backups.
     downloads: Rc<RefCell<Downloads>>,
 }
@@ -70,7 +73,7 @@ enum BackupStep {
 
 impl Backups {
     pub(super) fn new() -> Backups {
-        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new(), downloads: Rc::default() }
+        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new(), unsent_at_hold: Box::default(), downloads: Rc::default() }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -129,7 +132,7 @@ impl Backups {
                 Archive::open(rt, name.path_in(data_dir), part).await?.next(rt).await
             }),
             BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| rest.next(rt).await),
-            BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid),
+            BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core)),
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
             BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
             BackupRequest::Report(_, DownloadState::Damaged) => {
@@ -191,12 +194,22 @@ impl Backups {
     }
 
     fn hold_on_core(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, holder: Holder, step: HoldStep) {
+        self.unsent_at_hold = self.unsent_slices(core);
         let heard = self.holds.step(holder, step, core.shards.rt.now());
         core.answers.push(Answer::HoldTransactions(self.holds.until()));
         match heard.map(BackupReply::Held) {
             Ok(reply) if step == HoldStep::Abort => core.answers.push(Answer::AbortTransactions(reply_to, reply)),
             result => reply_backup(core, reply_to, result),
         }
+    }
+
+    /// Returns the slices whose rows may be in no backup but this node's. A hand-over that ends during a hold counts,
+    /// because the receiver may have made its backup before.
+    fn unsent_slices(&self, core: &AdminContext<'_>) -> Box<Slices> {
+        if self.holds.until().is_some_and(|until| core.shards.rt.now() < until) {
+            return self.unsent_at_hold.clone();
+        }
+        Box::new(core.cluster.as_ref().map_or(Slices::NONE, |cluster| cluster.repair.unsent_slices(cluster.members)))
     }
 
     /// Handles one core's result for the step of a hold with this ticket.
@@ -222,7 +235,10 @@ impl Backups {
         let Some(job) = self.job.take() else {
             return;
         };
-        let BackupJob { client, step } = *job;
+        let BackupJob { client, mut step } = *job;
+        if let (BackupStep::Checkpointing(plan, ..), Ok(BackupReply::Checkpointed(unsent))) = (&mut step, &result) {
+            plan.unsent.union(unsent);
+        }
         match (step, result) {
             (BackupStep::Preparing(plan), Ok(_)) if plan.is_whole_store => {
                 self.hold(core, ReplyTo::Backup, &Holder::Node, HoldStep::Begin);
@@ -295,6 +311,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
         shards: core.shards.owners.shards(),
         began_ms: rt.wall_ms(),
         member: None,
+        unsent: Box::default(),
         is_whole_store: true,
         replication: None,
         metadata_files: Vec::new(),
@@ -319,7 +336,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
     Ok(plan)
 }
 
-fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128) {
+fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128, unsent: Box<Slices>) {
     let closed = core.shards.closed().next().map(|(_, failed)| failed.why);
     let stores: Vec<_> = core.shards.open().map(|(_, store)| Rc::clone(store)).collect();
     spawn_task(core, reply_to, async move |_, _| {
@@ -329,7 +346,7 @@ fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, n
         for store in stores {
             store.checkpoint(&dir, node_uuid).await?;
         }
-        Ok(BackupReply::Step)
+        Ok(BackupReply::Checkpointed(unsent))
     });
 }
 

@@ -49,7 +49,7 @@ mod tests {
         [0, 1, 2].map(|at| {
             let name = names[at].to_owned();
             let began_ms = at as u64 * minutes * 60_000;
-            let backup = Origin { name, began_ms, missing: Vec::new() };
+            let backup = Origin { name, began_ms, missing: Vec::new(), unsent: None };
             let accepted = BTreeSet::new();
             (["a", "b", "c"][at], RestoreReport { backup, accepted })
         })

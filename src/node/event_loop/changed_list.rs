@@ -12,6 +12,7 @@ use crate::base::version::Version;
 use crate::node::NodeError;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::members_file::{self, MembersFile, OUTDATED_ROWS};
+use crate::node::repair::hint_log::Pending;
 use crate::node::shards::Shards;
 use crate::rt::Rt;
 use crate::store::Store;
@@ -55,16 +56,32 @@ pub(in crate::node) async fn prepare_to_run_alone(rt: &Rt, shards: &mut Shards, 
     });
 }
 
-/// Searches a shard for rows of slices that this node did not replicate. Refuses the start if outdated ones would come
-/// into use. Returns the slices that it must send to their replicas, because it has run alone.
-pub(super) async fn check_foreign_rows(
+/// The slices in which a search has found rows.
+#[derive(Default)]
+struct Found {
+    any: Slices,
+    /// These have a value that may have missed a deletion whose tombstone is gone.
+    outdated: Slices,
+    /// These have the result of a conditional write.
+    conditional: Slices,
+}
+
+/// Searches a shard for rows of slices that this node did not replicate. Removes stale ones that would come into use,
+/// or refuses the start if no member could replace them. Returns the slices that the node must send to their replicas,
+/// because it has run alone.
+pub(super) async fn settle_foreign_rows(
     shards: &Shards,
     members: &Membership,
     shard: u16,
     store: &Store,
+    pending: &[Pending],
 ) -> Result<Slices, NodeError> {
     let foreign = &members.foreign_slices;
-    let mut searched = foreign.gained.clone();
+    let mut searched = foreign.gained();
+    // No tombstone is purged while rows remain to be handed over.
+    for member in pending {
+        searched.subtract(&member.dirty);
+    }
     searched.union(&foreign.served_alone);
     if searched.is_empty() {
         return Ok(Slices::NONE);
@@ -72,31 +89,56 @@ pub(super) async fn check_foreign_rows(
     if shard == 0 && store.newest_version() > Version::ZERO {
         shards.logger.info("the member list has changed, so this start first searches for rows of other replicas");
     }
-    let now_ms = shards.rt.wall_ms();
-    let mut to_send = Slices::NONE;
-    let mut outdated = Slices::NONE;
-    let mut held_back = Slices::NONE;
+    let found = search(store, &searched, foreign.purged_ms, shards.rt.wall_ms()).await;
+    let found = found.map_err(|why| NodeError::Open { shard, why, kind: Some(std::io::ErrorKind::Other) })?;
+    if found.outdated.intersects(&foreign.irreplaceable) {
+        let why = format!(
+            "{OUTDATED_ROWS}: shard {shard} has old rows of keys that this node did not replicate until now, and no \
+             member in the list is known to have the current ones"
+        );
+        if !members.config.changes.reforms {
+            return Err(NodeError::File { why, kind: None });
+        }
+        shards.logger.warn(&format!("{why}; they are used because of -reform"));
+    }
+    let mut stale = found.any.clone();
+    stale.intersect(&foreign.replaceable);
+    if !stale.is_empty() {
+        shards.logger.info(&format!(
+            "shard {shard}: removing the stale rows of {} slices, which their last replicas will send again",
+            stale.len()
+        ));
+        store.remove_slices(&stale).await.map_err(|error| NodeError::Open {
+            shard,
+            why: format!("its stale rows cannot be removed: {error}"),
+            kind: Some(error.kind()),
+        })?;
+    }
+    Ok(written_alone(shards, shard, found, &foreign.served_alone))
+}
+
+async fn search(store: &Store, slices: &Slices, purged_ms: u64, now_ms: u64) -> Result<Found, String> {
+    let mut found = Found::default();
     let visit = |row: Row<'_>| {
         let slice = store.partitioner().hash(row.key).slice();
-        to_send.insert(slice);
-        if row.entry.version.wall_ms() < foreign.purged_ms && row.entry.is_live(now_ms) {
-            outdated.insert(slice);
+        found.any.insert(slice);
+        if row.entry.version.wall_ms() < purged_ms && row.entry.is_live(now_ms) {
+            found.outdated.insert(slice);
         }
-        // This node took the key for absent, so an increment, for example, would reset the cluster's counter.
         if row.entry.metadata().0.lineage.is_some() {
-            held_back.insert(slice);
+            found.conditional.insert(slice);
         }
     };
-    if let Err(error) = Box::pin(visit_rows(store, &searched, visit)).await {
-        let why = format!("{}: {}", error.file, error.why);
-        return Err(NodeError::Open { shard, why, kind: Some(std::io::ErrorKind::Other) });
-    }
-    if outdated.intersects(&foreign.gained) {
-        let why = format!("{OUTDATED_ROWS}: this node would use old rows of keys that it did not replicate until now");
-        return Err(NodeError::File { why, kind: None });
-    }
-    held_back.union(&outdated);
-    held_back.intersect(&foreign.served_alone);
+    Box::pin(visit_rows(store, slices, visit)).await.map_err(|error| format!("{}: {}", error.file, error.why))?;
+    Ok(found)
+}
+
+/// Returns the slices among `served_alone` whose rows can safely be sent to their replicas, and warns of the others.
+fn written_alone(shards: &Shards, shard: u16, found: Found, served_alone: &Slices) -> Slices {
+    // This node took the keys for absent, so an increment, for example, would reset the cluster's counter.
+    let mut held_back = found.conditional;
+    held_back.union(&found.outdated);
+    held_back.intersect(served_alone);
     if !held_back.is_empty() {
         shards.logger.warn(&format!(
             "shard {shard}: any writes that this node took alone in {} slices of other members are not sent, because \
@@ -104,9 +146,10 @@ pub(super) async fn check_foreign_rows(
             held_back.len()
         ));
     }
-    to_send.intersect(&foreign.served_alone);
+    let mut to_send = found.any;
+    to_send.intersect(served_alone);
     to_send.subtract(&held_back);
-    Ok(to_send)
+    to_send
 }
 
 /// Refuses reads of a shard's past if the settings have given its keys other replicas, until it has been fetched.

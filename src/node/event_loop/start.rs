@@ -27,7 +27,7 @@ use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
 use crate::node::repair::handoff::ShardHints;
-use crate::node::repair::hint_log::HintLog;
+use crate::node::repair::hint_log::{HintLog, Pending};
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::backup_files::{BackupLabel, LABEL};
@@ -51,6 +51,8 @@ const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// The outcome of opening a shard; the inner error says how the shard is damaged.
 type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
+/// A shard's hint log, and what it holds for each member.
+type OpenedHints = (Rc<HintLog>, Vec<Pending>);
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
@@ -71,8 +73,8 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
         stored_members.check_backup(&members.config.topology)?;
     }
     let epoch_file = EpochFile::open(rt, &members.dir).await?;
-    if !members.config.changes.reforms && epoch_file.epoch.is_none() {
-        members.foreign_slices = members.check_leftovers(&stored_members).await?;
+    if epoch_file.epoch.is_none() {
+        members.foreign_slices = members.find_foreign_slices(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
     coordinator.shards.shared.placement.set(members.placement_id());
@@ -95,7 +97,8 @@ pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    if cluster.members.config.changes.reforms {
+    // The next start must not take the rows that arrive for the gained slices for stale ones.
+    if cluster.members.config.changes.reforms || !cluster.members.foreign_slices.gained().is_empty() {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
     cluster.reconfig.record_start().await.map_err(failed)
@@ -140,15 +143,20 @@ pub(in crate::node) async fn open_shards(
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
         let mut written_alone = Slices::NONE;
-        let has_rows = match opening? {
+        let opening = opening?;
+        let hints = match &coordinator.cluster {
+            Some(cluster) => Some(open_hints(shards, cluster, &shard_options).await?),
+            None => None,
+        };
+        let has_rows = match opening {
             Ok((store, opened)) => {
                 if opened.torn_tail {
                     shards.logger.warn(&format!(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
                 }
-                if let Some(cluster) = &coordinator.cluster {
-                    written_alone = changed_list::check_foreign_rows(shards, &cluster.members, shard, &store).await?;
+                if let (Some(cluster), Some((_, pending))) = (&coordinator.cluster, &hints) {
+                    written_alone = changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, pending).await?;
                     changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
                 }
                 started.tables += opened.tables;
@@ -169,8 +177,8 @@ pub(in crate::node) async fn open_shards(
                 true
             }
         };
-        if let Some(cluster) = &mut coordinator.cluster {
-            open_hints(shards, cluster, options, (shard, has_rows), &written_alone).await?;
+        if let (Some(cluster), Some(hints)) = (&mut coordinator.cluster, hints) {
+            start_handoff(shards, cluster, hints, (shard, has_rows), &written_alone).await?;
         }
     }
     started.newest = shards.clock.current();
@@ -238,22 +246,24 @@ async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> OpenResult {
     }
 }
 
-/// Opens the log of the hints that this shard holds for other members. `has_rows` is true if the shard has any rows.
-/// The slices in `written_alone` are sent to their replicas.
-async fn open_hints(
+/// Opens the log of the hints that a shard holds for other members.
+async fn open_hints(shards: &Shards, cluster: &ClusterState, options: &Options) -> Result<OpenedHints, NodeError> {
+    let names = cluster.members.peers.member_table.names();
+    let log = shards.logger.warnings();
+    let opened = HintLog::open(&shards.rt, &options.dir, options.shard, options.node_uuid, names, log).await;
+    opened.map_err(|error| cannot_open(options.shard, error))
+}
+
+/// Records what a shard must send to other members after this start. `has_rows` is true if the shard has any rows. The
+/// slices in `written_alone` are sent to their replicas.
+async fn start_handoff(
     shards: &Shards,
     cluster: &mut ClusterState,
-    options: &Options,
+    (hints, mut pending): OpenedHints,
     (shard, has_rows): (u16, bool),
     written_alone: &Slices,
 ) -> Result<(), NodeError> {
     let members = &cluster.members;
-    let names = members.peers.member_table.names();
-    let dir = &options.dir;
-    let node = options.node_uuid;
-    let log = shards.logger.warnings();
-    let opened = HintLog::open(&shards.rt, dir, shard, node, names, log).await;
-    let (hints, mut pending) = opened.map_err(|error| cannot_open(shard, error))?;
     hints.divide_disk(shards.owners.shards());
     for (at, pending) in pending.iter_mut().enumerate() {
         let node = NodeId(at as u16);

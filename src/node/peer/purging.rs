@@ -4,7 +4,7 @@
 //! Core 0 does this work. It asks the other members for their status, which includes their [`PurgeReport`]. A higher
 //! watermark is neither reported nor used before it is on the disk.
 //!
-//! Tombstones are purged by age alone if each key has one replica and the epoch is stable, and while a member that is
+//! Tombstones are purged by age alone if each key has one replica and no rows are moving, and while a member that is
 //! up cannot take part because it has no anti-entropy or runs an older version.
 
 use std::time::Duration;
@@ -208,7 +208,8 @@ impl PurgeController {
         if members.peers.member_table.role != Role::Member {
             state.warning = None;
         } else if is_unreplicated {
-            state.limit_ms = u64::MAX;
+            // A former replica may still have a value that a tombstone must replace.
+            state.limit_ms = if members.may_be_rebalancing() { 0 } else { u64::MAX };
             state.warning = None;
         } else {
             self.poll_members(&mut members.peers);

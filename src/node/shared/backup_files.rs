@@ -16,6 +16,7 @@ use super::tar;
 use crate::base::checksummed;
 use crate::base::checksummed::node_format;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
+use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
 use crate::store::format::shard_dir;
@@ -109,6 +110,8 @@ pub(crate) enum BackupPart {
 pub(crate) enum BackupReply {
     /// An intermediate step in the creation of a backup.
     Step,
+    /// A core has added its checkpoints. It had yet to hand over these slices.
+    Checkpointed(Box<Slices>),
     Created(BackupInfo),
     Removed,
     Reported,
@@ -156,6 +159,10 @@ pub(crate) struct BackupLabel {
     /// The members that `kvstore backup -allow-down` has left out. The command adds them after the download.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// The slices that the member no longer replicated, but had yet to hand over. It is `None` for a single node, and
+    /// in backups made before 0.13.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsent: Option<Box<Slices>>,
 }
 
 /// The backup from which a data directory was restored.
@@ -166,6 +173,9 @@ pub(crate) struct Origin {
     /// The members that the backup has left out.
     #[serde(default, skip_serializing)]
     pub missing: Vec<String>,
+    /// The slices that the member had yet to hand over.
+    #[serde(default, skip_serializing)]
+    pub unsent: Option<Box<Slices>>,
 }
 
 /// The replication factor of a cluster, which may exceed its number of members, and a member's quorums for it.
@@ -212,6 +222,8 @@ pub(crate) struct BackupPlan {
     /// The node's name in its cluster; `None` for a single node.
     pub member: Option<String>,
     pub replication: Option<Replication>,
+    /// The slices that the cores had yet to hand over.
+    pub unsent: Box<Slices>,
     /// True if there is no other member.
     pub is_whole_store: bool,
     /// Names and contents of the files beside `shards/`. `BACKUP` lists them, so every download and restore has them.
@@ -475,6 +487,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         replication: plan.replication,
         began_ms: plan.began_ms,
         missing: Vec::new(),
+        unsent: plan.member.is_some().then(|| plan.unsent.clone()),
         files,
     };
     rt.replace(&dir.join(LABEL), &checksummed::encode(&label)).await?;

@@ -5,7 +5,9 @@
 //! value, so these slices must not be read.
 
 use std::cell::RefCell;
+use std::io;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use super::picker;
 use super::picker::{Compaction, PickerPolicy};
@@ -13,6 +15,9 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
+
+/// How often [`Store::remove_slices`] looks at the progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cleanup of one shard.
 #[derive(Default)]
@@ -77,5 +82,23 @@ impl Cleanup {
             *cleanup = None;
         }
         job
+    }
+}
+
+impl Store {
+    /// Runs a cleanup to its end, after which the slices may be written again.
+    pub(crate) async fn remove_slices(&self, slices: &Slices) -> io::Result<()> {
+        self.cleanup.start(self, slices);
+        while self.cleanup.pending_bytes(self) > 0 {
+            if self.rt.stop().is_raised() {
+                return Err(io::Error::other("the node is stopping"));
+            }
+            let scheduler = &self.scheduler;
+            if !self.is_writable.get() || scheduler.flush_is_blocked.get() || !scheduler.is_compaction_working() {
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "its tables cannot be rewritten"));
+            }
+            self.rt.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 }

@@ -35,6 +35,16 @@ pub async fn rows(
     from: &[u8],
     on_row: &mut dyn FnMut(Row<'_>) -> bool,
 ) -> Result<(), FileError> {
+    rows_with_holders(rt, trees, from, &mut |row, _| on_row(row)).await
+}
+
+/// Like [`rows`], but also passes the indexes of the trees that have a row of the key.
+pub(crate) async fn rows_with_holders(
+    rt: &Rt,
+    trees: &[ShardFiles],
+    from: &[u8],
+    on_row: &mut impl FnMut(Row<'_>, &[usize]) -> bool,
+) -> Result<(), FileError> {
     let mut merges = Vec::new();
     let mut heads = BinaryHeap::new();
     for (at, tree) in trees.iter().enumerate() {
@@ -56,7 +66,7 @@ pub async fn rows(
         }
         let entries = candidates.iter().map(|(entry, value)| resolved(*entry, value.as_ref()));
         let winner = entries.max_by(|a, b| a.order(b));
-        if winner.is_some_and(|entry| !on_row(Row { key: &key, entry })) {
+        if winner.is_some_and(|entry| !on_row(Row { key: &key, entry }, &holders)) {
             break;
         }
         for at in holders.drain(..) {

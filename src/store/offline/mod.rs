@@ -30,6 +30,7 @@ use std::ops::{AddAssign, Bound};
 use std::path::{Path, PathBuf};
 
 pub use self::export::rows;
+pub(crate) use self::export::rows_with_holders;
 pub use self::shard_salvage::Layout;
 pub(crate) use self::shard_salvage::salvage_shard;
 use super::error::FileError;

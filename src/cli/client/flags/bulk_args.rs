@@ -87,13 +87,14 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
         file: paths(raw, "continue").next(),
         partial: raw.is_on("partial")?,
         as_of_backup: raw.is_on("as-of-backup")?,
+        keeps_stale: raw.is_on("keep-stale")?,
     };
     let names_nodes = raw.bytes("url").is_some() || !raw.positionals().is_empty();
     let reads_dirs = !export.dirs.is_empty();
     if reads_dirs && names_nodes {
         Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own"))
-    } else if !reads_dirs && (export.partial || export.as_of_backup) {
-        Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
+    } else if !reads_dirs && (export.partial || export.as_of_backup || export.keeps_stale) {
+        Err(raw.usage_error("-keep-stale, -partial and -as-of-backup go with -dir"))
     } else {
         let hint = "kvstore export URL > FILE writes a file, -prefix PREFIX selects keys, and -dir DIR reads a backup";
         check_no_file(&raw.positionals(), hint).map(|()| export)

@@ -6,6 +6,7 @@
 
 mod bootstrap;
 pub(crate) mod epoch_file;
+mod foreign_slices;
 mod handshake;
 pub(in crate::node) mod identities;
 pub(in crate::node) mod member_table;
@@ -19,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use self::epoch_file::EpochFile;
+use self::foreign_slices::ForeignSlices;
 use self::identities::KnownMembers;
 use self::member_table::Role;
 use self::members_file::{ConfirmedList, MembersFile};
@@ -39,7 +41,7 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
-use crate::cluster::rebalance::{ForeignSlices, Leftovers};
+use crate::cluster::rebalance::Leftovers;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
@@ -82,7 +84,7 @@ pub(crate) struct Membership {
     pub rebalanced_slices: Vec<Slices>,
     pub list_change: ListChange,
     pub foreign_slices: ForeignSlices,
-    /// The slices that changes of the settings have taken from this node.
+    /// The slices that changes of the settings have lately taken from this node.
     pub leftovers: Leftovers,
     /// The last list that was confirmed before this start.
     confirmed: Option<ConfirmedList>,
@@ -278,6 +280,12 @@ impl Membership {
         let has_dirty_slices =
             self.placement.number == 0 && self.views.iter().any(|view| view.has_dirty_slices.contains(&true));
         has_dirty_slices || self.bootstrap.incomplete_slices().is_some()
+    }
+
+    /// True unless this node knows that it neither sends nor awaits rows after a change of the settings.
+    pub(crate) fn may_be_rebalancing(&self) -> bool {
+        let has_silent_core = self.views.iter().any(|view| view.has_dirty_slices.is_empty());
+        self.placement.number == 0 && (has_silent_core || self.has_incomplete_replica())
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.

@@ -5,57 +5,16 @@ use std::rc::Rc;
 
 use super::Membership;
 use super::identities::Identities;
-use super::members_file::{ConfirmedList, MembersFile, OUTDATED_ROWS};
+use super::members_file::{ConfirmedList, MembersFile};
 use crate::base::hash::KeyHash;
 use crate::base::history::list_change::PastLocation;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
-use crate::base::time::{millis, timestamp};
 use crate::cluster::bootstrap::PendingRows;
-use crate::cluster::rebalance::{ForeignSlices, Leftovers, Rebalance};
+use crate::cluster::rebalance::{Leftovers, Rebalance};
 use crate::cluster::ring::{Ring, Topology};
-use crate::node::peer::purge_file;
-use crate::node::peer::small_file::BadFile;
 
 impl Membership {
-    /// Refuses a member list in the settings that gives this node slices back, if its rows of them may have missed
-    /// deletions whose tombstones are gone. Otherwise returns what only the shards can tell.
-    pub(crate) async fn check_leftovers(&self, stored: &MembersFile) -> Result<ForeignSlices, BadFile> {
-        let mut foreign = ForeignSlices::default();
-        let is_same_list = stored.last_start == Some((self.config.topology.clone(), self.own_name()));
-        if is_same_list && !stored.unconfirmed && !stored.ran_alone {
-            return Ok(foreign);
-        }
-        // `PURGE` does not record what was purged by age alone, and `GC_GRACE` may have been shorter than it is now.
-        let recorded_ms = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default().purged_ms;
-        let by_age_ms = self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace));
-        foreign.purged_ms = recorded_ms.max(by_age_ms);
-        if stored.ran_alone {
-            let is_foreign = |slice: &Slice| !self.placement.ring.is_replica(*slice, self.config.me);
-            foreign.served_alone = Slice::all().filter(is_foreign).collect();
-        }
-        let Some(confirmed) = stored.last_confirmed() else {
-            return Ok(foreign);
-        };
-        let Some(change) = self.change_since(&confirmed) else {
-            return Ok(foreign);
-        };
-        // After an earlier start with this list, the gained slices have rows that other members have sent.
-        if !is_same_list {
-            foreign.gained = change.gained();
-            foreign.gained.subtract(confirmed.leftovers.slices());
-        }
-        if !confirmed.leftovers.would_resurrect(&change, foreign.purged_ms) {
-            return Ok(foreign);
-        }
-        let why = format!(
-            "{OUTDATED_ROWS}: this node would use rows again that it has not updated since {:.0}; the cluster last had {}",
-            timestamp(confirmed.leftovers.since_ms),
-            confirmed.topology
-        );
-        Err(BadFile { why, kind: None })
-    }
-
     /// Compares an earlier list with that in the settings. Returns `None` if its text is invalid.
     fn change_since(&self, earlier: &ConfirmedList) -> Option<Rebalance<'_>> {
         let before = Topology::of_fields(&earlier.topology)?;
@@ -66,7 +25,7 @@ impl Membership {
     fn leftovers_since_confirmed(&self) -> Option<Leftovers> {
         let confirmed = self.confirmed.as_ref()?;
         let mut leftovers = confirmed.leftovers.clone();
-        leftovers.apply(&self.change_since(confirmed)?, self.rt.wall_ms());
+        leftovers.apply(&self.change_since(confirmed)?, self.rt.wall_ms(), self.recent_ms());
         Some(leftovers)
     }
 
@@ -94,6 +53,7 @@ impl Membership {
     /// settings has changed, indexed by [`NodeId`].
     pub(super) fn restore_members(&mut self, mut stored: MembersFile, ring: &Ring, is_decided: bool) -> Vec<Slices> {
         self.confirmed = stored.last_confirmed().filter(|_| !is_decided);
+        let unsent = self.unsent_in_backup(&stored);
         let config = Rc::clone(&self.config);
         let members = config.topology.members();
         let names = config.accept.iter().filter(|_| !is_decided).map(|node| &members[node.index()].name[..]);
@@ -144,6 +104,9 @@ impl Membership {
                 to_send = self.rebalance(&before, ring);
             }
             self.refill_members_without_backup(&before, ring, &mut to_send);
+            for node in self.peers.others() {
+                to_send[node.index()].union(&unsent.iter().filter(|slice| ring.is_replica(*slice, node)).collect());
+            }
         }
         to_send
     }
@@ -179,7 +142,7 @@ impl Membership {
         self.list_change.has_new_replica_sets = moves.changes_own_replicas();
         match self.leftovers_since_confirmed() {
             Some(leftovers) => self.leftovers = leftovers,
-            None => self.leftovers.apply(&moves, self.rt.wall_ms()),
+            None => self.leftovers.apply(&moves, self.rt.wall_ms(), self.recent_ms()),
         }
         let gained = moves.gained();
         if !gained.is_empty() {

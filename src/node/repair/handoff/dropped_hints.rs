@@ -4,7 +4,7 @@
 //! A tombstone may be purged once it is older than `GC_GRACE`. A hint of about that age may be a write to a key that
 //! was deleted since, and replaying it would bring the key back.
 //!
-//! If this node is not a replica of a slice, marking the slice does not help. The member then gets those writes from
+//! If this node is not a replica of a slice, that slice is not marked. The member then gets those writes from
 //! other replicas, through read repair or anti-entropy.
 
 use super::{InFlight, ReplicaRepair};
@@ -42,7 +42,7 @@ impl ReplicaRepair {
         shards.counters.add(Metric::HintsDropped, count);
         let target = self.target_mut(pair);
         for hint in &hints {
-            target.mark_dirty(shards.partitioner().hash(&hint.key).slice(), is_local);
+            target.mark_dirty(members, pair.1, shards.partitioner().hash(&hint.key).slice());
         }
         if is_local {
             return self.remove_hints(&shards.rt, pair, hints);

@@ -4,6 +4,7 @@
 use super::{ReplicaRepair, ShardHints, TargetHandoff};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
+use crate::base::slices::Slices;
 use crate::cluster::PeerState;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_row::Hint;
@@ -50,6 +51,16 @@ pub(super) fn can_process_hints(members: &Membership, node: NodeId) -> bool {
 }
 
 impl ReplicaRepair {
+    /// Returns the slices that this node no longer replicates, and that this core has yet to hand over.
+    pub(crate) fn unsent_slices(&self, members: &Membership) -> Slices {
+        let mut unsent = Slices::NONE;
+        for target in self.hints.iter().flat_map(|hints| &hints.targets) {
+            unsent.union(target.state.dirty_slices());
+        }
+        unsent.subtract(&members.shared_slices(members.config.me));
+        unsent
+    }
+
     /// Redirects the hints whose slices their target no longer replicates, by storing them again for the current
     /// replicas. If there are any, it leaves only those in `hints` and returns true, so that the caller removes them
     /// from the log.

@@ -203,7 +203,7 @@ impl ReplicaRepair {
                 shards.counters.count(Metric::HintsKept);
                 continue;
             }
-            target.mark_dirty(slice, node == me);
+            target.mark_dirty(members, node, slice);
             shards.counters.count(Metric::HintsDropped);
         }
         if target.is_up {
@@ -244,7 +244,7 @@ impl ReplicaRepair {
         let hints = &mut self.hints[shard_index];
         hints.log.drain_lost(shards.partitioner(), &mut lost);
         for Lost { target, slice } in &lost {
-            hints.targets[target.index()].mark_dirty(*slice, *target == members.config.me);
+            hints.targets[target.index()].mark_dirty(members, *target, *slice);
         }
         if let Some(why) = hints.log.failure() {
             shards.shared.completions().fail(format!("hints: {why}"));
@@ -560,11 +560,11 @@ impl TargetHandoff {
         }
     }
 
-    /// Marks a slice as dirty, because the member has missed rows in it that the hint log does not hold. It does
-    /// nothing if the slice is not shared with the member, or if `is_local` says that the member is this node, which a
-    /// pass cannot help.
-    fn mark_dirty(&mut self, slice: Slice, is_local: bool) {
-        if !is_local && self.shared.as_ref().is_none_or(|shared| shared.contains(slice)) {
+    /// Marks a slice as dirty, because the member `node` has missed rows in it that the hint log does not hold. A pass
+    /// cannot help this node itself. Nor may it send a slice that the two do not share, whose rows may be stale.
+    fn mark_dirty(&mut self, members: &Membership, node: NodeId, slice: Slice) {
+        let me = members.config.me;
+        if node != me && members.placement.is_replica(slice, me) && self.shared.as_ref().is_none_or(|shared| shared.contains(slice)) {
             self.state.mark_dirty(slice);
             self.unsaved = true;
             // Schedule a tick now. An idle state machine would otherwise act only when the member next comes back.
