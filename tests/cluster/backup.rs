@@ -3,6 +3,7 @@
 mod failover;
 mod member_down;
 mod restore;
+mod stale_rows;
 mod transactions;
 
 use std::fs::{self};

@@ -251,7 +251,11 @@ async fn open_hints(shards: &Shards, cluster: &ClusterState, options: &Options) 
     let names = cluster.members.peers.member_table.names();
     let log = shards.logger.warnings();
     let opened = HintLog::open(&shards.rt, &options.dir, options.shard, options.node_uuid, names, log).await;
-    opened.map_err(|error| cannot_open(options.shard, error))
+    let (hints, mut pending) = opened.map_err(|error| cannot_open(options.shard, error))?;
+    for node in &cluster.members.foreign_slices.added_members {
+        pending[node.index()].dirty = Slices::NONE;
+    }
+    Ok((hints, pending))
 }
 
 /// Records what a shard must send to other members after this start. `has_rows` is true if the shard has any rows. The
@@ -272,7 +276,7 @@ async fn start_handoff(
         if pending.lost && node != members.config.me {
             slices.union(&members.shared_slices(node));
         }
-        if slices.is_empty() && !pending.lost {
+        if slices.is_empty() && !pending.lost && !members.foreign_slices.added_members.contains(&node) {
             continue;
         }
         // The dirty slices are saved before any member is contacted. Once a member's new data directory is known,

@@ -6,6 +6,7 @@ use super::Membership;
 use super::identities::Identities;
 use super::members_file::MembersFile;
 use crate::base::bugs::{self, Bug};
+use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
 use crate::cluster::ring::{Ring, Topology};
@@ -24,6 +25,8 @@ pub(crate) struct ForeignSlices {
     pub served_alone: Slices,
     /// A value from before this time may have missed a deletion whose tombstone is gone.
     pub purged_ms: u64,
+    /// The members that this start adds. Their dirty slices stem from an abandoned list, and may be stale by now.
+    pub added_members: Vec<NodeId>,
 }
 
 impl ForeignSlices {
@@ -58,6 +61,8 @@ impl Membership {
         let Some(before) = Topology::of_fields(&confirmed.topology) else {
             return Ok(foreign);
         };
+        let is_added = |name: &str| before.find(name).is_none() && last_list.find(name).is_none();
+        foreign.added_members = self.peers.others().filter(|node| is_added(self.peers.member_table.name(*node))).collect();
         let mut gained = own;
         gained.subtract(&slices_of(&before, |name| name == confirmed.me));
         // The last start has searched its slices, and other members may have sent their rows since.

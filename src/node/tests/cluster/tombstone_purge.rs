@@ -1,6 +1,8 @@
 //! Tests that tombstones are purged only when every replica has them, and that a data directory which has missed purged
 //! tombstones does not serve.
 
+mod stale_rows;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,9 +18,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
 use crate::cluster::purge::Watermarks;
-use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Ring;
-use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
 use crate::node::tests::client::{get, post};
 
@@ -468,81 +468,6 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
     cluster.world.run_for(2 * SETTLE_TIME);
     assert_eq!(cluster.metric(A, "dirty_slices"), 0);
     assert!(received_ms() > 0);
-}
-
-/// Restarts these nodes with another N in their settings. Returns how many refuse that for their outdated rows.
-fn restart_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: usize) -> usize {
-    cluster.replication_factor = replication_factor;
-    nodes.iter().for_each(|node| cluster.world.kill(ip_of(*node)));
-    for &node in nodes {
-        cluster.launch(node);
-    }
-    cluster.world.run_for(Duration::from_secs(5));
-    let results = nodes.iter().map(|node| format!("{:?}", cluster.setup(*node).core_results.take()));
-    results.filter(|results| results.contains("could bring deleted keys back")).count()
-}
-
-#[test]
-#[ignore = "long run"]
-fn rows_that_the_settings_have_left_behind_resurrect_no_key() {
-    let mut cluster = start_purging_cluster(1);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
-    delete_keys(&cluster);
-    wait_out_grace_and_compact(&cluster);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 3);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
-    let change = r#"{"set":{"n":3}}"#;
-    assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.apply_change(A, change);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 0);
-    (A..=C).for_each(|node| assert_eq!(keys_found(&cluster, node), 0));
-}
-
-#[test]
-fn settings_can_be_taken_back_unless_a_majority_has_had_them_for_gc_grace() {
-    let mut cluster = TestCluster::new(1);
-    cluster.gc_grace = Some(Duration::from_secs(10));
-    let mut cluster = cluster.started();
-    write(&cluster, A, ("k", Some("v")), 3);
-    for (nodes, seconds, refusals) in [(&[A, B, C][..], 1, 0), (&[C], 10, 0), (&[A, B, C], 10, 3)] {
-        assert_eq!(restart_with(&mut cluster, nodes, 2), 0);
-        cluster.world.run_for(Duration::from_secs(seconds));
-        assert_eq!(restart_with(&mut cluster, nodes, 3), refusals, "{nodes:?} for {seconds} s");
-    }
-}
-
-#[test]
-fn a_mistaken_start_does_not_make_leftover_rows_younger() {
-    let mut cluster = TestCluster::new(1);
-    cluster.gc_grace = Some(Duration::from_secs(12));
-    let mut cluster = cluster.started();
-    write(&cluster, A, ("k", Some("v")), 3);
-    for (nodes, n, refusals) in [(&[A, B, C][..], 2, 0), (&[C], 3, 0), (&[C], 2, 0), (&[A, B, C], 3, 3)] {
-        assert_eq!(restart_with(&mut cluster, nodes, n), refusals, "{nodes:?} with N = {n}");
-    }
-}
-
-#[test]
-fn leftover_rows_are_found_without_a_record_of_them() {
-    let mut cluster = TestCluster::new(1);
-    cluster.gc_grace = Some(Duration::from_secs(10));
-    let mut cluster = cluster.started();
-    write(&cluster, A, ("k", Some("v")), 3);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
-    cluster.world.run_for(Duration::from_secs(10));
-    // This is what version 0.11.0 or a backup leaves.
-    for node in A..=C {
-        let rt = cluster.world.boot(ip_of(node), 1).remove(0);
-        cluster.world.run(&rt, async {
-            let dir = Path::new("/data");
-            let mut stored = MembersFile::open(&rt, dir).await.unwrap();
-            stored.leftovers = Leftovers::default();
-            rt.replace(&dir.join("MEMBERS"), &stored.encode()).await.unwrap();
-        });
-    }
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 3), 1, "only one member has given up the key");
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 2), 0);
 }
 
 #[test]

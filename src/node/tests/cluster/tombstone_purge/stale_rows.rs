@@ -1,0 +1,159 @@
+//! Tests of the rows that former replicas keep after a change of the settings.
+
+use super::*;
+use crate::base::checksummed;
+use crate::cluster::ring::Topology;
+
+const SHORT_GRACE: Duration = Duration::from_secs(10);
+
+/// Starts the first `members` nodes, and writes the keys `gone0`, `gone1` and so on to all their replicas.
+fn start(members: u16, replication_factor: u16) -> TestCluster {
+    let mut cluster = TestCluster::new(1);
+    cluster.gc_grace = Some(SHORT_GRACE);
+    cluster.members = members;
+    restart_with(&mut cluster, &Vec::from_iter(0..members), replication_factor.into());
+    for at in 0..DELETED_KEYS {
+        cluster.expect(A, &format!("PUT /kv/gone{at}?consistency=all"), "old", "200");
+    }
+    cluster
+}
+
+/// Restarts these nodes with the given N in their settings. Returns how many refuse that for their stale rows.
+fn restart_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: usize) -> usize {
+    cluster.replication_factor = replication_factor;
+    nodes.iter().for_each(|node| cluster.world.kill(ip_of(*node)));
+    for &node in nodes {
+        cluster.launch(node);
+    }
+    cluster.world.run_for(Duration::from_secs(4));
+    let results = nodes.iter().map(|node| format!("{:?}", cluster.setup(*node).core_results.take()));
+    results.filter(|results| results.contains("could bring deleted keys back")).count()
+}
+
+/// Deletes half of the keys, and lets these nodes purge what they may.
+fn delete_half(cluster: &TestCluster, nodes: &[u16]) {
+    for at in 0..DELETED_KEYS / 2 {
+        cluster.request(nodes[0], &post(&format!("/delete?key=gone{at}&consistency=all"), ""));
+    }
+    cluster.world.run_for(SHORT_GRACE + Duration::from_secs(2));
+    for &node in nodes {
+        cluster.expect(node, "POST /compact", "", "200");
+    }
+    cluster.world.run_for(Duration::from_secs(2));
+}
+
+fn assert_all_find(cluster: &TestCluster, keys: usize) {
+    (A..cluster.members).for_each(|node| assert_eq!(keys_found(cluster, node), keys, "node {node}"));
+}
+
+#[test]
+fn a_member_removes_its_stale_rows_before_it_regains_their_slices() {
+    // The second way begins with a mistake in one member's settings.
+    for starts in [&[(&[A, B, C][..], 3)][..], &[(&[C], 3), (&[C], 2)]] {
+        let mut cluster = start(3, 3);
+        restart_with(&mut cluster, &[A, B, C], 2);
+        delete_half(&cluster, &[A, B, C]);
+        assert_eq!(cluster.metric(A, "tombstones"), 0);
+        for (nodes, n) in starts {
+            assert_eq!(restart_with(&mut cluster, nodes, *n), 0);
+        }
+        assert_all_find(&cluster, DELETED_KEYS / 2);
+    }
+}
+
+#[test]
+fn a_voted_change_removes_stale_rows_first() {
+    let mut cluster = start(3, 3);
+    restart_with(&mut cluster, &[A, B, C], 2);
+    delete_half(&cluster, &[A, B, C]);
+    let change = r#"{"set":{"n":3}}"#;
+    assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.apply_change(A, change);
+    assert_all_find(&cluster, DELETED_KEYS / 2);
+}
+
+#[test]
+fn the_only_copy_is_taken_back_after_a_moment_or_from_a_name_that_never_started() {
+    for (nodes, pause) in [(&[A, B, C][..], Duration::ZERO), (&[A, B], SHORT_GRACE)] {
+        let mut cluster = start(2, 2);
+        restart_with(&mut cluster, &[A, B], 1);
+        cluster.world.run_for(SHORT_GRACE);
+        cluster.members = 3;
+        restart_with(&mut cluster, nodes, 1);
+        cluster.world.run_for(pause);
+        cluster.world.kill(ip_of(C));
+        cluster.members = 2;
+        assert_eq!(restart_with(&mut cluster, &[A, B], 1), 0);
+        assert_all_find(&cluster, DELETED_KEYS);
+    }
+}
+
+#[test]
+fn old_rows_that_no_member_can_replace_are_refused_and_both_ways_out_work() {
+    let mut cluster = start(2, 1);
+    cluster.members = 3;
+    restart_with(&mut cluster, &[A, B, C], 1);
+    cluster.world.run_for(SHORT_GRACE);
+    for (members, reforms) in [(3, false), (2, true)] {
+        cluster.world.kill(ip_of(C));
+        cluster.members = 2;
+        assert!(restart_with(&mut cluster, &[A, B], 1) > 0);
+        cluster.members = members;
+        cluster.reforms = reforms;
+        assert_eq!(restart_with(&mut cluster, &Vec::from_iter(0..members), 1), 0);
+        assert_all_find(&cluster, DELETED_KEYS);
+    }
+}
+
+#[test]
+fn the_only_replica_keeps_its_tombstones_until_the_former_one_has_sent_its_rows() {
+    let mut cluster = start(3, 1);
+    cluster.world.kill(ip_of(C));
+    cluster.adjust = Box::new(|config| {
+        let settings = config.cluster.as_mut().expect("a member");
+        settings.topology = Topology::new(settings.topology.members().to_vec(), 1, 1).expect("valid");
+    });
+    restart_with(&mut cluster, &[A, B], 1);
+    delete_half(&cluster, &[A, B]);
+    assert!(cluster.metric(A, "tombstones") + cluster.metric(B, "tombstones") > 0);
+    restart_with(&mut cluster, &[C], 1);
+    delete_half(&cluster, &[A, B, C]);
+    (A..=C).for_each(|node| assert_eq!(cluster.metric(node, "tombstones"), 0));
+}
+
+#[test]
+fn a_dropped_hint_does_not_make_a_former_replica_send_its_rows() {
+    let mut cluster = start(3, 3);
+    cluster.adjust = Box::new(|config| config.tunables.hint_bytes_per_member_max = 0);
+    restart_with(&mut cluster, &[A, B, C], 2);
+    let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
+    let is_foreign = |key: &String| !ring.is_replica(Partitioner::UNGROUPED.hash(key.as_bytes()).slice(), NodeId(A));
+    let key = (0..).map(|at| format!("k{at}")).find(is_foreign).expect("endless");
+    cluster.world.kill(ip_of(C));
+    wait_for_peer_state(&cluster, A, C, "down");
+    write(&cluster, A, (&key, Some("v")), 1);
+    assert_eq!((cluster.metric(A, "hints_dropped"), cluster.metric(A, "dirty_slices")), (1, 0));
+}
+
+/// Makes a backup of a node, and returns its files with the paths of a data directory.
+fn back_up(cluster: &TestCluster, node: u16) -> Files {
+    cluster.world.disk(ip_of(node)).write(Path::new("/data/NODE"), &checksummed::encode(&json!({ "format": 1 })));
+    cluster.expect(node, "POST /backup?name=b", "", "20");
+    let moved = |path: &Path| Some(Path::new("/data").join(path.strip_prefix("/data/backups/b").ok()?));
+    cluster.snapshot(node).into_iter().filter_map(|(path, bytes)| Some((moved(&path)?, bytes))).collect()
+}
+
+#[test]
+fn a_restore_resumes_the_hand_over_that_its_backup_has_interrupted() {
+    let mut cluster = start(2, 1);
+    cluster.members = 3;
+    restart_with(&mut cluster, &[A, B], 1);
+    for (node, files) in [A, B].map(|node| (node, back_up(&cluster, node))) {
+        cluster.replace_files(node, &files);
+        let identity: Value = checksummed::decode(cluster.file(node, "NODE").as_bytes(), 1).unwrap();
+        cluster.setup(node).uuid.set(u128::from_str_radix(identity["node_uuid"].as_str().unwrap(), 16).unwrap());
+    }
+    restart_with(&mut cluster, &[A, B, C], 1);
+    assert_all_find(&cluster, DELETED_KEYS);
+}

@@ -1,0 +1,90 @@
+//! Backups of a cluster whose members have changed through `-peers`, so that former replicas have kept rows.
+
+use std::fs;
+use std::path::Path;
+
+use kvstore::base::checksummed;
+use serde_json::Value;
+
+use super::restore::fill;
+use crate::process::{Node, Run, command, scratch};
+use crate::three_nodes::{get, peer_list, ports, start_member, wait_until};
+
+/// Starts a member with N = 1 in the folder that is named after its port.
+fn start(dir: &Path, port: u16, members: &[u16], places: Option<&str>) -> Node {
+    let mut settings = vec![("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s")];
+    settings.extend(places.map(|places| ("CLUSTER_PLACES", places)));
+    start_member(dir, &port.to_string(), port, &settings, &["-cores", "1", "-peers", &peer_list(members)])
+}
+
+fn wait_for_zero(node: &Node, metric: &str, meanwhile: impl Fn()) {
+    wait_until(metric, || {
+        meanwhile();
+        let metrics = get(node, "/metrics").1;
+        metrics.contains(&format!("\"{metric}\":0")).then_some(()).ok_or(metrics)
+    });
+}
+
+/// Starts all members, and waits until their rows have moved.
+fn start_all(dir: &Path, members: &[u16], places: Option<&str>) -> Vec<Node> {
+    let nodes: Vec<Node> = members.iter().map(|port| start(dir, *port, members, places)).collect();
+    for node in &nodes {
+        wait_for_zero(node, "dirty_slices", || ());
+        wait_until("complete", || {
+            let (status, text) = get(node, "/scan");
+            (status == 200).then_some(()).ok_or(text)
+        });
+    }
+    nodes
+}
+
+/// Runs a command, and counts the rows that it prints.
+fn count(dir: &Path, line: &str) -> usize {
+    command(dir).run(line).exits(0).out().matches("\"key\"").count()
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let [a, b, c, d, e, f] = ports::<6>();
+    let alone = start(dir, a, &[a], None);
+    fill(dir, a, "v");
+    alone.kill();
+    let sender = start(dir, a, &[a, b], None);
+    command(dir).run(&format!("backup moving {a}")).exits(0);
+    sender.kill();
+    let nodes = start_all(dir, &[a, b], None);
+    command(dir).run(&format!("del -prefix k0 -url {a}")).exits(0);
+    wait_for_zero(&nodes[1], "tombstones", || drop(command(dir).run(&format!("compact {b}")).exits(0)));
+    command(dir).run(&format!("backup -to b {a}")).exits(0);
+    drop(nodes);
+
+    assert_eq!(count(dir, "export -dir b"), 100);
+    let with_stale = count(dir, "export -dir b -keep-stale");
+    assert!(with_stale > 100);
+    assert_eq!(count(dir, &format!("export -dir {a}/data -dir {b}/data")), with_stale);
+    assert_eq!(count(dir, &format!("export -partial -dir b/localhost_{a}")), with_stale);
+    assert_eq!(count(dir, &format!("export -dir {a}/data/backups/moving -dir b/localhost_{b}")), 200);
+
+    // Version 0.12.0 does not record what is in transit.
+    let path = dir.join(format!("b/localhost_{a}/BACKUP"));
+    let mut label: Value = checksummed::decode(&fs::read(&path).unwrap(), 1).unwrap();
+    label.as_object_mut().unwrap().remove("unsent").unwrap();
+    fs::write(path, checksummed::encode(&label)).unwrap();
+    command(dir).run("export -dir b").exits(0).says(&format!("left out {} keys", with_stale - 100));
+
+    for (new, flag, expected) in [([c, d], "-q", 100), ([e, f], "-keep-stale", with_stale)] {
+        for (old, new) in [a, b].into_iter().zip(new) {
+            command(dir).run(&format!("restore {flag} b {new}/data -member localhost:{old}")).exits(0);
+        }
+        // The members swap their places on the ring, and remember that at their second start.
+        let places = format!("localhost:{}=localhost:{b},localhost:{}=localhost:{a}", new[0], new[1]);
+        for places in [Some(places.as_str()), None] {
+            let nodes = start_all(dir, &new, places);
+            assert_eq!(count(dir, &format!("export {}", new[0])), expected);
+            assert!(get(&nodes[0], "/cluster").1.contains(";places="));
+        }
+    }
+}
