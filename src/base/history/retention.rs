@@ -116,6 +116,8 @@ impl Retention {
         if !Grace::new(&held, &new_days).is_empty() {
             self.earlier_off.append(&mut self.off);
         }
+        // Keys that an `off` has left get a past from now on, which its return must erase.
+        self.earlier_off.retain(|prefix| new.ms.of_key(prefix.as_deref().unwrap_or_default().as_bytes()) == 0);
         self.grace = Grace::new(&held, &self.grace.left_ms.combined(&new_days, u64::max));
         self.set = new.ms.clone();
         self.off = new.off_settings();

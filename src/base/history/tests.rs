@@ -91,6 +91,10 @@ fn only_a_newly_set_off_or_a_whole_day_ends_a_window() {
         ("a/=0 a/b/=7;;a/=0", 7),
         ("a/=0 a/b/=7;a/=0;a/=0 a/b/=0", 0),
         ("HISTORY=7 a/=0;HISTORY=7;HISTORY=2;HISTORY=2 a/=0", 0),
+        ("a/=7 a/b/=0;a/=5;a/=2;a/=2 a/b/=0", 0),
+        ("a/=7 a/b/=0;a/=5;;a/b/=0", 0),
+        ("a/=7 a/b/=0;;a/=5;a/=2;a/=2 a/b/=0", 0),
+        ("HISTORY=1 a/=0 a/b/=7;HISTORY=1;HISTORY=1 a/=0 a/b/=7", 7),
     ] {
         let mut retention = Retention::default();
         for step in steps.split(';') {
