@@ -80,6 +80,7 @@ pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Atomically and durably replaces `path`: temporary file beside it, fsync, rename, fsync of the directory.
 pub fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    super::dir_guard::check();
     let tmp = temp_path(path);
     let mut file = fs::File::create(&tmp)?;
     file.write_all(bytes)?;

@@ -17,6 +17,7 @@
 //! [`mesh`], [`stop`], [`memory_pool`], [`resolve`], [`reload`], [`tls`] and [`log`].
 
 pub mod blocking_fs;
+pub(crate) mod dir_guard;
 mod epoll;
 pub mod file;
 pub mod jobs;

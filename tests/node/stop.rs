@@ -163,3 +163,25 @@ fn a_second_signal_forces_an_immediate_exit() {
         "{printed}"
     );
 }
+
+#[test]
+fn a_node_ends_when_its_directory_is_moved_and_leaves_the_new_one_alone() {
+    let dir = scratch();
+    let [data, moved] = ["data", "moved"].map(|name| dir.path().join(name));
+    let mut node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let mut client = node.connect();
+    assert_eq!(client.put("k", "v").expect("an answer").status, 200);
+    std::fs::rename(&data, &moved).expect("it is ours");
+    std::fs::create_dir(&data).expect("scratch is writable");
+    assert!(client.post("/backup?name=b", b"").is_err());
+    assert!(node.has_printed("moved or removed"));
+    assert_eq!(node.ended().code(), Some(74));
+    assert!(std::fs::read_to_string(moved.join("node.log")).expect("it has moved").contains("moved or removed"));
+    std::fs::remove_dir(&data).expect("it is still empty");
+
+    std::fs::rename(&moved, &data).expect("it is ours");
+    let idle = Node::start(dir.path(), &[], &["-cores", "1"]);
+    assert_eq!(idle.connect().get("/get?key=k").expect("an answer").text(), "v");
+    std::fs::remove_file(data.join("LOCK")).expect("it is ours");
+    assert_eq!(idle.ended().code(), Some(74));
+}

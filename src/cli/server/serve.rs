@@ -35,6 +35,7 @@ use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::membership::{epoch_file, members_file};
 use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{NodeConfig, NodeError};
+use crate::rt::dir_guard::EXIT_IO;
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
@@ -46,8 +47,6 @@ pub use crate::compat::settings::serve;
 
 /// The exit code if `IO_BACKEND=io_uring` is set and the host does not provide io_uring (EX_CONFIG).
 const EXIT_NO_IO_URING: u8 = 78;
-/// The exit code of a node whose disk or sockets failed while it was serving (EX_IOERR).
-const EXIT_IO: u8 = 74;
 
 /// How long to wait for the port to become free, in case a process that was just killed still holds it.
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,7 +82,7 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     let descriptors = linux::check_descriptors(cores)?;
     // The port and the directory lock are held until the process ends.
     let (port, waited_for) = linux::await_port(&listen_addrs, PORT_TIMEOUT)?;
-    let _lock = linux::lock_dir(dir)?;
+    let _lock = linux::lock_dir(dir)?.guard(dir);
     let mut claims = Vec::new();
     let cpus = cpus::choose(plan.order, cores, |cpu| {
         let claim = linux::claim_cpu(cpu);

@@ -265,6 +265,7 @@ fn evict_on_error<T>(file: &std::fs::File, call: impl FnOnce() -> io::Result<T>)
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 fn open_blocking(path: &Path, mode: Mode) -> io::Result<(std::fs::File, Durability)> {
+    crate::rt::dir_guard::check();
     let mut options = std::fs::File::options();
     options.read(true).write(mode != Mode::Read);
     options.create(mode == Mode::Create).truncate(mode == Mode::Create);

@@ -16,12 +16,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use super::error::{Holder, StartError};
 use super::paths;
+use crate::rt::dir_guard::DirGuard;
 
 /// The prefix of the name of every lock socket.
 const LOCK_SOCKET_PREFIX: &str = "kvstore-";
@@ -175,7 +177,14 @@ fn try_bind(addr: SocketAddr) -> io::Result<()> {
 /// Holds a data directory while it lives.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    file: File,
+}
+
+impl DirLock {
+    /// Keeps the lock, and has the process end once `dir` no longer names the locked directory.
+    pub(crate) fn guard(self, dir: &Path) -> Arc<DirGuard> {
+        DirGuard::new(dir, self.file)
+    }
 }
 
 /// Takes `dir/LOCK`, creating the directory if need be. The lock is the kernel's (flock); the text in the file (pid,
@@ -219,7 +228,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
     match write() {
         // The text is only informational, and a node must start on a full or read-only disk to serve reads.
         Err(error) if !is_unwritable(&error) => Err(unusable(error)),
-        _ => Ok(DirLock { _file: file }),
+        _ => Ok(DirLock { file }),
     }
 }
 
@@ -233,7 +242,7 @@ pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
         file => file.map_err(unusable)?,
     };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(DirLock { _file: file })),
+        Ok(()) => Ok(Some(DirLock { file })),
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             file.read_to_string(&mut text).unwrap_or_default();

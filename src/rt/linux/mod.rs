@@ -78,7 +78,7 @@ use super::file::Mode;
 use super::memory_pool::MemoryPool;
 use super::semaphore::Semaphore;
 use super::stop::Stop;
-use super::threaded;
+use super::{dir_guard, threaded};
 use crate::base::time::Instant;
 use alarm::Alarm;
 use cores::{Resources, Shared};
@@ -337,7 +337,11 @@ impl Core {
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        self.blocking(Queue::Paths, call).await
+        let checked = move || {
+            dir_guard::check();
+            call()
+        };
+        self.blocking(Queue::Paths, checked).await
     }
 
     /// Runs `call` on one of this core's I/O threads.

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use super::usage::space;
-use crate::rt::blocking_fs;
+use crate::rt::{blocking_fs, dir_guard};
 
 /// Adds the operation and the path to an error. Two cases are reclassified so that the operator gets the right hint:
 /// too many open files become [`ErrorKind::ResourceBusy`], and a file system without free inodes is reported as such,
@@ -88,6 +88,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 /// Gives a file a second name, or copies it where the file system has no hard links or `to` is on another one.
 pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     const NO_LINK: [i32; 5] = [libc::EPERM, libc::EOPNOTSUPP, libc::ENOSYS, libc::EMLINK, libc::EXDEV];
+    dir_guard::check();
     match std::fs::hard_link(from, to) {
         Err(error) if NO_LINK.contains(&error.raw_os_error().unwrap_or(0)) => {
             copy(from, to).map_err(|error| with_context("copy to", to, &error))

@@ -29,6 +29,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::base::limits::WATCHDOG_TIMEOUT;
+use crate::rt::dir_guard;
 use crate::rt::log::journald;
 
 /// How often a busy core is pinged. The wake-up costs it no system call.
@@ -39,6 +40,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const PARKED_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Once a core has been unresponsive for this long, the watchdog takes its thread state and CPU time into account.
 const SUSPECT_AFTER: Duration = Duration::from_millis(200);
+/// How often the watchdog checks that the data directory is still in its place.
+const DIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an abort waits for its message to be written.
 const ABORT_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -184,6 +187,7 @@ fn running_time(thread: i32) -> Option<Duration> {
 pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
     let mut watched_cores: Vec<WatchedCore> = heartbeats.into_iter().map(WatchedCore::new).collect();
     let mut checked_at = Instant::now();
+    let mut dir_check_at = checked_at;
     loop {
         let idle = watched_cores
             .iter()
@@ -195,6 +199,10 @@ pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
         let now = Instant::now();
         let passed = now.duration_since(checked_at).min(2 * pause);
         checked_at = now;
+        if now >= dir_check_at {
+            dir_check_at = now + DIR_CHECK_INTERVAL;
+            dir_guard::check();
+        }
         for (core, watched) in watched_cores.iter_mut().enumerate() {
             if watched.check(passed) {
                 abort_process(core, watched.heartbeat.thread.load(Ordering::Relaxed));

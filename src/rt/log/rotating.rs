@@ -130,6 +130,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 /// Moves `path` to `path.1` if it has no room for `new_bytes`. Each file may take half of `bytes_max`, and half of a
 /// log's share of the disk.
 pub(super) fn rotate_if_full(path: &Path, new_bytes: usize, bytes_max: u64, space: Option<Space>) -> io::Result<()> {
+    crate::rt::dir_guard::check();
     let share = space.map_or(u64::MAX, |space| space.total_bytes / LOGS_PER_DISK);
     if !path.metadata().is_ok_and(|file| file.len() + new_bytes as u64 > bytes_max.min(share) / 2) {
         return Ok(());
