@@ -1,7 +1,6 @@
 //! Connects backups with the transactions that they hold.
 
 use super::Coordinator;
-use super::context::RequestContext;
 use crate::node::admin::holds::Holds;
 use crate::node::shared::backup_files::{BackupError, BackupName, BackupReply};
 use crate::node::shared::mailbox::ReplyTo;
@@ -19,8 +18,7 @@ impl Coordinator {
 
     /// Aborts the pending transactions, and then sends `reply` or the failure.
     pub(super) fn abort_for_backup(&mut self, reply_to: ReplyTo, reply: BackupReply) {
-        let core = RequestContext::new(&mut self.shards, &mut self.cluster);
-        self.transactions.abort_pending(&core, move |coordinator, aborted| {
+        self.transactions.abort_pending(&self.shards, move |coordinator, aborted| {
             let text = |why| format!("pending transactions cannot be aborted, because {why}");
             let result = match aborted {
                 Ok(()) => Ok(reply),

@@ -200,11 +200,8 @@ impl PurgeController {
 
     /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change.
     fn advance(&mut self, state: &mut PurgeState, members: &mut Membership, port: &mut Port<Msg>) {
-        // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch. The placement
-        // alone cannot tell, because it lags behind the epoch, and that of a node that joins has only the node itself.
-        let epoch = &members.peers.member_table.epoch;
-        let replication_factor = members.replication_factor().max(epoch.list.replication_factor());
-        let is_unreplicated = replication_factor == 1 && epoch.next.is_none();
+        // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
+        let is_unreplicated = members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
         if members.peers.member_table.role != Role::Member {
             state.warning = None;
         } else if is_unreplicated {

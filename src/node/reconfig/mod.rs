@@ -229,6 +229,9 @@ impl Reconfig {
             // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
             let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
             self.min_epoch = epoch.number - u64::from(!is_replacement);
+            // Rows may arrive from now on. By the placement of its start, the node would be their only replica.
+            members.update_placement();
+            set_clock_origin(parts.shards, members);
         }
         parts.repair.add_hint_targets(parts.shards, parts.members);
 

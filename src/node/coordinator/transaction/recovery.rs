@@ -119,18 +119,13 @@ impl Transactions {
     /// cannot take effect during a backup.
     pub(in crate::node::coordinator) fn abort_pending(
         &mut self,
-        core: &RequestContext<'_>,
+        shards: &Shards,
         done: impl FnOnce(&mut Coordinator, Result<(), Failure>) + 'static,
     ) {
-        let listing = local_records(core.shards);
-        let is_serving = core.replicas().members.is_none_or(|members| members.may_serve(false).is_ok());
+        let listing = local_records(shards);
         let work = async move |registers: &Registers| {
             let (records, is_complete) = listing.await;
             is_complete?;
-            // A node that has just joined may still route as if it were alone, and would take itself for a majority.
-            if !is_serving && !records.is_empty() {
-                return Err(Failure::Closed);
-            }
             registers.retry(async || abort_pending(registers, &records).await).await
         };
         self.spawn(work, done);

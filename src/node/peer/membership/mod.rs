@@ -56,7 +56,7 @@ pub(crate) struct Membership {
     pub(super) logger: Logger,
     pub config: Rc<ClusterSettings>,
     /// The placement by which requests are routed. It follows the epoch of the member table as soon as the joining
-    /// nodes are connected.
+    /// nodes are connected, and at once if this node becomes a member.
     pub placement: Rc<Placement>,
     /// `CLUSTER_CONSISTENCY`: the level of requests that name none.
     pub default_level: ConsistencyLevel,
@@ -257,6 +257,14 @@ impl Membership {
 
     /// Switches the routing of requests to the placement of the latest epoch.
     pub(crate) fn switch_placement(&mut self) {
+        self.update_placement();
+        let exclusion = self.peers.member_table.exclusion_reason();
+        self.serving.routes_as_member = exclusion.is_none();
+        self.peers.log_lines(exclusion.map(LogLine::Info).as_slice());
+    }
+
+    /// Takes the placement of the latest epoch, without changing whether clients are served.
+    pub(crate) fn update_placement(&mut self) {
         let member_table = &self.peers.member_table;
         let me = self.config.me;
         let placement = Rc::new(member_table.placement());
@@ -269,9 +277,6 @@ impl Membership {
         self.quorums = self.default_quorums(placement.replication_factor());
         self.zone_coverage = placement.zone_coverage(me);
         self.placement = placement;
-        let exclusion = member_table.exclusion_reason();
-        self.serving.routes_as_member = exclusion.is_none();
-        self.peers.log_lines(exclusion.map(LogLine::Info).as_slice());
     }
 
     /// True if the local replica is bootstrapping or, in epoch 0, if this node still has dirty slices to send to

@@ -1,5 +1,5 @@
 //! Tests of a node that joins while a member is down. It waits a moment for its link to that member, and the change can
-//! end meanwhile. The node then has rows, but still routes by the placement of its start, in which it is alone.
+//! end meanwhile. The node then has rows, and must not act by the placement of its start, in which it is alone.
 
 use super::*;
 use crate::node::tests::cluster::replication::{wait_for_peer_state, write};
@@ -35,7 +35,7 @@ fn a_new_member_keeps_the_tombstones_that_a_down_member_lacks() {
 }
 
 #[test]
-fn a_new_member_does_not_abort_transactions_alone_for_a_backup() {
+fn a_new_member_knows_n_before_it_serves_and_can_abort_transactions_for_a_backup() {
     let abort = "POST /backup/hold?name=b&step=abort";
     for seed in 0..32 {
         let cluster = three_members(seed);
@@ -47,8 +47,8 @@ fn a_new_member_does_not_abort_transactions_alone_for_a_backup() {
             continue;
         }
         cluster.expect(D, "POST /backup/hold?name=b&step=begin", "", "200");
-        cluster.expect(D, abort, "", "503");
-        cluster.world.run_for(Duration::from_secs(1));
+        assert!(cluster.request(D, &get("/ready")).starts_with("503"));
+        assert!(cluster.request(D, &get("/cluster")).contains("\"n\":3"));
         cluster.expect(D, abort, "", "200");
         return;
     }
