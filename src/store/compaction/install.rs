@@ -43,9 +43,23 @@ impl Store {
         Edit { next_file_id: self.next_table_id.get(), sealed_max: self.state.borrow().sealed_max, ..Edit::default() }
     }
 
-    /// Appends an edit to the manifest, and converts its error into that of a job.
+    /// Makes an edit of the set of tables durable.
+    ///
+    /// An edit can drop rows, which recovery then no longer sees. `REPAIR` and history's `INDEX` account for those, so:
+    ///
+    /// 1. Both files are written before the manifest.
+    /// 2. Both name the manifest's stamps before and after the edit, and so are valid wherever a crash falls.
+    /// 3. No other edit and no other write of `INDEX` comes in between, because it would store other stamps.
+    /// 4. A failure to write them does not stop the edit, which may free a full disk. They are written again later, and
+    ///    until then their stamps tell a recovery not to trust them.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
-        self.repair_file.append_to_manifest(self, &edit).await.map_err(|error| match error {
+        let _lock = self.edit_lock.acquire(1).await;
+        let stamps = self.manifest.stamps(&edit).await;
+        self.repair_file.write_arrivals(self, stamps).await;
+        if self.history.is_active() {
+            self.history.write_index(self, stamps).await.ok();
+        }
+        self.manifest.append(&edit).await.map_err(|error| match error {
             AppendError::Unwritten(error) => JobError::Disk(error),
             AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
         })

@@ -19,13 +19,12 @@ use crate::base::history::retention::Retention;
 use crate::base::history::windows::Windows;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
-use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::error::FileError;
 use crate::store::format::edit::{Edit, TableMeta};
 use crate::store::format::history::{Index, StoredWindows};
 use crate::store::format::{Corrupt, Owner, table_id, table_name};
-use crate::store::manifest::{AppendError, RecoveredManifest};
+use crate::store::manifest::RecoveredManifest;
 use crate::store::shared::Shared;
 use crate::store::table::Table;
 use crate::store::table::pinned::Pin;
@@ -69,7 +68,6 @@ impl History {
             awaits_first_sender: Cell::new(false),
             has_dir: Cell::new(manifest.is_beside(DIR)),
             is_index_outdated: Cell::new(false),
-            index_lock: Semaphore::new(1),
         };
         history.load_windows().await?;
         Ok(history)
@@ -212,26 +210,15 @@ impl History {
         KeyHash::of(&self.owner.node.to_le_bytes()).fingerprint() ^ u64::from(self.owner.shard)
     }
 
-    /// Appends an edit to the manifest, after writing `INDEX` for it if history is kept.
-    pub(in crate::store) async fn append_to_manifest(&self, store: &Store, edit: &Edit) -> Result<(), AppendError> {
-        if !self.is_active() {
-            return store.manifest.append(edit).await;
-        }
-        let _lock = self.index_lock.acquire(1).await;
-        // After a failure, the maintenance task writes it again.
-        self.write_index(store, edit).await.ok();
-        store.manifest.append(edit).await
-    }
-
     /// Writes `INDEX`, unless it is up to date.
     pub(crate) async fn save(&self, store: &Store) -> io::Result<()> {
-        let _lock = self.index_lock.acquire(1).await;
+        let _lock = store.edit_lock.acquire(1).await;
         let is_due = self.is_index_outdated.get() && self.is_active();
-        if is_due { self.write_index(store, &Edit::default()).await } else { Ok(()) }
+        if is_due { self.write_index(store, store.manifest.stamps(&Edit::default()).await).await } else { Ok(()) }
     }
 
-    async fn write_index(&self, store: &Store, edit: &Edit) -> io::Result<()> {
-        let stamps = store.manifest.stamps(edit).await;
+    /// Writes `INDEX` for a manifest that has either of the `stamps`.
+    pub(in crate::store) async fn write_index(&self, store: &Store, stamps: [u64; 2]) -> io::Result<()> {
         if store.has_gaps() {
             self.update_coverage(Coverage::on_current_rows_lost);
         }
@@ -269,8 +256,8 @@ impl History {
     }
 
     /// Removes the folder with all that is left in it.
-    pub(super) async fn remove_dir(&self) -> io::Result<()> {
-        let _lock = self.index_lock.acquire(1).await;
+    pub(super) async fn remove_dir(&self, store: &Store) -> io::Result<()> {
+        let _lock = store.edit_lock.acquire(1).await;
         self.is_index_outdated.set(true);
         self.windows_file.take();
         for name in self.rt.list(&self.dir).await? {

@@ -79,7 +79,7 @@ impl History {
         self.unlink_unused(store).await;
         self.may_grow(store).await;
         self.log_space_loss(store);
-        if !self.windows().is_on() && !self.can_free_space() && self.remove_dir().await.is_ok() {
+        if !self.windows().is_on() && !self.can_free_space() && self.remove_dir(store).await.is_ok() {
             self.set_active(self.windows().is_on());
         }
     }

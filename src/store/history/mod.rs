@@ -43,7 +43,6 @@ use crate::base::time::{millis, show_time};
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::format::Owner;
 use crate::store::shared::Shared;
@@ -84,8 +83,6 @@ pub(crate) struct History {
     awaits_first_sender: Cell<bool>,
     has_dir: Cell<bool>,
     is_index_outdated: Cell<bool>,
-    /// Held while `INDEX` is written, and until the edit that follows it has been committed.
-    index_lock: Semaphore,
 }
 
 /// What a shard's history shows in the metrics.

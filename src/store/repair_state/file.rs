@@ -20,8 +20,7 @@ use crate::rt::Rt;
 use crate::rt::semaphore::Semaphore;
 use crate::store::Store;
 use crate::store::format::Owner;
-use crate::store::format::edit::Edit;
-use crate::store::manifest::{AppendError, RecoveredManifest};
+use crate::store::manifest::RecoveredManifest;
 
 const FILE: &str = "REPAIR";
 /// The newest format of the file.
@@ -51,8 +50,6 @@ pub(in crate::store) struct RepairFile {
     stored_run: Cell<Option<Run>>,
     /// Held while the file is replaced.
     write_lock: Semaphore,
-    /// Held during a manifest edit, so that the file names the result of the right one.
-    edit_lock: Semaphore,
 }
 
 impl RepairFile {
@@ -74,7 +71,6 @@ impl RepairFile {
             written: Notify::default(),
             stored_run: Cell::default(),
             write_lock: Semaphore::new(1),
-            edit_lock: Semaphore::new(1),
         });
         let state = file.read(manifest, placement).await;
         (file, state)
@@ -117,11 +113,8 @@ impl RepairFile {
         true
     }
 
-    /// Appends `edit` to the manifest. If watches have positions, the file first stores the late rows and the purges
-    /// that the edit hides from recovery. A failure to store them does not stop the edit, which may free a full disk.
-    pub(in crate::store) async fn append_to_manifest(&self, store: &Store, edit: &Edit) -> Result<(), AppendError> {
-        let _lock = self.edit_lock.acquire(1).await;
-        let stamps = store.manifest.stamps(edit).await;
+    /// Gives the arrivals the manifest's `stamps`. If watches have positions, it stores their late rows and purges.
+    pub(in crate::store) async fn write_arrivals(&self, store: &Store, stamps: [u64; 2]) {
         store.repair_state_mut().stored.arrivals.stamps = stamps;
         if !store.repair_state().arrivals().is_empty() {
             store.repair_state_mut().is_changed = true;
@@ -129,7 +122,6 @@ impl RepairFile {
             // Either the background task or this call writes it. Later content is not waited for.
             self.write_once().await;
         }
-        store.history.append_to_manifest(store, edit).await
     }
 
     /// Replaces a file that names lost WAL groups, or a run without an end, before the next groups are written.
