@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Settings;
-use super::tokens::{WILDCARD_WARNING, has_wildcard, parse_prefix};
+use super::tokens::{parse_prefix, prefix_warning};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::history::windows::{WINDOW_FORMS, Windows, parse_window};
 use crate::base::limits::{PREFIX_RULES_MAX, SIZE_LIMITS_MAX};
@@ -47,13 +47,13 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
     Ok(Some(rules))
 }
 
-/// Returns a warning for each line of the file whose prefix was probably meant as a pattern.
-pub(in crate::cli) fn wildcard_warnings(path: &str) -> Vec<String> {
+/// Returns a warning for each line of the file whose prefix has a character that was probably meant as syntax.
+pub(in crate::cli) fn prefix_warnings(path: &str) -> Vec<String> {
     let bytes = blocking_fs::read_small(Path::new(path)).ok().flatten().unwrap_or_default();
     let mut warnings = Vec::new();
     for (number, line) in (1..).zip(text::decode(&bytes).text.lines()) {
-        if words_of(line).any(has_wildcard) {
-            warnings.push(format!("PREFIX_RULES_FILE: {path}:{number} {WILDCARD_WARNING}"));
+        if let Some(warning) = words_of(line).find_map(prefix_warning) {
+            warnings.push(format!("PREFIX_RULES_FILE: {path}:{number} {warning}"));
         }
     }
     warnings
@@ -135,6 +135,14 @@ mod tests {
 
     fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
         super::parse(bytes, Duration::ZERO)
+    }
+
+    #[test]
+    fn punctuation_in_a_prefix_gets_a_warning_unless_it_is_encoded() {
+        for (prefix, encoded) in [("a/*", "%2A"), ("a/,", "%2C"), ("a/;b/", "%3B"), ("“a/”", "%E2%80%9C")] {
+            assert!(prefix_warning(&format!("prefix={prefix}")).unwrap().contains(encoded));
+            assert_eq!(prefix_warning(&format!("prefix=a:{encoded}")), None);
+        }
     }
 
     #[test]

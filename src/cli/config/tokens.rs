@@ -35,10 +35,6 @@ use crate::rt::rate_limit::RateLimit;
 /// The characters of a name besides letters and digits. Without `=`, a name cannot swallow a `prefix=`.
 const NAME_PUNCTUATION: &str = "-_.:/@+";
 
-/// Completes a sentence about a line for which [`has_wildcard`] holds.
-pub(super) const WILDCARD_WARNING: &str = "has a prefix with *, which is no wildcard and matches only a * in the key; \
-    prefix=shop/ covers all keys below shop/, and %2A is a * without this warning";
-
 /// One token of a setting or a file.
 #[derive(Debug)]
 struct ListedToken {
@@ -49,7 +45,7 @@ struct ListedToken {
     rate: Option<RateLimit>,
     /// True if the line has the word `backup`.
     may_back_up: bool,
-    has_wildcard: bool,
+    prefix_warning: Option<String>,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
 }
@@ -99,9 +95,21 @@ fn mentions_prefix(word: &str) -> bool {
     spellings.iter().any(|spelling| word.contains(spelling))
 }
 
-/// True if `word` is a prefix that was probably meant as a pattern.
-pub(super) fn has_wildcard(word: &str) -> bool {
-    word.starts_with("prefix=") && word.contains('*')
+/// Completes a sentence about the line of `word`, if that is a prefix with a character that was probably meant as
+/// syntax.
+pub(super) fn prefix_warning(word: &str) -> Option<String> {
+    let prefix = word.strip_prefix("prefix=")?;
+    let found = prefix.matches(['*', ',', ';', '"', '`', '“', '”', '„', '‘', '’', '«', '»']).next()?;
+    let (meaning, advice) = match found {
+        "*" => ("wildcard", "prefix=shop/ covers all keys below shop/"),
+        "," | ";" => ("separator", "separate words by spaces, and give each prefix its own prefix="),
+        _ => ("quotation mark here", "write the prefix without quotes"),
+    };
+    let encoded: String = found.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    Some(format!(
+        "has a prefix with {found} in it, which is no {meaning} and matches only itself in a key; {advice}; {encoded} is \
+         that character without this warning"
+    ))
 }
 
 fn mentions_name(word: &str) -> bool {
@@ -144,8 +152,8 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
     }
     name_tokens(&mut tokens, &earlier)?;
     let mut warnings: Vec<String> = earlier.iter().filter_map(ListedToken::warning).collect();
-    for listed in earlier.iter().filter(|listed| listed.has_wildcard) {
-        warnings.push(format!("{} {WILDCARD_WARNING}", listed.place));
+    for listed in &earlier {
+        warnings.extend(listed.prefix_warning.as_ref().map(|warning| format!("{} {warning}", listed.place)));
     }
     Ok((tokens, warnings))
 }
@@ -254,7 +262,7 @@ fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<
                 name: None,
                 rate: None,
                 may_back_up: false,
-                has_wildcard: false,
+                prefix_warning: None,
                 place: name.to_owned(),
             }]);
         }
@@ -332,7 +340,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         name,
         rate,
         may_back_up,
-        has_wildcard: line.split_whitespace().any(has_wildcard),
+        prefix_warning: line.split_whitespace().find_map(prefix_warning),
         place,
     }))
 }

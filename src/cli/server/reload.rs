@@ -124,7 +124,7 @@ impl Reloader {
         else {
             return;
         };
-        for warning in self.rules.paths.iter().flat_map(|path| prefix_rules::wildcard_warnings(path)) {
+        for warning in self.rules.paths.iter().flat_map(|path| prefix_rules::prefix_warnings(path)) {
             log.warn(&warning);
         }
         let remaining = new.by_prefix();
