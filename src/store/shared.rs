@@ -412,7 +412,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {
             store.update_admission();
-            store.admission.log_space_state();
+            store.admission.log_space_state(&store.state.borrow());
             store.scheduler.freeze_for_tombstones(&store);
             store.scheduler.schedule_verification(&store);
             store.reclaimer.on_maintenance();

@@ -280,6 +280,13 @@ impl NodeReport {
         Some(format!("history takes {size} and reaches back to {}", show_time(since.saturating_mul(1000))))
     }
 
+    /// Names the tombstones of a node that is short of space, because no listing shows them.
+    fn tombstone_problem(&self) -> Option<String> {
+        let is_short = ["shards_full", "shards_low"].iter().any(|name| self.count(name) > Some(0));
+        let count = self.count("tombstones").filter(|count| is_short && *count > 0)?;
+        Some(format!("{count} tombstones of deleted or expired keys take space until GC_GRACE has passed"))
+    }
+
     /// Returns one sentence for each problem of the node.
     fn problems(&self) -> Vec<String> {
         let reasons = self.ready["reasons"].as_array().into_iter().flatten();
@@ -304,6 +311,7 @@ impl NodeReport {
             let why = "the disk is nearly full: puts will soon be refused";
             problems.push(why.to_owned());
         }
+        problems.extend(self.tombstone_problem());
         if !self.backups.is_empty() {
             let describe = |backup: &BackupInfo| format!("{} (up to {})", backup.name, show_size(backup.bytes));
             let backups: Vec<String> = self.backups.iter().map(describe).collect();
@@ -421,6 +429,8 @@ mod tests {
         assert_eq!(report.classify(false), Health::Degraded);
         assert_eq!(report.classify(true), Health::Healthy, "it serves");
         assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
+        report.metrics = json!({"shards_full": 1, "tombstones": 9});
+        assert!(report.problems()[1].starts_with("9 tombstones"), "{:?}", report.problems());
     }
 
     #[test]

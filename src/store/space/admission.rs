@@ -224,7 +224,7 @@ impl Admission {
     }
 
     /// Logs the disk space state for the operator, if it has changed.
-    pub(crate) fn log_space_state(&self) {
+    pub(crate) fn log_space_state(&self, state: &State) {
         let space_state = self.space_state.get();
         if self.logged_space_state.replace(space_state) == space_state {
             return;
@@ -242,6 +242,14 @@ impl Admission {
             ),
         };
         (self.shared.log())(&format!("shard {shard}: {text}"));
+        let tables = || state.levels.with_levels().map(|(_, table)| table.meta());
+        let tombstones: u64 = tables().map(|table| table.tombstones).sum();
+        if space_state != DiskSpace::Ample && 2 * tombstones > tables().map(|table| table.entries).sum() {
+            (self.shared.log())(&format!(
+                "shard {shard}: most of its rows ({tombstones}) are tombstones of deleted or expired keys, which take \
+                 space until GC_GRACE has passed; a lower GC_GRACE frees it sooner"
+            ));
+        }
     }
 
     /// Returns the amounts of data that this shard must be able to write.

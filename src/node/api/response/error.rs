@@ -297,7 +297,8 @@ fn describe_full_disk(free_space: FreeSpace) -> Cow<'static, str> {
         FreeSpace::Unknown => "the disk is full, or else read-only, as the replica's log tells".into(),
     };
     format!(
-        "{cause}; reads and deletions go on, nothing was done; delete something or make room, and writes work again"
+        "{cause}; reads and deletions go on, nothing was done; delete something or make room, and writes work again; \
+         deleted and expired keys leave tombstones, which take space for GC_GRACE"
     )
     .into()
 }
