@@ -42,6 +42,8 @@ pub(super) struct SourceCursor {
     pub clock_ms: Option<u64>,
     /// The time at which the watch began. Set only while the source's keys are read just to learn their expiries.
     pub priming_from_ms: Option<u64>,
+    /// True if the source refuses writes, which other replicas may accept.
+    pub is_full: bool,
 }
 
 /// The progress of a catch-up, and the source's positions just before it began. They become the cursor's at its end,
@@ -67,6 +69,7 @@ impl SourceCursor {
             ends_state: false,
             clock_ms: None,
             priming_from_ms: None,
+            is_full: false,
         }
     }
 

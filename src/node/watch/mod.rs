@@ -59,7 +59,7 @@ const REFUSAL_MEMORY: Duration = Duration::from_secs(15);
 pub(crate) struct WatchOptions {
     pub keys: WatchedKeys,
     pub start: WatchStart,
-    /// How long the watch waits for a source that is down.
+    /// How long the watch waits for a source that is down or full.
     pub failover: Duration,
     /// The longest time between two lines.
     pub heartbeat: Duration,
@@ -343,7 +343,7 @@ impl Watches {
         {
             match reply {
                 Reply::Page(Ok(page)) => watch.state.on_page(at, page, context),
-                Reply::Changes(Ok(answer)) => watch.on_changes(at, *answer, context),
+                Reply::Changes(Ok(answer)) => watch.on_changes(core, at, *answer, context),
                 Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => watch.on_failure(core, at, failure),
                 _ => {}
             }
@@ -422,18 +422,27 @@ impl Watch {
         self.state.wait_for(members.peers.member_table.name(node));
     }
 
-    fn on_changes(&mut self, at: usize, response: ChangesResponse, context: ExpiryContext) {
-        let cursor = &self.state.cursors[at];
-        if let Some(node) = cursor.source.node {
-            // A member that answers only the first request of each attempt still counts as down.
-            if cursor.step != CursorStep::Locate {
-                self.chooser.on_answer(node);
-            }
-            if response.durable.as_ref().is_some_and(|durable| durable.refuses_writes) && self.chooser.leave_token() {
-                return self.state.close();
-            }
+    fn on_changes(&mut self, core: &mut WatchContext<'_>, at: usize, response: ChangesResponse, context: ExpiryContext) {
+        let Some(members) = core.members.as_deref() else {
+            return self.state.on_changes(at, response, context);
+        };
+        let me = members.config.me;
+        let node_of = |cursor: &SourceCursor| cursor.source.node.unwrap_or(me);
+        let cursor = &mut self.state.cursors[at];
+        let node = node_of(cursor);
+        // A member that answers only the first request of each attempt still counts as down.
+        if cursor.step != CursorStep::Locate {
+            self.chooser.on_answer(node);
+        }
+        let refuses_writes = response.durable.as_ref().is_some_and(|durable| durable.refuses_writes);
+        cursor.is_full = refuses_writes && members.replication_factor() > 1;
+        let full: Vec<NodeId> = self.state.cursors.iter().filter(|cursor| cursor.is_full).map(node_of).collect();
+        let name = full.first().map(|node| members.peers.member_table.name(*node).to_owned());
+        if self.chooser.leaves_full(core, &self.state.keys, node, full.contains(&node)) {
+            return self.state.close();
         }
         self.state.on_changes(at, response, context);
+        self.state.report_full(name);
     }
 
     fn on_failure(&mut self, core: &WatchContext<'_>, at: usize, failure: Failure) {

@@ -33,16 +33,16 @@ pub(super) enum Choice {
 /// Chooses the sources of one watch, and remembers which have failed it.
 #[derive(Default)]
 pub(super) struct SourceChooser {
-    /// How long the watch waits for a source that is down.
+    /// How long the watch waits for a source that is down or full.
     failover: Duration,
     /// The nodes that have recently refused a request, where `None` is this node.
     excluded: Vec<(Option<NodeId>, Failure)>,
     /// Since when each member has been failing to answer.
     down_since: BTreeMap<NodeId, Instant>,
-    /// True if the sources were chosen because a token names them.
-    follows_token: bool,
-    /// True if the next choice is made as for a new watch.
-    ignores_token: bool,
+    /// Since when each member has been refusing writes, as far as the watch has read it.
+    full_since: BTreeMap<NodeId, Instant>,
+    /// The members that the watch has left for that reason. It reads them again only if it must.
+    avoided: Vec<NodeId>,
 }
 
 impl SourceChooser {
@@ -64,7 +64,7 @@ impl SourceChooser {
             return self.excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
         };
         let now = core.shards.rt.now();
-        let ignores_token = std::mem::take(&mut self.ignores_token) || bugs::is_active(Bug::TokenUsedWithOtherReplica);
+        let ignores_token = bugs::is_active(Bug::TokenUsedWithOtherReplica);
         let mut named = named.filter(|_| !ignores_token).and_then(|ids| plan_of_token(members, keys, only, ids));
         if let Some(down) = named.iter().flatten().find(|part| members.peers.state(part.node) == PeerState::Down)
             && self.waits_for(down.node, now)
@@ -72,8 +72,11 @@ impl SourceChooser {
             return Ok(Choice::Wait(down.node));
         }
         named.take_if(|plan| !plan.iter().all(|part| self.may_stay_with(members, part, now)));
-        self.follows_token = named.is_some();
-        let plan = named.or_else(|| self.new_plan(members, core.planner, only));
+        let mut plan = named.or_else(|| self.new_plan(members, core.planner, only));
+        if plan.is_none() && !self.avoided.is_empty() {
+            self.avoided.clear();
+            plan = self.new_plan(members, core.planner, only);
+        }
         let mut plan = plan.ok_or(Failure::Unavailable { alive: 0, needed: 1 })?;
         self.down_since.retain(|node, _| plan.iter().any(|part| part.node == *node));
         let ids = ids_of_plan(members, keys, &plan);
@@ -104,11 +107,29 @@ impl SourceChooser {
         self.down_since.remove(&node);
     }
 
-    /// Makes the next choice that of a new watch. Returns false instead if the last one was, or if the client has asked
-    /// to stay with its sources.
-    pub(super) fn leave_token(&mut self) -> bool {
-        self.ignores_token = self.follows_token && self.failover.is_zero();
-        self.ignores_token
+    /// Notes whether a member refuses writes. Returns true if the watch must choose its sources again, because that has
+    /// lasted for `failover` and other replicas can take over.
+    pub(super) fn leaves_full(
+        &mut self,
+        core: &mut WatchContext<'_>,
+        keys: &WatchedKeys,
+        node: NodeId,
+        is_full: bool,
+    ) -> bool {
+        let Some(members) = core.members.as_deref().filter(|_| is_full) else {
+            self.full_since.remove(&node);
+            return false;
+        };
+        let now = core.shards.rt.now();
+        if now.since(*self.full_since.entry(node).or_insert(now)) < self.failover {
+            return false;
+        }
+        self.avoided.push(node);
+        let has_others = self.new_plan(members, core.planner, keys.placement(core.shards.partitioner())).is_some();
+        if !has_others {
+            self.avoided.pop();
+        }
+        has_others
     }
 
     pub(super) fn forget_refusals(&mut self) {
@@ -124,6 +145,7 @@ impl SourceChooser {
         let me = members.config.me;
         (node == me || members.peers.supports_watch(node))
             && !members.placement.lost.contains(&node)
+            && !self.avoided.contains(&node)
             && self.excluded.iter().all(|source| source.0.unwrap_or(me) != node)
     }
 

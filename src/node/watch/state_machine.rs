@@ -145,6 +145,14 @@ impl WatchState {
         }
     }
 
+    /// Tells the client that changes may be missing because `member` is full, or that no source is full any more.
+    pub(super) fn report_full(&mut self, member: Option<String>) {
+        if self.phase == Phase::Changes && self.waiting_for != member {
+            self.waiting_for = member;
+            self.heartbeat();
+        }
+    }
+
     /// Drops the sources and the position, so that the state is sent again, from the nearest replicas.
     fn resend_state(&mut self, reason: StateReason) {
         self.phase = Phase::Locating(WatchStart::State(reason));

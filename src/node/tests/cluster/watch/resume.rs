@@ -271,6 +271,30 @@ fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
 }
 
 #[test]
+fn a_stream_names_a_full_replica_and_leaves_it_after_the_failover_time() {
+    let cluster = TestCluster::running(0);
+    let target = cluster.resuming_target(B);
+    cluster.world.disk(ip_of(B)).set_capacity(0);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.set("p?w=2", "new");
+    for node in [A, B] {
+        let mut stream = cluster.open(node, &format!("{target}&failover=5s"), "");
+        assert_eq!((stream.events(MOMENT).len(), stream.waiting_for.as_deref()), (0, Some("b:1")));
+        assert_eq!(stream.events(3 * REST), ["begin", "p=new", "end"]);
+        assert_eq!(stream.waiting_for, None);
+    }
+
+    // If all replicas are full, a stream stays with one of them.
+    cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).set_capacity(0));
+    cluster.world.run_for(SETTLE_TIME);
+    let mut stream = cluster.open(B, "/watch?prefix=q", "");
+    assert_eq!(stream.events(SETTLE_TIME), ["begin", "end"]);
+    assert!(stream.waiting_for.is_some());
+    cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).heal());
+    assert_eq!((stream.events(SETTLE_TIME).len(), stream.waiting_for), (0, None));
+}
+
+#[test]
 fn an_older_member_is_resumed_only_from_its_feed() {
     let mut cluster = TestCluster::new(0);
     cluster.replication_factor = 1;
