@@ -41,7 +41,7 @@ const REWRITTEN_PER_GAIN: u64 = 4;
 const REWRITTEN_PER_GAIN_COLD: u64 = 64;
 
 /// The inputs of the picker other than the tables.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PickerPolicy {
     /// MAX_L0_FILES.
     pub(crate) l0_files_max: usize,
@@ -54,6 +54,8 @@ pub(crate) struct PickerPolicy {
     pub(crate) saved_bytes: [u64; LEVELS],
     /// Tombstones of smaller versions may be dropped if no table holds an older version of their keys.
     pub(crate) purge_before: Version,
+    /// The ids of the tables whose old tombstones cannot be purged yet.
+    pub(crate) delayed_tables: Vec<std::ops::Range<u64>>,
     /// A table whose versions are all below this one is cold: its last change was long ago.
     pub(crate) cold_before: Version,
     /// Values that have expired by this time may be dropped.
@@ -239,7 +241,8 @@ fn is_worth_compacting(levels: &[Vec<&TableMeta>], level: usize, upper: &[&Table
     }
     let below = below.as_slice();
     let mut gain = hidden_values(upper, below);
-    if last_change < policy.purge_before {
+    let is_delayed = |table: &&TableMeta| policy.delayed_tables.iter().any(|ids| ids.contains(&table.id));
+    if last_change < policy.purge_before && !upper.iter().any(is_delayed) {
         gain.entries = tombstones;
     }
     let rewritten_per_gain =
@@ -378,6 +381,7 @@ mod tests {
             base_bytes: 100,
             saved_bytes: [0; LEVELS],
             purge_before: version(500),
+            delayed_tables: Vec::new(),
             cold_before: version(100),
         }
     }

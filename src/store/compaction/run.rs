@@ -33,6 +33,7 @@ use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
+use crate::store::feed::purge_delay::PurgeDelay;
 use crate::store::format::edit::{Edit, LEVELS, TableMeta};
 use crate::store::history::archive::{Archive, Newest};
 use crate::store::history::displaced::Successor;
@@ -105,6 +106,7 @@ impl<'a> Compactor<'a> {
         let mut outputs = Outputs::new(self.job, self.plan.to);
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         let purge_before = self.store.purge_before();
+        let mut purge_delay = PurgeDelay::new(self.store);
         let expired_ms = self.store.expired_ms();
         let mut lower = LowerInputs::new(&self.tables_of(&self.plan.lower));
         // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
@@ -126,7 +128,7 @@ impl<'a> Compactor<'a> {
             // An expired value leaves a tombstone, because an older value may lie in another table or replica.
             let expired = stored.entry.tombstone_if_expired(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
-            let purges = self.may_purge(key, &entry, purge_before)
+            let purges = self.may_purge(key, &entry, purge_before) && !purge_delay.keeps(&entry)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
             if purges || expired.is_some() {
                 self.store.history.note_expiry(entry);

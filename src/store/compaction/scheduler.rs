@@ -230,6 +230,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         saved_bytes: std::array::from_fn(|level| state.levels.level(level).iter().map(saved_bytes).sum()),
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
+        delayed_tables: store.feed.delayed_tables(store),
         // On a full disk, even a compaction that frees little is worthwhile.
         cold_before: if is_full {
             Version::at_ms(u64::MAX)

@@ -6,6 +6,7 @@
 
 mod expiries;
 mod positions;
+pub(super) mod purge_delay;
 mod rewrites;
 mod scan;
 
@@ -208,6 +209,7 @@ pub(crate) struct FeedPage {
 pub(crate) struct ChangeFeed {
     /// `None` while there are no subscribers.
     current: RefCell<Option<Feed>>,
+    delayed_tables: RefCell<Vec<purge_delay::DelayedTables>>,
 }
 
 impl ChangeFeed {

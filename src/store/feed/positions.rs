@@ -59,6 +59,10 @@ impl ChangeFeed {
     /// of a position, and so also ends those of an earlier placement.
     pub(crate) fn mark_if_due(&self, store: &Store) {
         store.repair_state_mut().set_placement(store.shared.placement.get());
+        // The purges of a running compaction are yet to take effect.
+        if !store.scheduler.has_running_jobs() {
+            store.repair_state_mut().forget_future_purges(store.rt.wall_ms() + CLOCK_STEP_BACK_MAX_MS);
+        }
         let now = store.rt.now();
         let run = store.repair_state().arrivals().current_run().map(|run| run.id);
         let last = self.current().as_ref().and_then(|feed| feed.marks.back().copied());

@@ -56,7 +56,7 @@ pub(in crate::store) struct Arrivals {
 
 impl Arrivals {
     /// True if no position is valid, so that nothing has to be stored.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::store) fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
 
@@ -130,6 +130,18 @@ impl Arrivals {
     pub(super) fn on_purge(&mut self, tombstone: &Entry<'_>) {
         self.purged_before_ms = self.purged_before_ms.max(tombstone.version.wall_ms() + 1);
         self.purged_expiry_ms = self.purged_expiry_ms.max(tombstone.metadata().0.expired_ms.unwrap_or(0));
+    }
+
+    /// Forgets purges that lie after `now_ms`, because the clock was ahead. They would count against all future
+    /// positions, so the present ones end instead. Returns true if there were any.
+    pub(super) fn forget_future_purges(&mut self, now_ms: u64) -> bool {
+        let has_any = self.purged_before_ms.max(self.purged_expiry_ms) > now_ms;
+        if has_any {
+            self.clear();
+            self.purged_before_ms = 0;
+            self.purged_expiry_ms = 0;
+        }
+        has_any
     }
 
     /// Returns a time such that each key that was written since `position` still has a row, with a version from that

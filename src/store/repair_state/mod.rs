@@ -190,6 +190,11 @@ impl RepairState {
         self.stored.arrivals.on_purge(tombstone);
     }
 
+    /// Ends the positions of watches if a purge lies after `now_ms`.
+    pub(super) fn forget_future_purges(&mut self, now_ms: u64) {
+        self.is_changed |= self.stored.arrivals.forget_future_purges(now_ms);
+    }
+
     pub(crate) fn full_pass(&self) -> &FullPassProgress {
         &self.stored.full_pass
     }

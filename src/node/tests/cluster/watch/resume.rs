@@ -145,6 +145,42 @@ fn an_unseen_purge_sends_the_state_even_if_the_file_has_missed_it() {
 }
 
 #[test]
+fn an_old_value_is_not_purged_right_after_its_expiry() {
+    let mut cluster = standalone();
+    cluster.gc_grace = Some(Duration::from_secs(60));
+    cluster.crash_and_boot_alone();
+    cluster.set("unwatched?ttl=100", "1");
+    cluster.world.run_for(4 * SETTLE_TIME);
+    let target = cluster.resuming_target(A);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.compact_and_rest(A);
+    cluster.set("p", "1");
+    cluster.crash_and_boot_alone();
+    assert_eq!(cluster.resumed(A, &target), ["p=1"]);
+    assert_eq!(cluster.metric(A, "tombstones"), 1);
+    cluster.world.run_for(4 * SETTLE_TIME);
+    assert_eq!(cluster.metric(A, "tombstones"), 0);
+    assert!(cluster.metric(A, "compactions") <= 2);
+}
+
+#[test]
+fn a_purge_by_a_wrong_clock_does_not_count_against_later_tokens() {
+    let cluster = standalone();
+    cluster.set("p?ttl=24h", "1");
+    let earlier = cluster.resuming_target(A);
+    cluster.world.set_skew_ms(ip_of(A), 11 * 24 * 3_600_000);
+    cluster.crash_and_boot_alone();
+    cluster.world.run_for(6 * SETTLE_TIME);
+    cluster.compact_and_rest(A);
+    cluster.world.set_skew_ms(ip_of(A), 0);
+    cluster.crash_and_boot_alone();
+    let later = cluster.resuming_target(A);
+    cluster.crash_and_boot_alone();
+    assert_eq!(cluster.resumed(A, &later), [""; 0]);
+    assert_eq!(cluster.resumed(A, &earlier), ["unknown_position"]);
+}
+
+#[test]
 fn a_rollback_behind_a_row_that_was_sent_sends_the_state() {
     let cluster = standalone();
     let mut stream = cluster.open(A, "/watch", "");
