@@ -183,6 +183,12 @@ pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
 pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
+/// The further connections of one core, which serve only members and health checks.
+pub(crate) const RESERVED_CONNECTIONS_PER_CORE: usize = 256;
+/// The time within which such a connection must begin its request.
+pub(crate) const RESERVED_CONNECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time after which a connection ends if the client's host acknowledges nothing.
+pub(crate) const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a core's read buffer, which all its connections share.
 pub const READ_BUFFER_BYTES: usize = 64 << 10;
 

@@ -6,6 +6,7 @@
 //! (docs/decisions/0001-nested-epoll.md).
 
 use std::io;
+use std::time::Duration;
 use std::net::SocketAddr;
 use std::task::Context;
 
@@ -138,6 +139,27 @@ impl Net {
     /// `Ok(None)`: none is waiting. `Err`: out of descriptors or memory; stop accepting for a while.
     pub fn accept(&mut self) -> io::Result<Option<(Token, SocketAddr)>> {
         net!(self, net => net.accept())
+    }
+
+    /// True if the connection that was accepted last has taken one of the last descriptors that connections may have.
+    pub(crate) fn is_in_descriptor_reserve(&self) -> bool {
+        self.linux().is_some_and(linux::Net::is_in_descriptor_reserve)
+    }
+
+    /// Shuts a connection down if its peer has acknowledged nothing for `timeout`, although it was sent something. A
+    /// peer that merely does not read still acknowledges.
+    pub(crate) fn end_if_unacknowledged(&self, token: Token, timeout: Duration) {
+        if let Some(net) = self.linux() {
+            net.end_if_unacknowledged(token, timeout);
+        }
+    }
+
+    fn linux(&self) -> Option<&linux::Net> {
+        match &self.0 {
+            NetInner::Linux(net) => Some(net),
+            NetInner::Tls(tls_net) => Some(&tls_net.net),
+            NetInner::Sim(_) => None,
+        }
     }
 
     /// Turns accepting on or off (off: when full, out of descriptors, or shutting down). Waiting clients stay

@@ -5,10 +5,15 @@
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
+
+use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
 
 const BACKLOG: i32 = 4096;
+/// The number of probes or retransmissions that a peer must leave unanswered before it counts as gone.
+const UNANSWERED_MIN: u32 = 3;
 
 pub(super) fn listener(addr: SocketAddr) -> io::Result<Socket> {
     let socket = stream_socket(addr)?;
@@ -18,6 +23,10 @@ pub(super) fn listener(addr: SocketAddr) -> io::Result<Socket> {
     }
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
+    // Accepted sockets inherit this. It finds a vanished client to which nothing is being sent, as in a long poll.
+    let half = UNACKNOWLEDGED_TIMEOUT / 2;
+    let keepalive = TcpKeepalive::new().with_time(half).with_interval(half / UNANSWERED_MIN);
+    socket.set_tcp_keepalive(&keepalive.with_retries(UNANSWERED_MIN))?;
     socket.bind(&SockAddr::from(addr))?;
     socket.listen(BACKLOG)?;
     Ok(socket)
@@ -89,6 +98,20 @@ pub(super) fn poll_input(socket: &TcpStream) -> io::Result<i16> {
     Ok(entry.revents)
 }
 
+/// True if the peer has left several packets unanswered, and has acknowledged nothing for `timeout`.
+/// `TCP_USER_TIMEOUT` is not used, because it also ends a connection whose peer answers but does not read.
+pub(super) fn is_unacknowledged(socket: &TcpStream, timeout: Duration) -> bool {
+    let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: the structure has only integers, which stay zero after an error. The kernel writes at most `len` bytes.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len);
+        info
+    };
+    u32::from(info.tcpi_retransmits.max(info.tcpi_probes)) >= UNANSWERED_MIN
+        && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= timeout
+}
+
 /// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the
 /// source port. If nothing listens there, TCP's simultaneous open then makes the socket look connected.
 pub(super) fn is_self_connected(socket: &Socket, to: SocketAddr) -> bool {
@@ -122,6 +145,28 @@ mod tests {
         let there = there.expect("TCP");
         let socket = connect(there).expect("a socket");
         assert!(!is_self_connected(&socket, there));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test polls the kernel")]
+    fn a_vanished_peer_is_told_from_one_that_does_not_read() {
+        let listener = listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        let [(_slow, to_slow), (vanished, to_vanished)] = [(); 2].map(|()| {
+            let client = TcpStream::connect(listener.local_addr().unwrap().as_socket().unwrap()).unwrap();
+            (Socket::from(client), accept_one(listener.as_raw_fd()).unwrap().0)
+        });
+        assert!(socket2::SockRef::from(&to_vanished).keepalive().unwrap());
+        while send(&to_slow, &[0; 1 << 16]).is_ok() {}
+        let drop_all = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
+        vanished.attach_filter(&[drop_all]).unwrap();
+        send(&to_vanished, b"x").unwrap();
+        let is_noticed = (0..3000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            is_unacknowledged(&to_vanished, Duration::ZERO)
+        });
+        assert!(is_noticed && !is_unacknowledged(&to_slow, Duration::ZERO));
+        assert!(!is_unacknowledged(&to_vanished, Duration::MAX));
     }
 
     #[test]

@@ -123,6 +123,22 @@ fn reaching_the_connection_limit_is_logged() {
     assert!(node.stop().success());
 }
 
+#[test]
+fn a_member_without_descriptors_for_clients_answers_health_checks() {
+    let dir = scratch();
+    let node = Node::start_under("ulimit -n 200", dir.path(), &["-cores", "1", "-join"]);
+    let mut idle: Vec<_> = (0..150).map(|_| node.connect()).collect();
+    let mut texts = Vec::new();
+    // A descriptor that the node has needed for a moment may go to a client.
+    while !texts.iter().any(|text: &String| text.contains("limit of open files")) {
+        let mut client = node.connect();
+        texts.extend(client.get("/kv/k").ok().map(|answer| answer.text()));
+        idle.push(client);
+        assert!(idle.len() < 170, "{texts:?}");
+    }
+    assert!(node.connect().get("/health").expect("an answer").text().contains("\"status\""));
+}
+
 /// A resource limit damages nothing, so the error must not suggest restoring a backup.
 #[test]
 fn a_resource_limit_at_startup_is_not_reported_as_damage() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX,
+    CONNECTIONS_PER_CORE_MAX, FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX,
     PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX, ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX,
     SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX, WATCH_HEARTBEAT_CHANGES,
 };
@@ -57,6 +57,7 @@ pub(crate) struct Tunables {
     pub promises_open_max: usize,
     pub mesh_in_flight_max: usize,
     pub peer_requests_max: usize,
+    pub connections_per_core_max: usize,
 }
 
 impl Default for Tunables {
@@ -89,6 +90,7 @@ impl Default for Tunables {
             promises_open_max: PROMISES_OPEN_MAX,
             mesh_in_flight_max: MESH_IN_FLIGHT_MAX,
             peer_requests_max: PEER_REQUESTS_MAX,
+            connections_per_core_max: CONNECTIONS_PER_CORE_MAX,
         }
     }
 }

@@ -4,12 +4,13 @@ use std::io;
 use std::net::IpAddr;
 
 use super::EventLoop;
-use crate::base::limits::{ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, LOOP_ITERATION_BUDGET};
+use crate::base::limits::{ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, LOOP_ITERATION_BUDGET, RESERVED_CONNECTIONS_PER_CORE};
 use crate::base::time::Instant;
 use crate::node::api::conn::Conn;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::api::response::connection_limit::ConnectionLimit;
+use crate::node::api::response::error::ApiError;
 use crate::rt::net::Token;
 
 /// The maximum number of connections accepted per iteration, so that a flood of new ones does not starve those that are
@@ -73,12 +74,29 @@ impl EventLoop<'_> {
         ));
     }
 
-    /// Starts to serve an accepted connection, or rejects it as busy if this core has too many.
+    /// Returns the limit that the newest connection exceeds, and logs it.
+    fn exceeded_limit(&self, connections_max: usize) -> Option<ConnectionLimit> {
+        let limit = if self.clients.conns.len() >= connections_max {
+            ConnectionLimit::PerCore
+        } else if self.coordinator.cluster.is_some() && self.net.is_in_descriptor_reserve() {
+            // A single node lets its clients wait for a descriptor instead, because no member can be behind them.
+            ConnectionLimit::OpenFiles
+        } else {
+            return None;
+        };
+        let warning = format!("new clients are refused, because this node has reached {limit}; close idle connections");
+        self.coordinator.shards.logger.warn_once_a_minute("connections", &warning);
+        Some(limit)
+    }
+
+    /// Starts to serve an accepted connection, or rejects it if this core has used up its reserve too.
     pub(super) fn on_accepted(&mut self, token: Token, client: IpAddr) {
         let now = self.now;
-        if self.clients.conns.len() < CONNECTIONS_PER_CORE_MAX {
+        let connections_max = self.coordinator.shards.shared.tunables.connections_per_core_max;
+        let beyond = self.exceeded_limit(connections_max);
+        if self.clients.conns.len() < connections_max + RESERVED_CONNECTIONS_PER_CORE {
             self.counters.count(Metric::ConnectionsAccepted);
-            let mut conn = Conn::new(token, client, now);
+            let mut conn = Conn::new(token, client, now, beyond);
             if self.accepting.has_waited_in_stall {
                 conn.on_core_stall(&mut self.net);
             }
@@ -89,7 +107,7 @@ impl EventLoop<'_> {
         }
         self.counters.count(Metric::ConnectionsRefused);
         let mut response = Vec::new();
-        let why = Failure::Busy.into();
+        let why = ApiError::TooManyConnections(ConnectionLimit::PerCore);
         self.clients.encoder.error(&mut response, ResponseOptions::CLOSE, &why);
         // Best effort, without waiting: a client that cannot take these few bytes gets a plain close.
         if self.net.write(token, &response).is_ok() {

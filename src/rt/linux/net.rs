@@ -40,6 +40,9 @@ use crate::rt::tcp::{self, accept_one, is_self_connected, listener};
 /// With more ready sockets than this, the core does not busy-poll. The load keeps it busy anyway, and polling would
 /// only make the batch of each iteration smaller.
 const FEW_SOCKETS_MAX: usize = 2;
+/// One in this many of the descriptors for connections is in the reserve.
+const DESCRIPTORS_PER_RESERVED: RawFd = 8;
+const RESERVED_DESCRIPTORS_MAX: RawFd = 512;
 const LISTENER: u64 = u64::MAX;
 const ALARM: u64 = u64::MAX - 1;
 const RING: u64 = u64::MAX - 2;
@@ -200,6 +203,20 @@ impl Net {
             self.newest = free.map_or(RawFd::MAX, |free| free.as_raw_fd());
         }
         self.newest >= self.descriptors_high
+    }
+
+    pub(in crate::rt) fn is_in_descriptor_reserve(&self) -> bool {
+        let reserved = RESERVED_DESCRIPTORS_MAX.min(self.descriptors_high / DESCRIPTORS_PER_RESERVED);
+        self.newest >= self.descriptors_high - reserved
+    }
+
+    pub(in crate::rt) fn end_if_unacknowledged(&self, token: Token, timeout: Duration) {
+        if let Some(connection) = self.connections.get(token.0)
+            && tcp::is_unacknowledged(&connection.socket, timeout)
+        {
+            // The next write fails. An error here means that the connection has ended already.
+            connection.socket.shutdown(Shutdown::Both).unwrap_or_default();
+        }
     }
 
     pub(in crate::rt) fn set_accepting(&mut self, on: bool) -> io::Result<()> {

@@ -39,10 +39,11 @@ use super::auth::access_policy;
 use super::endpoints::backup::DOWNLOAD_TIMEOUT;
 use super::request;
 use super::request::op::{DataOp, NodeOp, Op};
+use super::response::connection_limit::ConnectionLimit;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
-    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT, WRITE_TIMEOUT,
+    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT, RESERVED_CONNECTION_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};
@@ -51,6 +52,7 @@ use crate::http::server::request::Request;
 use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::InboundPeer;
 use crate::rt::net::{Net, Token, Unread};
 use std::cell::Cell;
@@ -69,6 +71,8 @@ pub(crate) struct Conn {
     /// True if the client connects from a loopback address, so that `Host` must name this node (see
     /// `auth::access_policy::is_own_host`).
     checks_host: bool,
+    /// The limit beyond which the connection was accepted, if any. It then serves one member or health check.
+    beyond: Option<ConnectionLimit>,
     pub(super) responder: Responder,
     /// The length that the route allows for the body that is being received.
     body_limit: Cell<Option<NonZeroU32>>,
@@ -89,12 +93,13 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
-    pub(crate) fn new(token: Token, client: IpAddr, now: Instant) -> Conn {
+    pub(crate) fn new(token: Token, client: IpAddr, now: Instant, beyond: Option<ConnectionLimit>) -> Conn {
         Conn {
             parser: Parser::new(request::ANY_BODY_BYTES_MAX),
             leftover: Vec::new(),
             stalled: false,
             checks_host: access_policy::is_loopback(client),
+            beyond,
             responder: Responder::new(token, client),
             body_limit: Cell::new(None),
             reservation: BodyReservation::default(),
@@ -334,6 +339,10 @@ impl Conn {
                     options.frame.cors = policy.cross_origin_fields(request);
                     let mut caller = request::Caller::default();
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
+                    if let Some(limit) = self.beyond {
+                        options.frame.keep_alive = false;
+                        restrict_to_reserve(context, limit, &mut decoded);
+                    }
                     if let Some(grant) = caller.grant {
                         context.charge(grant, &mut decoded);
                     }
@@ -466,6 +475,7 @@ impl Conn {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let timeout = match self.stage {
             Stage::Idle | Stage::Output if self.responder.has_download => DOWNLOAD_TIMEOUT,
+            Stage::Idle if self.beyond.is_some() => RESERVED_CONNECTION_TIMEOUT,
             Stage::Idle => IDLE_TIMEOUT,
             Stage::Handshake | Stage::Head => HEAD_TIMEOUT,
             Stage::Body => BODY_TIMEOUT,
@@ -480,6 +490,13 @@ impl Conn {
     /// Handles an expired deadline: extends it if a body has made enough progress, and otherwise responds with 408 or
     /// closes the connection.
     pub(crate) fn on_timeout(&mut self, context: &mut Context<'_>) -> ConnAction {
+        if let (Stage::Idle, Some(limit)) = (self.stage, self.beyond) {
+            context.encoder.counters.count(Metric::ConnectionsRefused);
+            self.responder.refuse(context, ResponseOptions::CLOSE, &ApiError::TooManyConnections(limit));
+            // The place is needed, so the connection does not linger.
+            self.advance(context);
+            return ConnAction::Close;
+        }
         match self.stage {
             Stage::Working => ConnAction::Keep,
             Stage::Body | Stage::Linger if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN => {
@@ -498,6 +515,15 @@ impl Conn {
                 self.advance(context)
             }
         }
+    }
+}
+
+/// Refuses a request on a connection beyond `limit`, unless it comes from a member or checks the node's health.
+#[cold]
+fn restrict_to_reserve(context: &Context<'_>, limit: ConnectionLimit, decoded: &mut Result<Op<'_>, ApiError>) {
+    if !matches!(decoded, Ok(Op::Node(NodeOp::Peer | NodeOp::Health | NodeOp::Ready | NodeOp::Metrics { .. }))) {
+        context.encoder.counters.count(Metric::ConnectionsRefused);
+        *decoded = Err(ApiError::TooManyConnections(limit));
     }
 }
 

@@ -5,6 +5,7 @@
 //! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
 
 use super::scan::StreamProgress;
+use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
@@ -179,7 +180,12 @@ impl WatchResponse {
         bytes_max: usize,
     ) -> Result<StreamProgress, ApiError> {
         while context.out.len() < bytes_max {
-            let text = match self.next_event(context) {
+            let event = self.next_event(context);
+            if matches!(event, Some(WatchEvent::Next(_) | WatchEvent::Waiting(..))) {
+                // Heartbeats never fill the socket's buffer, and the kernel would resend them for a quarter of an hour.
+                context.net.end_if_unacknowledged(self.request_id.token, UNACKNOWLEDGED_TIMEOUT);
+            }
+            let text = match event {
                 None => return Ok(StreamProgress::Waiting),
                 Some(WatchEvent::Failed(failure)) => {
                     return Err(failure_to_error(context, failure));

@@ -18,6 +18,7 @@ use crate::node::api::auth::scope::OutsideScope;
 use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::routes::ENDPOINTS;
+use crate::node::api::response::connection_limit::ConnectionLimit;
 use crate::node::api::response::past_errors;
 use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::outcome::{Denied, PartialBatch};
@@ -98,6 +99,7 @@ pub(crate) enum ApiError {
     TooManyWatches,
     /// A write has waited during a stall of the core, and its client has closed the connection.
     Abandoned,
+    TooManyConnections(ConnectionLimit),
     Backup(BackupError),
     Change(ChangeError),
     /// The consistency level is malformed.
@@ -570,6 +572,7 @@ impl ApiError {
             ApiError::BadFormat(text) => (bad, "bad_format", (*text).into()),
             ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
             ApiError::TooManyKeys | ApiError::TooManyValueBytes => (bad, "too_many_keys", too_many_keys(self)),
+            ApiError::TooManyConnections(limit) => (unavailable, "overloaded", limit.refusal().into()),
             ApiError::TooManyWatches => (unavailable, "too_many_watches", TOO_MANY_WATCHES.into()),
             ApiError::Abandoned => (unavailable, "abandoned", ABANDONED.into()),
             ApiError::Backup(error) => describe_backup_error(error),
@@ -666,6 +669,7 @@ impl ApiError {
             | ApiError::Declined(_)
             | ApiError::QuotaExceeded(_)
             | ApiError::RateLimited { .. }
+            | ApiError::TooManyConnections(_)
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }
@@ -697,6 +701,7 @@ impl ApiError {
             self,
             ApiError::Store(Failure::Busy)
                 | ApiError::TooManyWatches
+                | ApiError::TooManyConnections(_)
                 | ApiError::Unreadable(Reject { status: Status::ServiceUnavailable, .. })
                 | ApiError::PartialBatch(PartialBatch { failure: Failure::Busy, .. })
         )

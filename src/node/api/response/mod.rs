@@ -1,5 +1,6 @@
 //! The encoding of responses: status lines, header fields, errors, JSON strings and row formats.
 
+pub(crate) mod connection_limit;
 pub(in crate::node) mod encode;
 pub(super) mod error;
 mod failures;

@@ -43,3 +43,15 @@ fn each_failure_is_counted_and_its_kind_is_logged_once_by_each_core() {
     assert!(lines.len() as u64 <= cluster.metric(A, "cores"), "{lines:?}");
     assert!(lines[0].contains("503 unavailable: too few replicas"), "{lines:?}");
 }
+
+#[test]
+fn members_and_health_checks_connect_to_a_node_that_has_no_place_for_clients() {
+    let mut cluster = TestCluster::running(0);
+    cluster.adjust = Box::new(|config| config.tunables.connections_per_core_max = 0);
+    cluster.boot(A);
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    cluster.wait_for_health(B, "\"status\":\"ok\"");
+    cluster.expect(B, "PUT /kv/k?w=3", "v", "200");
+    cluster.expect(A, "GET /kv/k", "", "503 overloaded: this node has reached the limit of 16384 connections");
+    assert!(cluster.logged(A, "connections per core"));
+}
