@@ -87,8 +87,10 @@ pub(super) struct SimCluster {
     is_healed: bool,
     /// The node and the UUID of the disk that the operator is to declare lost.
     pub(super) declared_lost: Option<(u16, u128)>,
-    /// The configuration of a restored backup, which overrides that of the plan.
-    pub(super) restored: Option<(Topology, Replication)>,
+    /// The configuration of a restored backup or of a restart with other settings, which overrides that of the plan.
+    pub(super) settings: Option<(Topology, Replication)>,
+    /// What the names of all members begin with.
+    pub(super) name_prefix: &'static str,
 }
 
 struct Node {
@@ -170,7 +172,8 @@ impl SimCluster {
             nodes: (1..=plan.nodes).map(fresh).collect(),
             is_healed: false,
             declared_lost: None,
-            restored: None,
+            settings: None,
+            name_prefix: "node",
         };
         cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
         for node in cluster.node_ids() {

@@ -24,7 +24,7 @@ impl SimCluster {
     /// Returns the member name of a node. All names have the same length, so that they sort like the numbers.
     pub(in crate::sim) fn name(&self, node: u16) -> String {
         let digits = self.plan.nodes.to_string().len();
-        format!("node{node:0digits$}:{PORT}")
+        format!("{}{node:0digits$}:{PORT}", self.name_prefix)
     }
 
     /// Returns the number and the member name of each node.
@@ -97,7 +97,7 @@ impl SimCluster {
 
     /// Returns what the members of epoch 0 are started with.
     fn initial_settings(&self) -> (Topology, Replication) {
-        self.restored.clone().unwrap_or_else(|| {
+        self.settings.clone().unwrap_or_else(|| {
             let plan = &self.plan;
             let members: Vec<u16> = (1..=plan.initial_members()).collect();
             (self.topology(&members), Replication { n: plan.copies, w: plan.write_quorum, r: plan.read_quorum })

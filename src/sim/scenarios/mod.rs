@@ -1,7 +1,8 @@
 //! Simulator scenarios beyond the main run: a backup and its restore, an upgrade, exhausted memory and disks, a rolling
-//! restart, large data, mirrors, retried and invalid requests, and clusters with many cores or members.
+//! restart, changed settings, large data, mirrors, retried and invalid requests, and many cores or members.
 
 pub(super) mod backup;
+pub(super) mod changed_settings;
 pub(super) mod exhaustion;
 pub(super) mod large_data;
 pub(super) mod mirrors;

@@ -30,13 +30,13 @@ pub(in crate::sim) fn run(
     recorder: &Recorder,
     set: &BackupSet,
 ) -> Result<(), Violation> {
-    cluster.restored = set.members.values().next().and_then(decided_settings);
+    cluster.settings = set.members.values().next().and_then(decided_settings);
     for node in cluster.node_ids() {
         let Some(files) = set.members.get(&node) else {
             cluster.restart_as_joining(node);
             continue;
         };
-        if decided_settings(files) != cluster.restored {
+        if decided_settings(files) != cluster.settings {
             return Err(Violation(format!("the backup of node {node} has another configuration than the first")));
         }
         let no_identity = || Violation(format!("the backup of node {node} has no identity"));
@@ -65,7 +65,7 @@ fn audit(
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
     advance(cluster, RECOVERY_WAIT)?;
-    let copies = cluster.restored.as_ref().map_or(plan.copies, |(_, replication)| replication.n);
+    let copies = cluster.settings.as_ref().map_or(plan.copies, |(_, replication)| replication.n);
     if let Some(mut operator) = Operator::new(cluster, &Rc::new(Plan { copies, ..plan.clone() }), restored) {
         until_concluded(cluster, &mut operator, restored)?;
         advance(cluster, RECOVERY_WAIT)?;

@@ -1,0 +1,255 @@
+//! Scenario: the members are restarted with other settings and back, and are finally restored under other names.
+//!
+//! Keys are written once, and deleted and purged while former replicas still have them. Members lose power while they
+//! start and while rows move. Every start must succeed, and no key may be lost or come back.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::backup;
+use crate::base::hash::partitioner::Partitioner;
+use crate::checker::response::Reply;
+use crate::cluster::ring::{Member, Topology};
+use crate::http::request::Method;
+use crate::node::shared::backup_files::Replication;
+use crate::rt::Rt;
+use crate::sim::client::client_host;
+use crate::sim::cluster::{HostResources, SimCluster};
+use crate::sim::connection::{Connection, json_request};
+use crate::sim::plan::{Faults, NODES_MAX, Plan};
+use crate::sim::recorder::Recorder;
+use crate::sim::{CONNECT_WAIT, Violation, advance, check_run};
+
+const GC_GRACE: Duration = Duration::from_secs(10);
+const CHANGES: usize = 3;
+/// The number of keys that are written at a time. Half as many are deleted.
+const KEYS_PER_ROUND: usize = 12;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time within which rows must have moved, or tombstones must have been purged.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The downtime of a node that is not to start.
+const UNTIL_LISTED: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Copy, Debug)]
+struct Settings {
+    /// The number of members, which are the first nodes.
+    members: u16,
+    n: u16,
+    virtual_nodes: u32,
+}
+
+struct Scenario {
+    cluster: SimCluster,
+    rt: Rt,
+    rng: fastrand::Rng,
+    settings: Settings,
+    /// Whether each key has a value. A key is left out once a write of it has failed.
+    keys: BTreeMap<String, bool>,
+}
+
+pub(in crate::sim) fn is_selected(seed: u64) -> bool {
+    seed % 41 == 7
+}
+
+/// Runs the scenario in a new cluster.
+pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
+    let plan = Rc::new(adapted(plan));
+    let recorder = Rc::default();
+    let cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
+    let rt = cluster.world.boot(client_host(0), 1).remove(0);
+    let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x7065_6572);
+    let settings = Settings { members: 3, n: rng.u16(1..=3), virtual_nodes: 4 };
+    let mut scenario = Scenario { cluster, rt, rng, settings, keys: BTreeMap::new() };
+    let simulated = scenario.run_changes().and_then(|()| scenario.restore(&plan, &recorder));
+    check_run(&scenario.cluster, &plan, &recorder, simulated).map(drop)
+}
+
+fn adapted(plan: &Plan) -> Plan {
+    let mut options = plan.options.clone();
+    options.gc_grace = GC_GRACE;
+    Plan {
+        nodes: NODES_MAX,
+        shards: plan.shards.min(2),
+        zones: false,
+        secret: false,
+        timeout: Duration::from_secs(1),
+        repair_every: Some(Duration::from_secs(2)),
+        // The scenario causes its faults itself.
+        faults: Faults::default(),
+        victim: None,
+        changes: None,
+        options,
+        ..plan.clone()
+    }
+}
+
+impl Scenario {
+    fn run_changes(&mut self) -> Result<(), Violation> {
+        self.restart(self.settings)?;
+        self.audit()?;
+        self.write_and_delete()?;
+        let mut earlier = self.settings;
+        for _ in 0..CHANGES {
+            let now = self.settings;
+            let grown = Settings { members: NODES_MAX.min(now.members + 1), ..now };
+            if self.rng.u8(..3) == 0 {
+                // The list has a further name for a moment, whose node does not start.
+                self.restart(grown)?;
+                advance(&mut self.cluster, CONNECT_WAIT)?;
+                self.restart(now)?;
+                self.audit()?;
+            }
+            self.settings = match self.rng.u8(..5) {
+                0 => Settings { n: self.rng.u16(1..=3), ..now },
+                1 => Settings { virtual_nodes: self.rng.u32(1..=16), ..now },
+                2 => Settings { members: now.members, ..earlier },
+                _ => grown,
+            };
+            earlier = now;
+            self.restart(self.settings)?;
+            self.write_and_delete()?;
+            self.audit()?;
+            self.write_and_delete()?;
+            if self.rng.u8(..4) > 0 {
+                self.purge()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Result<(), Violation> {
+        self.audit()?;
+        let set = backup::finish(&mut self.cluster, plan, recorder, &Rc::default())?;
+        for (node, files) in &set.members {
+            self.cluster.restore(*node, backup::uuid_in(files).expect("the backup is verified"), files);
+        }
+        self.cluster.name_prefix = "moved";
+        self.restart(self.settings)?;
+        self.audit()
+    }
+
+    /// Restarts the present members with the settings `listed`, and cuts the power of some soon after.
+    fn restart(&mut self, listed: Settings) -> Result<(), Violation> {
+        self.cluster.step(&format!("all members are restarted with {listed:?}"));
+        let Settings { members, n, virtual_nodes } = listed;
+        let members = (1..=members).map(|node| Member { name: self.cluster.name(node), zone: String::new() });
+        let topology = Topology::new(members.collect(), n.into(), virtual_nodes).expect("the settings are valid");
+        self.cluster.settings = Some((topology, Replication { n, w: n / 2 + 1, r: n / 2 + 1 }));
+        for node in self.cluster.node_ids() {
+            let downtime = Duration::from_millis(self.rng.u64(1..100));
+            self.cluster.keep_down(node, if node <= self.settings.members { downtime } else { UNTIL_LISTED });
+        }
+        for _ in 0..self.rng.u8(..4) {
+            advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..400)))?;
+            self.cluster.terminate(self.rng.u16(1..=self.settings.members), true);
+        }
+        Ok(())
+    }
+
+    fn write_and_delete(&mut self) -> Result<(), Violation> {
+        let live = self.keys.iter().filter(|(_, is_live)| **is_live).map(|(key, _)| (key.clone(), false));
+        let mut writes = self.rng.choose_multiple(live, KEYS_PER_ROUND / 2);
+        writes.extend((0..KEYS_PER_ROUND).map(|_| (format!("k{}", self.rng.u64(..)), true)));
+        self.rng.shuffle(&mut writes);
+        for (key, is_live) in writes {
+            advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..100)))?;
+            let node = self.rng.u16(1..=self.settings.members);
+            let method = if is_live { Method::Put } else { Method::Delete };
+            match self.request(node, method, &format!("/kv/{key}")) {
+                Some(_) => self.keys.insert(key, is_live),
+                None => self.keys.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    fn purge(&mut self) -> Result<(), Violation> {
+        advance(&mut self.cluster, GC_GRACE)?;
+        self.wait_for_members("purge its tombstones", |scenario, node| {
+            scenario.request(node, Method::Post, "/compact")?;
+            (scenario.get_json(node, "/metrics")?["tombstones"] == 0).then_some(())
+        })?;
+        Ok(())
+    }
+
+    /// Waits until all rows have moved, and compares all replicas with the acknowledged writes.
+    fn audit(&mut self) -> Result<(), Violation> {
+        self.wait_for_members("hand over its rows", |scenario, node| {
+            scenario.request(node, Method::Get, "/ready")?;
+            (scenario.get_json(node, "/metrics")?["dirty_slices"] == 0).then_some(())
+        })?;
+        for rows in self.wait_for_members("scan", |scenario, node| scenario.get_json(node, "/scan?consistency=all"))? {
+            if let Some((key, is_live)) = self.keys.iter().find(|(key, is_live)| rows.get(key).is_some() != **is_live) {
+                let what = if *is_live { "is lost" } else { "has come back after it was deleted" };
+                return Err(Violation(format!("{key} {what}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats `attempt` until it succeeds for all members at once, and returns those results.
+    fn wait_for_members<T>(
+        &mut self,
+        what: &str,
+        attempt: impl Fn(&Scenario, u16) -> Option<T>,
+    ) -> Result<Vec<T>, Violation> {
+        let until = self.cluster.world.now() + SETTLE_TIMEOUT;
+        loop {
+            let results: Vec<Option<T>> = (1..=self.settings.members).map(|node| attempt(self, node)).collect();
+            let Some(failed) = results.iter().position(Option::is_none) else {
+                return Ok(results.into_iter().flatten().collect());
+            };
+            if self.cluster.world.now() > until {
+                return Err(Violation(format!("node {} does not {what}", failed + 1)));
+            }
+            advance(&mut self.cluster, POLL_INTERVAL)?;
+        }
+    }
+
+    fn get_json(&self, node: u16, target: &str) -> Option<Value> {
+        serde_json::from_slice(&self.request(node, Method::Get, target)?).ok()
+    }
+
+    /// Returns the body of a successful response.
+    fn request(&self, node: u16, method: Method, target: &str) -> Option<Vec<u8>> {
+        let requests = [json_request(method, target, (method == Method::Put).then_some(b"value"))];
+        let mut connection = Connection::new(&self.rt);
+        let mut replies = self.cluster.world.run(&self.rt, connection.send(node, &requests, REQUEST_TIMEOUT));
+        connection.close();
+        match replies.remove(0).0 {
+            Reply::Answer { status: 200, body, .. } => Some(body),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bugs::{self, Bug};
+
+    #[test]
+    #[ignore = "long run"]
+    fn stale_rows_that_are_restored_or_refused_are_caught() {
+        for (bug, text) in [(Bug::StaleRowsRestored, "has come back"), (Bug::StaleRowsRefused, "gave up")] {
+            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(20).map(|seed| Plan::draw(seed, NODES_MAX));
+            bugs::inject(Some(bug));
+            let caught = plans.find(|plan| run(plan).is_err_and(|violation| violation.0.contains(text)));
+            bugs::inject(None);
+            assert_eq!(run(&caught.unwrap_or_else(|| panic!("no seed shows {bug:?}"))), Ok(()));
+        }
+    }
+
+    #[test] // SWEEP
+    #[ignore = "x"]
+    fn sweep() {
+        let from: u64 = std::env::var("FROM").unwrap().parse().unwrap();
+        for seed in from..std::env::var("TO").unwrap().parse().unwrap() {
+            match run(&Plan::draw(seed, NODES_MAX)) { Ok(()) => eprintln!("OK {seed}"), Err(v) => eprintln!("{}", v.0) }
+        }
+    }
+}
