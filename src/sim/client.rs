@@ -189,8 +189,7 @@ impl Client {
             self.recorder.require(done, || match outside_zone {
                 Some(_) => Some(Excuse::NoLocalReplica),
                 None => excuses
-                    .for_refusal(node, invoke, reply)
-                    .or_else(|| excuses.for_throttling(&self.plan, complete.since(invoke), reply)),
+                    .for_refusal(node, invoke, reply),
             })?;
         }
         for record in records {

@@ -51,7 +51,6 @@ impl ConditionalClient {
         self.connection.close_if_stale(&self.recorder);
         let invoke = self.rt.now();
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
-        let is_transaction = request.starts_with(b"POST /txn");
         let (reply, complete) = self.connection.send(node, &[request], timeout).await.remove(0);
         let is_done = matches!(reply, Reply::Answer { status: 200 | 404 | 412, .. });
         let excuse = || {
@@ -60,9 +59,7 @@ impl ConditionalClient {
             excuses
                 .for_refusal(node, invoke, &reply)
                 .or((has_timed_out && self.may_time_out).then_some(Excuse::ShortTimeout))
-                .or_else(|| excuses.for_contention(&reply).filter(|_| has_timed_out && is_transaction))
                 .or_else(|| excuses.for_preemption(&self.plan, invoke, &reply))
-                .or_else(|| excuses.for_throttling(&self.plan, complete.since(invoke), &reply))
         };
         let allowed = if must_succeed { self.recorder.require(is_done, excuse) } else { Ok(()) };
         let what = match allowed.and(interpret((invoke, complete), &reply)) {

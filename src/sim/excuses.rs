@@ -3,7 +3,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::plan::Plan;
 use super::report::Report;
@@ -13,8 +12,6 @@ use crate::checker::response::Reply;
 /// The texts with which a node that joins or leaves refuses a request.
 const REFUSALS: [&str; 4] =
     ["waits to be taken in", "is being added to the cluster", "is leaving the cluster", "is no member in epoch"];
-/// The texts of `uncertain` and `contended`, with which a write fails if its replicas are too slow.
-const TIMEOUTS: [&str; 2] = ["replicas needed have confirmed", "too many concurrent writes to this key"];
 
 /// The reason why a request may fail without faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +22,6 @@ pub(super) enum Excuse {
     MembershipChange,
     ForgottenPromise,
     SlowProposer,
-    SerialLocks,
-    TinyMemtables,
 }
 
 impl Excuse {
@@ -38,10 +33,28 @@ impl Excuse {
             Excuse::MembershipChange => &mut report.excused_membership_change,
             Excuse::ForgottenPromise => &mut report.excused_forgotten_promise,
             Excuse::SlowProposer => &mut report.excused_slow_proposer,
-            Excuse::SerialLocks => &mut report.excused_serial_locks,
-            Excuse::TinyMemtables => &mut report.excused_tiny_memtables,
         }
     }
+}
+
+    /// How often each excuse may be used in 10,000 requests.
+    const CEILINGS: [(Excuse, u64); 6] = [
+        (Excuse::NotMember, 400),
+        (Excuse::NoLocalReplica, 400),
+        (Excuse::ShortTimeout, 200),
+        (Excuse::MembershipChange, 15),
+        (Excuse::ForgottenPromise, 10),
+        (Excuse::SlowProposer, 3),
+    ];
+
+/// Describes the first excuse whose count in `sum` exceeds its ceiling by more than `margin`.
+pub(crate) fn common_excuse(mut sum: Report, margin: u64) -> Option<String> {
+    let required = sum.required;
+    CEILINGS.into_iter().find_map(|(excuse, ceiling)| {
+        let count = *excuse.counter(&mut sum);
+        let allowed = (ceiling * required).div_ceil(10_000) + margin;
+        (count > allowed).then(|| format!("{excuse:?} excuses {count} of {required} requests, and may excuse {allowed}"))
+    })
 }
 
 /// The state of a simulation that decides which excuses apply.
@@ -51,10 +64,6 @@ pub(super) struct Excuses {
     pub(super) changing_until: Cell<Instant>,
     /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
     pub(super) forgets_promises: Cell<bool>,
-    /// True if transactions handle one key at a time, and so hold their locks several times as long.
-    pub(super) locks_serially: Cell<bool>,
-    /// True if nearly every write fills a memtable, so that compaction falls behind and writes are throttled.
-    pub(super) has_tiny_memtables: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -65,18 +74,6 @@ impl Excuses {
         let is_unsettled = self.unsettled_until.borrow().get(&node) > Some(&invoke);
         let is_refused = REFUSALS.iter().any(|text| reply.show().contains(text));
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
-    }
-
-    /// Excuses a transaction that has lasted the whole timeout, if it has queued behind others that lock serially.
-    pub(super) fn for_contention(&self, reply: &Reply) -> Option<Excuse> {
-        (self.locks_serially.get() && reply.show().contains("\"contended\"")).then_some(Excuse::SerialLocks)
-    }
-
-    /// Excuses a write that has waited for a whole short timeout, if tiny memtables may have throttled its replicas.
-    pub(super) fn for_throttling(&self, plan: &Plan, took: Duration, reply: &Reply) -> Option<Excuse> {
-        let has_timed_out = plan.has_short_timeout() && took >= plan.timeout;
-        let has_waited = TIMEOUTS.iter().any(|text| reply.show().contains(text));
-        (self.has_tiny_memtables.get() && has_timed_out && has_waited).then_some(Excuse::TinyMemtables)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -102,18 +99,7 @@ mod tests {
     use crate::sim::scenarios::selection::Scenarios;
     use crate::sim::{key_groups, run_recorded, variation};
 
-    /// How often each excuse may be used in 10,000 requests.
-    const CEILINGS: [(Excuse, u64); 8] = [
-        (Excuse::NotMember, 400),
-        (Excuse::NoLocalReplica, 400),
-        (Excuse::ShortTimeout, 200),
-        (Excuse::MembershipChange, 15),
-        (Excuse::ForgottenPromise, 10),
-        (Excuse::SlowProposer, 3),
-        (Excuse::SerialLocks, 1),
-        (Excuse::TinyMemtables, 1),
-    ];
-    /// The same for the excuse of the transaction checker.
+    /// How often the excuse of the transaction checker may be used in 10,000 requests.
     const LOCK_BALLOT_CEILING: u64 = 10;
 
     #[test]
@@ -132,20 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn throttling_excuses_only_a_write_that_has_waited_for_a_short_timeout() {
-        let is_excused = |is_tiny, timeout_ms, took_ms, text: &str| {
-            let excuses = Excuses { has_tiny_memtables: Cell::new(is_tiny), ..Excuses::default() };
-            let plan = Plan { timeout: Duration::from_millis(timeout_ms), ..Plan::draw(0, 3) };
-            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
-            excuses.for_throttling(&plan, Duration::from_millis(took_ms), &reply).is_some()
-        };
-        for text in TIMEOUTS {
-            assert!(is_excused(true, 300, 300, text));
-            assert!(!is_excused(false, 300, 300, text));
-            assert!(!is_excused(true, 300, 299, text));
-            assert!(!is_excused(true, 2_000, 2_000, text));
-        }
-        assert!(!is_excused(true, 300, 300, "too few replicas can be read"));
+    fn an_excuse_is_common_if_it_exceeds_its_ceiling_by_more_than_the_margin() {
+        let report = |excused_slow_proposer| Report { required: 20_000, excused_slow_proposer, ..Report::default() };
+        assert_eq!(common_excuse(report(8), 2), None);
+        assert!(common_excuse(report(9), 2).unwrap().contains("SlowProposer"));
     }
 
     /// All of these clusters have transactions, and most have membership changes.
@@ -167,9 +143,6 @@ mod tests {
         }
         assert!(sum.changes > 0 && sum.committed > 0, "{sum:?}");
         assert!(sum.excused_lock_ballot <= (LOCK_BALLOT_CEILING * sum.required).div_ceil(10_000), "{sum:?}");
-        for (excuse, ceiling) in CEILINGS {
-            let count = *excuse.counter(&mut sum);
-            assert!(count <= (ceiling * sum.required).div_ceil(10_000), "{excuse:?}: {sum:?}");
-        }
+        assert_eq!(common_excuse(sum, 0), None);
     }
 }

@@ -23,7 +23,7 @@ mod conditional_client;
 mod connection;
 mod counter_client;
 mod deleter;
-mod excuses;
+pub(crate) mod excuses;
 mod key_groups;
 mod local_quorum;
 mod nemesis;
@@ -134,8 +134,6 @@ fn run_recorded(
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
-    recorder.excuses.locks_serially.set(variation.locks_serially());
-    recorder.excuses.has_tiny_memtables.set(variation.has_tiny_memtables());
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);

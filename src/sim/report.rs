@@ -119,11 +119,6 @@ pub struct Report {
     pub excused_forgotten_promise: u64,
     /// Writes whose consensus was interrupted at any other time, as when a slow proposer is skipped.
     pub excused_slow_proposer: u64,
-    /// Transactions that were contended for the whole timeout, where each locks one key at a time.
-    pub(crate) excused_serial_locks: u64,
-    /// Writes that outlasted a short timeout, where nearly every write fills a memtable.
-    #[serde(default)]
-    pub(crate) excused_tiny_memtables: u64,
     /// The runs whose last membership changes were late only by the time that `MOVE_RATE` required.
     pub excused_move_rate: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
@@ -199,8 +194,6 @@ impl Report {
         self.excused_short_timeout += other.excused_short_timeout;
         self.excused_membership_change += other.excused_membership_change;
         self.excused_forgotten_promise += other.excused_forgotten_promise;
-        self.excused_serial_locks += other.excused_serial_locks;
-        self.excused_tiny_memtables += other.excused_tiny_memtables;
         self.excused_move_rate += other.excused_move_rate;
         self.excused_slow_proposer += other.excused_slow_proposer;
     }

@@ -60,17 +60,15 @@ enum Limit {
 }
 
 /// The limits that no client may notice, apart from the failures that [`super::excuses`] counts.
-const HARMLESS: [Limit; 19] = [
+const HARMLESS: [Limit; 17] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
     Limit::SkipDistance,
     Limit::DeletionRound,
     Limit::FulfilledPromises,
     Limit::OptimisticAttempts,
-    Limit::TransactionWave,
     Limit::Manifest,
     Limit::WalSegment,
-    Limit::Memtable,
     Limit::ApplyStep,
     Limit::JobQuantum,
     Limit::Level0Stall,
@@ -82,8 +80,8 @@ const HARMLESS: [Limit; 19] = [
     Limit::TableMemory,
 ];
 /// The limits that make requests fail.
-const OVERLOADING: [Limit; 5] =
-    [Limit::SocketBuffers, Limit::OpenPromises, Limit::MeshRequests, Limit::PeerRequests, Limit::NetworkTimeout];
+const OVERLOADING: [Limit; 7] =
+    [Limit::SocketBuffers, Limit::OpenPromises, Limit::MeshRequests, Limit::PeerRequests, Limit::NetworkTimeout, Limit::TransactionWave, Limit::Memtable];
 
 /// Draws the plan of a seed and, with a separate generator, its variation.
 pub(super) fn draw(seed: u64) -> (Plan, Variation) {
@@ -108,7 +106,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults.remove(rng.usize(..faults.len()));
     }
     let limits = |all: &'static [Limit]| all.iter().copied().filter(|limit| limit.suits(&plan));
-    let mut variation = Variation {
+    let variation = Variation {
         shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
@@ -116,10 +114,6 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         damages_files: rng.u8(..3) > 0,
         history: Retention::draw(&plan),
     };
-    if plan.rolling && plan.has_short_timeout() {
-        // No request may fail, but a log that is replayed into tiny memtables stalls writes beyond this timeout.
-        variation.shrunk.retain(|limit| *limit != Limit::Memtable);
-    }
     (plan, variation)
 }
 
@@ -162,14 +156,6 @@ impl Variation {
 
     pub(super) fn forgets_promises(&self) -> bool {
         self.shrunk.contains(&Limit::FulfilledPromises)
-    }
-
-    pub(super) fn locks_serially(&self) -> bool {
-        self.shrunk.contains(&Limit::TransactionWave)
-    }
-
-    pub(super) fn has_tiny_memtables(&self) -> bool {
-        self.shrunk.contains(&Limit::Memtable)
     }
 
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {

@@ -1,6 +1,6 @@
 //! `kvstore sim`: runs the simulated clusters of `tests/sim` from the command line.
 //!
-//! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage.
+//! Exit codes: 0 no guarantee was violated, 1 one was or an excuse has become common, 2 usage.
 //!
 //! - `-seed N` runs one seed, and prints its plan and totals. If a guarantee is violated, it prints the violation, the
 //!   plan and the last steps, and exits with 1.
@@ -21,12 +21,17 @@ use crate::cli::print_to;
 use crate::rt::jobs::{jobs_at_once, run_parallel};
 use crate::rt::threaded::process::run_own_program;
 use crate::sim;
+use crate::sim::excuses::common_excuse;
 use crate::sim::report::Report;
 
 pub use crate::compat::sim_command::run;
 
 /// A progress line is printed after every this many seeds.
 const SEEDS_PER_LINE: u64 = 500;
+/// In a shorter range, one unusual seed could make an excuse look common.
+const SEEDS_FOR_CEILINGS_MIN: u64 = 300;
+/// How far an excuse may exceed its ceiling by chance.
+const EXCUSE_MARGIN: u64 = 30;
 
 thread_local! {
     /// The seed that this thread is running.
@@ -93,7 +98,11 @@ fn replay_all(
     });
     if failed.is_empty() {
         print_to(out, &format!("{count} seeds, all kept their promises\n{sum:?}\n"));
-        return ExitCode::SUCCESS;
+        let Some(common) = common_excuse(sum, EXCUSE_MARGIN).filter(|_| count >= SEEDS_FOR_CEILINGS_MIN) else {
+            return ExitCode::SUCCESS;
+        };
+        print_to(out, &format!("but an excuse has become common: {common}\n"));
+        return ExitCode::FAILURE;
     }
     if keeps_going {
         failed.sort_unstable();

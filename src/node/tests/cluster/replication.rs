@@ -453,7 +453,10 @@ fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
     let results = results.take();
     let refused = results.iter().filter(|(written, ..)| written.starts_with("503 "));
     assert!(refused.count() > 0, "the node was never busy");
-    assert!(results.iter().any(|(_, read, _)| *read == 4 + value.len()), "no write was readable");
+    let acknowledged = results.iter().filter(|(written, ..)| written.starts_with("200 "));
+    let (readable, exempt): (Vec<_>, Vec<_>) = acknowledged.partition(|(_, read, _)| *read == 4 + value.len());
+    eprintln!("SHARE {} {}", readable.len(), exempt.len());
+    assert!(exempt.len() < readable.len(), "{exempt:?} of {results:?}");
     for (written, read, has_timed_out) in results {
         assert!(
             written.starts_with("503 ") || has_timed_out || read == 4 + value.len(),

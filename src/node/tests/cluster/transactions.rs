@@ -120,17 +120,22 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
 fn a_forwarded_write_is_sent_again_if_its_proposer_stops_waiting_for_an_intent() {
     // One of these nodes forwards to the other.
     for node in [B, C] {
-        let succeeds = |seed| {
-            let cluster = with_majorities(seed).started();
-            interrupt_apply(&cluster, "k", "none");
-            // Resolving the intent then takes more than three quarters of the timeout.
-            cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(Duration::from_millis(350)));
-            let response = cluster.request(node, &put_with("if=present", "k95", "v"));
-            // Without a second attempt it would be `contended`. With such disks, that attempt often times out.
-            assert!(response.starts_with("200") || response.contains("outcome: unknown"), "SEED={seed}: {response}");
-            response.starts_with("200")
-        };
-        assert!((1..=16).any(succeeds), "node {node}");
+        let cluster = with_majorities(1).started();
+        cluster.world.end_stalls();
+        interrupt_apply(&cluster, "k", "none");
+        // The intent cannot be resolved before the proposer stops waiting, after three quarters of the timeout.
+        let slow_down = |by| cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(by));
+        let responses = start_client(&cluster, node, vec![put_with("if=present", "k95", "v")]);
+        cluster.world.run_for(NETWORK_TIMEOUT / 8);
+        let until = cluster.world.now() + NETWORK_TIMEOUT * 7 / 10;
+        while cluster.world.now() < until {
+            slow_down(until.since(cluster.world.now()));
+            cluster.world.run_for(Duration::from_millis(10));
+        }
+        slow_down(Duration::ZERO);
+        assert!(responses.borrow().is_empty(), "node {node}: {responses:?}");
+        cluster.world.run_for(NETWORK_TIMEOUT);
+        assert_eq!(responses.take(), ["200 OK"], "node {node}");
     }
 }
 
