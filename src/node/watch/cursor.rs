@@ -123,6 +123,7 @@ impl SourceCursor {
             self.catch_up = CatchUp { after: Box::default(), position: reply.next, durable: durable.next };
             self.step = CursorStep::CatchUp;
         } else {
+            debug_assert!(reply.next.number >= self.position.number, "a cursor never moves back in its feed");
             self.position = reply.next;
             self.durable = durable.next.map_or(durable.position, Ok);
             self.continue_with(if reply.more { CursorStep::Backlog } else { CursorStep::Wait });
@@ -150,6 +151,7 @@ impl SourceCursor {
 
     /// Makes an idle cursor begin where its source is now.
     pub(super) fn start_at_present(&mut self, step: CursorStep) {
+        debug_assert_eq!(self.step, CursorStep::Idle, "the position is taken before the first page");
         self.durable = self.catch_up.durable.ok_or(StateReason::NoPosition);
         self.step = step;
     }

@@ -335,6 +335,7 @@ impl Watches {
             return;
         };
         self.large_requests -= usize::from(request.is_large);
+        debug_assert!(self.large_requests <= self.requests.len(), "only requests in flight are counted");
         let context = self.expiry_context(core.shards);
         let at = request.cursor;
         if let Some(watch) = self.all.get_mut(&request.watch)

@@ -119,6 +119,7 @@ impl WatchState {
     }
 
     pub(super) fn open(&mut self, ids: SourceIds, sources: Vec<ScanSource>) {
+        debug_assert!(self.cursors.is_empty() && matches!(self.phase, Phase::Locating(_)), "no source is being read");
         self.source_ids = ids;
         let positions = match &self.phase {
             Phase::Locating(WatchStart::After(ResumeToken { positions: Positions::Full(_, full), .. })) => &full[..],
@@ -189,6 +190,7 @@ impl WatchState {
             }
             _ => {}
         }
+        debug_assert!(self.has_events() || self.bytes == 0, "only queued rows are counted");
         Some(event)
     }
 
@@ -216,6 +218,7 @@ impl WatchState {
 
     pub(super) fn on_page(&mut self, at: usize, page: Page, context: ExpiryContext) {
         let cursor = &self.cursors[at];
+        debug_assert_eq!(cursor.step, CursorStep::Page, "a reply belongs to the latest request");
         if let Some(from_ms) = cursor.priming_from_ms {
             for row in page.rows.iter() {
                 self.expiries.track(row, from_ms, context.has_memory);

@@ -93,6 +93,7 @@ impl Feed {
         }
         self.starts.push_back(self.dropped + self.bytes.len());
         self.bytes.extend_from_slice(key);
+        debug_assert!(self.starts[0] >= self.dropped, "only the bytes of evicted keys are dropped");
     }
 
     /// Starts or renews the subscription of a request to expiries. Returns the time against which expiry is evaluated,
@@ -181,6 +182,7 @@ impl Feed {
             bytes += key.len();
             keys.push(ChangedKey { number, key: key.into() });
         }
+        debug_assert!(!response.more || response.next.number > follow.from.number, "each page makes progress");
         FeedPage { keys, response }
     }
 }

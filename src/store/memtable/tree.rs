@@ -108,6 +108,7 @@ impl Tree {
     /// Removes the key that a search has found at `position`.
     pub(super) fn remove(&mut self, Position { leaf, at }: Position) {
         let leaf = &mut self.nodes[leaf];
+        debug_assert!(leaf.is_leaf() && at < leaf.len, "the tree has not changed since the search");
         leaf.heads.copy_within(at + 1..leaf.len, at);
         leaf.slots.copy_within(at + 1..leaf.len, at);
         leaf.len -= 1;
@@ -250,6 +251,8 @@ impl Node {
 
     fn insert(&mut self, at: usize, slot: SlotId, slots: &Slots) {
         let key = slots.key(slot);
+        debug_assert!(at == 0 || slots.key(self.slots[at - 1]) < key, "a new key is above its predecessor");
+        debug_assert!(at == self.len || key < slots.key(self.slots[at]), "a new key is below its successor");
         // A key between two others has their common prefix.
         let is_outermost = at == 0 || at == self.len;
         self.heads.copy_within(at..self.len, at + 1);
@@ -264,6 +267,8 @@ impl Node {
 
     /// Moves the upper half of a full node to a new one. Returns the key that separates them, and the new node.
     fn split(&mut self, slots: &Slots) -> (SlotId, Node) {
+        debug_assert!(self.len == NODE_KEYS && self.heads.is_sorted(), "the node is full, and its heads ascend");
+        debug_assert!(self.is_leaf() || self.children.len() == self.len + 1, "each key lies between two children");
         let middle = NODE_KEYS / 2;
         // The separator of inner nodes moves to the parent, while that of leaves is copied.
         let first = if self.is_leaf() { middle } else { middle + 1 };

@@ -125,6 +125,7 @@ impl Arrivals {
             let closest = (1..self.late.len()).min_by_key(distance).expect("there are several entries");
             self.late[closest - 1].seq = self.late.remove(closest).seq;
         }
+        debug_assert!(self.late.is_sorted_by_key(|rows| rows.oldest_ms), "the first entry has the lowest version");
     }
 
     pub(super) fn on_purge(&mut self, tombstone: &Entry<'_>) {

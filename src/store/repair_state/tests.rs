@@ -1,6 +1,7 @@
 //! Tests of what ends or lowers an agreement, also across restarts.
 
 use super::*;
+use crate::base::changefeed::durable::DurablePosition;
 
 const EPOCH: EpochId = EpochId { era: 7, number: 2 };
 const POSITION: Position = Position { run: 3, seq: 40 };
@@ -97,4 +98,18 @@ fn a_member_that_stays_down_does_not_prevent_the_next_full_pass() {
     progress.begin(0);
     assert!(progress.is_due(100, 100, true));
     assert!(!progress.is_due(99, 100, true) && !progress.is_due(100, 100, false));
+}
+
+#[test]
+fn unknown_and_lost_rows_end_the_positions_of_watches() {
+    let position = DurablePosition { run: 1, read_seq: 5, clock_ms: 9, sent_seq: 5, floor_ms: 9, expired_ms: 9 };
+    for (flushed_seq, last_seq, has_gaps, is_valid) in
+        [(5, 5, false, true), (6, 6, false, false), (0, 4, false, false), (5, 5, true, false)]
+    {
+        let mut state = agreed();
+        state.add_position(position.floor_ms, || position.run);
+        let mut state = RepairState::recovered(state.take_for_storing(), flushed_seq);
+        state.on_replayed(last_seq, has_gaps);
+        assert_eq!(state.arrivals().changed_since_ms(&position).is_ok(), is_valid);
+    }
 }

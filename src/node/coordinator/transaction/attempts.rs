@@ -89,6 +89,7 @@ impl<'a> Attempt<'a> {
         started_ms: u64,
         locks: Vec<usize>,
     ) -> Attempt<'a> {
+        debug_assert!(locks.is_sorted_by(|a, b| a < b), "each item is locked at most once, and the indexes ascend");
         Attempt {
             id: record.next_id(started_ms),
             record,
@@ -191,6 +192,7 @@ impl<'a> Attempt<'a> {
     }
 
     async fn lock(&mut self) -> Result<(), Stop> {
+        debug_assert!(self.to_unlock.is_empty(), "a lock is sent once under an id");
         let registers = self.registers;
         let id = self.id;
         let items = &self.transaction.items;
@@ -265,11 +267,13 @@ impl<'a> Attempt<'a> {
             evaluated[at] = Some(evaluate_at(at, item, &row, moment)?);
         }
         self.check_duration()?;
+        debug_assert!(evaluated.iter().all(Option::is_some), "every item is validated");
         Ok(evaluated.into_iter().flatten().collect())
     }
 
     /// Gives the writes their version, and decides the transaction.
     async fn commit(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
+        debug_assert!(self.to_unlock.len() == self.locks.len() && self.may_reuse_record, "all locks are confirmed");
         let registers = self.registers;
         let id = self.id;
         let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
@@ -301,6 +305,7 @@ impl<'a> Attempt<'a> {
     /// Stores the new values. The result for a key that a plain write has overwritten gets the ballot of its lock,
     /// because that write may lie below the commit version.
     async fn apply(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
+        debug_assert!(self.to_unlock.is_empty() && !self.may_reuse_record, "no cleanup can undo the commit");
         let registers = self.registers;
         let Transaction { items, sizes, needed, .. } = &*self.transaction;
         if bugs::is_active(Bug::RecordReleasedEarly) {

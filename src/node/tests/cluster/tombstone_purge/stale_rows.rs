@@ -157,3 +157,16 @@ fn a_restore_resumes_the_hand_over_that_its_backup_has_interrupted() {
     restart_with(&mut cluster, &[A, B, C], 1);
     assert_all_find(&cluster, DELETED_KEYS);
 }
+
+#[test]
+fn a_backup_has_no_record_that_a_restore_would_falsify() {
+    let cluster = start_purging_cluster(0);
+    cluster.world.run_for(SETTLE_TIME);
+    let records = || {
+        let [has_repair, has_clock] = ["shards/0000/REPAIR", "CLOCK"].map(|name| !cluster.file(A, name).is_empty());
+        [has_repair, has_clock, watermarks(&cluster, A).purgeable_ms > 0]
+    };
+    assert_eq!(records(), [true; 3]);
+    cluster.replace_files(A, &back_up(&cluster, A));
+    assert_eq!(records(), [false; 3]);
+}
