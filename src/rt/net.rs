@@ -6,9 +6,9 @@
 //! (docs/decisions/0001-nested-epoll.md).
 
 use std::io;
-use std::time::Duration;
 use std::net::SocketAddr;
 use std::task::Context;
+use std::time::Duration;
 
 use super::tls::session::Session;
 use super::tls::{Binding, Tls};

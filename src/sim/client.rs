@@ -188,8 +188,7 @@ impl Client {
             let excuses = &self.recorder.excuses;
             self.recorder.require(done, || match outside_zone {
                 Some(_) => Some(Excuse::NoLocalReplica),
-                None => excuses
-                    .for_refusal(node, invoke, reply),
+                None => excuses.for_refusal(node, invoke, reply),
             })?;
         }
         for record in records {

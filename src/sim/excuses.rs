@@ -37,15 +37,15 @@ impl Excuse {
     }
 }
 
-    /// How often each excuse may be used in 10,000 requests.
-    const CEILINGS: [(Excuse, u64); 6] = [
-        (Excuse::NotMember, 400),
-        (Excuse::NoLocalReplica, 400),
-        (Excuse::ShortTimeout, 200),
-        (Excuse::MembershipChange, 15),
-        (Excuse::ForgottenPromise, 10),
-        (Excuse::SlowProposer, 3),
-    ];
+/// How often each excuse may be used in 10,000 requests.
+const CEILINGS: [(Excuse, u64); 6] = [
+    (Excuse::NotMember, 400),
+    (Excuse::NoLocalReplica, 400),
+    (Excuse::ShortTimeout, 200),
+    (Excuse::MembershipChange, 15),
+    (Excuse::ForgottenPromise, 10),
+    (Excuse::SlowProposer, 3),
+];
 
 /// Describes the first excuse whose count in `sum` exceeds its ceiling by more than `margin`.
 pub(crate) fn common_excuse(mut sum: Report, margin: u64) -> Option<String> {
@@ -53,7 +53,8 @@ pub(crate) fn common_excuse(mut sum: Report, margin: u64) -> Option<String> {
     CEILINGS.into_iter().find_map(|(excuse, ceiling)| {
         let count = *excuse.counter(&mut sum);
         let allowed = (ceiling * required).div_ceil(10_000) + margin;
-        (count > allowed).then(|| format!("{excuse:?} excuses {count} of {required} requests, and may excuse {allowed}"))
+        (count > allowed)
+            .then(|| format!("{excuse:?} excuses {count} of {required} requests, and may excuse {allowed}"))
     })
 }
 

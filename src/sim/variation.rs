@@ -80,8 +80,15 @@ const HARMLESS: [Limit; 17] = [
     Limit::TableMemory,
 ];
 /// The limits that make requests fail.
-const OVERLOADING: [Limit; 7] =
-    [Limit::SocketBuffers, Limit::OpenPromises, Limit::MeshRequests, Limit::PeerRequests, Limit::NetworkTimeout, Limit::TransactionWave, Limit::Memtable];
+const OVERLOADING: [Limit; 7] = [
+    Limit::SocketBuffers,
+    Limit::OpenPromises,
+    Limit::MeshRequests,
+    Limit::PeerRequests,
+    Limit::NetworkTimeout,
+    Limit::TransactionWave,
+    Limit::Memtable,
+];
 
 /// Draws the plan of a seed and, with a separate generator, its variation.
 pub(super) fn draw(seed: u64) -> (Plan, Variation) {

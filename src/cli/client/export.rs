@@ -165,7 +165,12 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
 
 /// Fails if a requested key may be in none of the directories. The check comes before the first row, because
 /// `-continue` would treat the rows as the beginning of a complete export.
-fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: bool) -> Result<Vec<Coverage>, StartError> {
+fn check_coverage(
+    dirs: &[PathBuf],
+    requested: &Slices,
+    export: &Export,
+    quiet: bool,
+) -> Result<Vec<Coverage>, StartError> {
     const PARTIAL_HINT: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
         Ok(clusters) => clusters,

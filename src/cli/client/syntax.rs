@@ -386,7 +386,10 @@ fn export() -> Syntax {
             .repeatable(),
             switch("partial", "with -dir: continue even if the directories may not cover all keys"),
             switch("as-of-backup", "with -dir: also print the values that have expired since the backup was made"),
-            switch("keep-stale", "with -dir: also print a backup's keys that only former replicas have, even deleted ones"),
+            switch(
+                "keep-stale",
+                "with -dir: also print a backup's keys that only former replicas have, even deleted ones",
+            ),
             flag("prefix", "prefix", "", "export only keys with this prefix").single_valued(),
             START,
             END,

@@ -73,7 +73,13 @@ enum BackupStep {
 
 impl Backups {
     pub(super) fn new() -> Backups {
-        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new(), unsent_at_hold: Box::default(), downloads: Rc::default() }
+        Backups {
+            job: None,
+            holds: Holds::default(),
+            hold_steps: Slab::new(),
+            unsent_at_hold: Box::default(),
+            downloads: Rc::default(),
+        }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -132,7 +138,9 @@ impl Backups {
                 Archive::open(rt, name.path_in(data_dir), part).await?.next(rt).await
             }),
             BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| rest.next(rt).await),
-            BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core)),
+            BackupRequest::Checkpoint(dir, node_uuid) => {
+                checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core))
+            }
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
             BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
             BackupRequest::Report(_, DownloadState::Damaged) => {

@@ -7,10 +7,10 @@ use super::EventLoop;
 use crate::base::limits::{ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, LOOP_ITERATION_BUDGET, RESERVED_CONNECTIONS_PER_CORE};
 use crate::base::time::Instant;
 use crate::node::api::conn::Conn;
-use crate::node::api::response::encode::ResponseOptions;
-use crate::node::shared::counters::Metric;
 use crate::node::api::response::connection_limit::ConnectionLimit;
+use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::shared::counters::Metric;
 use crate::rt::net::Token;
 
 /// The maximum number of connections accepted per iteration, so that a flood of new ones does not starve those that are

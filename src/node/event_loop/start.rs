@@ -156,7 +156,8 @@ pub(in crate::node) async fn open_shards(
                     ));
                 }
                 if let (Some(cluster), Some((_, pending))) = (&coordinator.cluster, &hints) {
-                    written_alone = changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, pending).await?;
+                    written_alone =
+                        changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, pending).await?;
                     changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
                 }
                 started.tables += opened.tables;

@@ -423,7 +423,13 @@ impl Watch {
         self.state.wait_for(members.peers.member_table.name(node));
     }
 
-    fn on_changes(&mut self, core: &mut WatchContext<'_>, at: usize, response: ChangesResponse, context: ExpiryContext) {
+    fn on_changes(
+        &mut self,
+        core: &mut WatchContext<'_>,
+        at: usize,
+        response: ChangesResponse,
+        context: ExpiryContext,
+    ) {
         let Some(members) = core.members.as_deref() else {
             return self.state.on_changes(at, response, context);
         };

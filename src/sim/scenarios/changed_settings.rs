@@ -249,7 +249,10 @@ mod tests {
     fn sweep() {
         let from: u64 = std::env::var("FROM").unwrap().parse().unwrap();
         for seed in from..std::env::var("TO").unwrap().parse().unwrap() {
-            match run(&Plan::draw(seed, NODES_MAX)) { Ok(()) => eprintln!("OK {seed}"), Err(v) => eprintln!("{}", v.0) }
+            match run(&Plan::draw(seed, NODES_MAX)) {
+                Ok(()) => eprintln!("OK {seed}"),
+                Err(v) => eprintln!("{}", v.0),
+            }
         }
     }
 }

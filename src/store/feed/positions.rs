@@ -84,7 +84,10 @@ impl ChangeFeed {
                 last.expired_ms = expired_ms;
                 return;
             }
-            debug_assert!(feed.marks.back().is_none_or(|last| last.number <= number && last.seq <= seq), "marks ascend");
+            debug_assert!(
+                feed.marks.back().is_none_or(|last| last.number <= number && last.seq <= seq),
+                "marks ascend"
+            );
             if feed.marks.len() == MARKS_MAX {
                 feed.marks.pop_front();
             }

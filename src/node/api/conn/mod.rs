@@ -43,7 +43,8 @@ use super::response::connection_limit::ConnectionLimit;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
-    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT, RESERVED_CONNECTION_TIMEOUT, WRITE_TIMEOUT,
+    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT,
+    RESERVED_CONNECTION_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};

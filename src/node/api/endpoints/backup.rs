@@ -77,7 +77,9 @@ impl BackupResponse {
             Ok(BackupReply::Listed(all)) => (ContentType::Json, format!("{}\n", serde_json::json!(all))),
             Ok(BackupReply::Held(heard)) => (ContentType::Json, format!("{}\n", serde_json::json!({"heard": heard}))),
             Ok(BackupReply::Reported) => (ContentType::Text, "OK".to_owned()),
-            Ok(BackupReply::Removed | BackupReply::Step | BackupReply::Checkpointed(_)) => (ContentType::Text, "Deleted".to_owned()),
+            Ok(BackupReply::Removed | BackupReply::Step | BackupReply::Checkpointed(_)) => {
+                (ContentType::Text, "Deleted".to_owned())
+            }
             Err(error) if self.stream.is_some() => {
                 let error = ApiError::Backup(error);
                 context.encoder.report_failure(&error, &error.problem());

@@ -5,8 +5,8 @@
 //! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
 
 use super::scan::StreamProgress;
-use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::base::version::Version;

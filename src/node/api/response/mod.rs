@@ -2,7 +2,7 @@
 
 pub(crate) mod connection_limit;
 pub(in crate::node) mod encode;
-pub(super) mod error;
+pub(crate) mod error;
 mod failures;
 pub(crate) mod json;
 mod past_errors;

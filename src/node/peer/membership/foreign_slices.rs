@@ -62,7 +62,8 @@ impl Membership {
             return Ok(foreign);
         };
         let is_added = |name: &str| before.find(name).is_none() && last_list.find(name).is_none();
-        foreign.added_members = self.peers.others().filter(|node| is_added(self.peers.member_table.name(*node))).collect();
+        foreign.added_members =
+            self.peers.others().filter(|node| is_added(self.peers.member_table.name(*node))).collect();
         let mut gained = own;
         gained.subtract(&slices_of(&before, |name| name == confirmed.me));
         // The last start has searched its slices, and other members may have sent their rows since.

@@ -564,7 +564,10 @@ impl TargetHandoff {
     /// cannot help this node itself. Nor may it send a slice that the two do not share, whose rows may be stale.
     fn mark_dirty(&mut self, members: &Membership, node: NodeId, slice: Slice) {
         let me = members.config.me;
-        if node != me && members.placement.is_replica(slice, me) && self.shared.as_ref().is_none_or(|shared| shared.contains(slice)) {
+        if node != me
+            && members.placement.is_replica(slice, me)
+            && self.shared.as_ref().is_none_or(|shared| shared.contains(slice))
+        {
             self.state.mark_dirty(slice);
             self.unsaved = true;
             // Schedule a tick now. An idle state machine would otherwise act only when the member next comes back.

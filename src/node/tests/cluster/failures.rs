@@ -1,7 +1,7 @@
 //! Tests of which errors count as failures of the node, and reach its log.
 
 use super::replication::{wait_for_peer_state, write};
-use super::{A, C, TestCluster};
+use super::{A, B, C, TestCluster};
 use crate::node::tests::client::get;
 
 fn logged_failures(cluster: &TestCluster) -> Vec<String> {
