@@ -122,8 +122,7 @@ struct AddTimes {
 pub enum HintDecision {
     /// Append the hint to the log.
     Keep,
-    /// Do not append the hint. If this node replicates its slice, that has been marked as dirty instead, and the caller
-    /// must persist the dirty flags.
+    /// Do not append the hint. Its slice has been marked as dirty instead, and the caller must persist the dirty flags.
     Overflow,
 }
 
@@ -205,10 +204,8 @@ impl Handoff {
     /// learn when the hint will be replayed.
     pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, is_local_replica: bool) -> HintDecision {
         let is_long_outage = !self.up && now - *self.down_since.get_or_insert(now) > OUTAGE_MAX;
-        if (is_long_outage && is_local_replica) || self.pending.saturating_add(bytes) > self.bytes_max {
-            if is_local_replica {
-                self.mark_dirty(slice);
-            }
+        if (is_long_outage && is_local_replica) || !self.has_room(bytes) {
+            self.mark_dirty(slice);
             return HintDecision::Overflow;
         }
         self.pending += bytes;
@@ -221,6 +218,11 @@ impl Handoff {
             *added_bytes += bytes;
         }
         HintDecision::Keep
+    }
+
+    /// True if a hint of this size fits into the log.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        self.pending.saturating_add(bytes) <= self.bytes_max
     }
 
     /// Marks a slice as dirty, because the log lacks one of its hints: the hint did not fit, was torn, or could not be

@@ -2,7 +2,7 @@
 
 pub(crate) mod connection_limit;
 pub(in crate::node) mod encode;
-pub(crate) mod error;
+pub(in crate::node) mod error;
 mod failures;
 pub(crate) mod json;
 mod past_errors;

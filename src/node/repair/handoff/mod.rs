@@ -195,9 +195,9 @@ impl ReplicaRepair {
             let bytes = hint_bytes(&row.key, &entry);
             // A member with a mismatch may have lost its data and may stay away for long, so its slices are marked as
             // dirty instead of keeping a hint for each row. If this node is not a replica of the slice, the hint is
-            // kept anyway, because a pass would find nothing to send.
+            // kept if it fits and otherwise dropped, because a pass would find only stale rows to send.
             let held = placement.is_replica(slice, me);
-            let refused = mismatched && held;
+            let refused = if held { mismatched } else { !target.state.has_room(bytes) };
             let kept = !refused && target.state.offer(now, slice, bytes, held) == HintDecision::Keep;
             if kept && hints.log.add(node, &row.key, &entry).is_ok() {
                 shards.counters.count(Metric::HintsKept);
