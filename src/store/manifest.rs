@@ -47,6 +47,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
+use crate::rt::semaphore::Semaphore;
 
 const PAGE: usize = DISK_PAGE_BYTES;
 /// The numbers of pages left for edits in a short manifest, which are tried in turn on a full disk. They hold 15 and 3
@@ -57,6 +58,8 @@ const SNAPSHOT_SHARE: usize = 4;
 
 /// The manifest of one open shard.
 pub(crate) struct Manifest {
+    /// Held during `Store::commit_edit`, and while history's `INDEX` is written or removed.
+    pub(super) edit_lock: Semaphore,
     rt: Rt,
     dir: PathBuf,
     owner: Owner,
@@ -143,6 +146,7 @@ impl RecoveredManifest {
                 || name.ends_with(TMP_SUFFIX) && name != RESERVE
         };
         Manifest {
+            edit_lock: Semaphore::new(1),
             rt: rt.clone(),
             dir: self.dir,
             owner: self.owner,

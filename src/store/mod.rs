@@ -92,7 +92,6 @@ use crate::base::history::windows::Windows;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::rt::semaphore::Semaphore;
 use crate::rt::usage::Space;
 use crate::store::history::History;
 use crate::store::history::displaced::Keeper;
@@ -113,8 +112,6 @@ pub struct Store {
     /// The log of changes to the set of tables. Background jobs append to it, as do the closing of a gap and the
     /// upgrade of the row format.
     manifest: Manifest,
-    /// Held during [`Store::commit_edit`], and while history's `INDEX` is written or removed.
-    edit_lock: Semaphore,
     admission: Admission,
     scheduler: Scheduler,
     state: RefCell<State>,

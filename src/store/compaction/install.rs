@@ -53,7 +53,7 @@ impl Store {
     /// 4. A failure to write them does not stop the edit, which may free a full disk. They are written again later, and
     ///    until then their stamps tell a recovery not to trust them.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
-        let _lock = self.edit_lock.acquire(1).await;
+        let _lock = self.manifest.edit_lock.acquire(1).await;
         let stamps = self.manifest.stamps(&edit).await;
         self.repair_file.write_arrivals(self, stamps).await;
         if self.history.is_active() {

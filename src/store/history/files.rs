@@ -212,7 +212,7 @@ impl History {
 
     /// Writes `INDEX`, unless it is up to date.
     pub(crate) async fn save(&self, store: &Store) -> io::Result<()> {
-        let _lock = store.edit_lock.acquire(1).await;
+        let _lock = store.manifest.edit_lock.acquire(1).await;
         let is_due = self.is_index_outdated.get() && self.is_active();
         if is_due { self.write_index(store, store.manifest.stamps(&Edit::default()).await).await } else { Ok(()) }
     }
@@ -257,7 +257,7 @@ impl History {
 
     /// Removes the folder with all that is left in it.
     pub(super) async fn remove_dir(&self, store: &Store) -> io::Result<()> {
-        let _lock = store.edit_lock.acquire(1).await;
+        let _lock = store.manifest.edit_lock.acquire(1).await;
         self.is_index_outdated.set(true);
         self.windows_file.take();
         for name in self.rt.list(&self.dir).await? {

@@ -14,7 +14,6 @@ use std::rc::Rc;
 use super::gaps::Gaps;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::rt::semaphore::Semaphore;
 use crate::store::blob::BlobDir;
 use crate::store::blob::live::LiveBlobs;
 use crate::store::compaction::cleanup::Cleanup;
@@ -96,7 +95,6 @@ impl Store {
             history,
             row_format: Cell::new(found.contents.row_format()),
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
-            edit_lock: Semaphore::new(1),
             applying: RefCell::default(),
             partial_record: Cell::default(),
             acceptor: Acceptor::new(promises),
