@@ -243,16 +243,4 @@ mod tests {
             assert_eq!(run(&caught.unwrap_or_else(|| panic!("no seed shows {bug:?}"))), Ok(()));
         }
     }
-
-    #[test] // SWEEP
-    #[ignore = "x"]
-    fn sweep() {
-        let from: u64 = std::env::var("FROM").unwrap().parse().unwrap();
-        for seed in from..std::env::var("TO").unwrap().parse().unwrap() {
-            match run(&Plan::draw(seed, NODES_MAX)) {
-                Ok(()) => eprintln!("OK {seed}"),
-                Err(v) => eprintln!("{}", v.0),
-            }
-        }
-    }
 }

@@ -455,7 +455,6 @@ fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
     assert!(refused.count() > 0, "the node was never busy");
     let acknowledged = results.iter().filter(|(written, ..)| written.starts_with("200 "));
     let (readable, exempt): (Vec<_>, Vec<_>) = acknowledged.partition(|(_, read, _)| *read == 4 + value.len());
-    eprintln!("SHARE {} {}", readable.len(), exempt.len());
     assert!(exempt.len() < readable.len(), "{exempt:?} of {results:?}");
     for (written, read, has_timed_out) in results {
         assert!(

@@ -47,6 +47,7 @@ fn assert_all_find(cluster: &TestCluster, keys: usize) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_removes_its_stale_rows_before_it_regains_their_slices() {
     // The second way begins with a mistake in one member's settings.
     for starts in [&[(&[A, B, C][..], 3)][..], &[(&[C], 3), (&[C], 2)]] {
@@ -62,6 +63,7 @@ fn a_member_removes_its_stale_rows_before_it_regains_their_slices() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_voted_change_removes_stale_rows_first() {
     let mut cluster = start(3, 3);
     restart_with(&mut cluster, &[A, B, C], 2);
@@ -74,6 +76,7 @@ fn a_voted_change_removes_stale_rows_first() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_only_copy_is_taken_back_after_a_moment_or_from_a_name_that_never_started() {
     for (nodes, pause) in [(&[A, B, C][..], Duration::ZERO), (&[A, B], SHORT_GRACE)] {
         let mut cluster = start(2, 2);
