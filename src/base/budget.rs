@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The shares assume the worst case, in which all of them are used up at once. Settings for individual parts are upper
-//! bounds within these shares.
+//! bounds within these shares. The block cache also borrows what the memtables do not use.
 //!
 //! Before a large request is read, it reserves all the memory that it will need. Reservations are granted in order of
 //! arrival. The memory of small requests is only counted, and a quarter of the share is left for them.
@@ -76,8 +76,18 @@ impl Budget {
         self.limit * 3 / 10 / self.cores.max(1) as u64
     }
 
-    /// Returns the size of one core's block cache before table indexes and filters are subtracted. `configured` is
-    /// `CACHE_SIZE`, if that is set.
+    /// Returns the memory for a shard's own memtables, of which the block cache borrows what they do not use.
+    pub(crate) fn lent_bytes_per_shard(self, has_hints: bool) -> u64 {
+        self.memtable_bytes() * (MEMTABLES - u64::from(has_hints))
+    }
+
+    /// Returns the most that one core's block cache may grow to. `configured` is `CACHE_SIZE`, if that is set.
+    pub(crate) fn cache_bytes_max(self, configured: Option<u64>) -> u64 {
+        configured.unwrap_or(u64::MAX).min(self.limit - self.request_bytes()) / self.cores.max(1) as u64
+    }
+
+    /// Returns the size that one core's block cache may have on a machine that is short of memory, before table indexes
+    /// and filters are subtracted. `configured` is `CACHE_SIZE`, if that is set.
     #[must_use]
     pub fn cache_bytes(self, configured: Option<u64>) -> u64 {
         let shared = configured.map(|all| all / self.cores.max(1) as u64);

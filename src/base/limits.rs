@@ -243,8 +243,10 @@ pub const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;
 /// The minimum `MEMORY_LIMIT`, at which a value of the maximum length can still be stored. With less, the node does not
 /// start.
 pub const MEMORY_BYTES_MIN: u64 = 96 << 20;
-/// The default size of a core's block cache. `CACHE_SIZE` overrides it with a total for all cores.
+/// Without `CACHE_SIZE`, a core's block cache exceeds this size only while the machine has memory to spare.
 pub const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
+/// The most that a core's block cache holds in decoded form.
+pub(crate) const DECODED_CACHE_BYTES_MAX: u64 = 256 << 20;
 /// The minimum size of a core's block cache, however much memory table indexes and filters take.
 pub const CACHE_BYTES_MIN: u64 = 2 << 20;
 /// The default of `BLOB_THRESHOLD`: the length from which a value is stored in a blob file. It is the size of a block.

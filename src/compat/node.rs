@@ -15,6 +15,7 @@ use crate::node::{Announce, Credentials, LogHandler, NodeConfig, NodeError, run_
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::rt::reload::Latest;
+use crate::store::CacheGrowth;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 
@@ -45,6 +46,7 @@ pub async fn run(
         shards: config.shards,
         partitioner: Partitioner::UNGROUPED,
         cache_bytes: config.cache_bytes,
+        cache_growth: CacheGrowth::default(),
         table_bytes: config.table_bytes,
         compression: config.compression,
         listen: config.listen,

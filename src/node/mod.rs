@@ -107,6 +107,7 @@ use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::rt::reload::Latest;
+use crate::store::CacheGrowth;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -129,8 +130,9 @@ pub(crate) struct NodeConfig {
     pub shards: u16,
     /// How the data directory places keys.
     pub partitioner: Partitioner,
-    /// The size of each core's block cache, in bytes.
+    /// The size that each core's block cache may have even if the machine is short of memory, in bytes.
     pub cache_bytes: u64,
+    pub cache_growth: CacheGrowth,
     /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together.
     pub table_bytes: u64,
     /// The compression of the blob files, and of the tables below level 0.
@@ -194,6 +196,7 @@ pub(crate) async fn run_core(
     let shared = Shared::with_tunables(&rt, config.cache_bytes, logger.warnings(), config.tunables);
     shared.set_partitioner(config.partitioner);
     shared.limit_table_memory(config.table_bytes);
+    shared.table_memory.let_cache_grow(config.cache_growth, port.cores()).await;
     shared.compress_tables(config.compression);
     shared.separate_values(config.blob_threshold);
     shared.use_request_memory_for_wal_queues(&rt);
@@ -275,6 +278,7 @@ async fn serve(
     }
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));
+    rt.spawn(Rc::clone(&coordinator.shards.warmer).run(rt.clone()));
     let announce = (announce, gathered.started);
     let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, gathered.early, announce);
     core.credentials = config.credentials;

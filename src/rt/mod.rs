@@ -16,6 +16,7 @@
 //! be dropped at any await; buffers belong to the operation in flight. Cores share no data structures but those of
 //! [`mesh`], [`stop`], [`memory_pool`], [`resolve`], [`reload`], [`tls`] and [`log`].
 
+pub(crate) mod arena;
 pub mod blocking_fs;
 pub(crate) mod dir_guard;
 mod epoll;

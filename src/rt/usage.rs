@@ -31,6 +31,15 @@ pub struct Space {
 }
 
 impl Rt {
+    /// Returns the bytes that this process can take before its machine or container is short of memory. The result is
+    /// negative if one is short already, and `None` if that cannot be told.
+    pub(crate) async fn spare_memory(&self) -> Option<i64> {
+        match &self.0 {
+            Inner::Linux(core) => core.spare_memory().await,
+            Inner::Sim(process) => Some(process.spare_memory()),
+        }
+    }
+
     /// Returns the space on the file system of `dir` that is unused, but not available to unprivileged users.
     pub(crate) fn reserved_bytes(&self, dir: &Path) -> u64 {
         match &self.0 {

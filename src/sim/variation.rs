@@ -9,6 +9,7 @@ use super::plan::{NODES_MAX, Plan};
 use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
 use crate::rt::sim::net::SOCKET_BYTES;
+use crate::store::CacheGrowth;
 
 /// How a run departs from its plan. The default changes nothing.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +42,7 @@ enum Limit {
     /// Simulated work takes no time, so only this makes background jobs pause.
     JobQuantum,
     Level0Stall,
+    /// There is no cache or, at every second start, a tiny one that shrinks when the machine is short of memory.
     BlockCache,
     /// Indexes and filters are read in tiny partitions. At every second start, those of a few tables are pinned.
     TableMemory,
@@ -205,7 +207,12 @@ impl Limit {
                 tunables.prefetch_cached_bytes_min = 0;
             }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
-            Limit::BlockCache => config.cache_bytes = 0,
+            Limit::BlockCache => {
+                config.cache_bytes = config.cache_bytes.min(u64::from(starts % 2) * (4 << 10));
+                let bytes_max = config.cache_bytes * u64::from(2 + starts % 5);
+                config.cache_growth = CacheGrowth { bytes_max, lent_bytes_per_shard: config.store.memtable_bytes };
+                tunables.memtable_growth_step = 1;
+            }
             Limit::TableMemory => {
                 config.table_bytes = u64::from(starts % 2) * (6 << 10);
                 tunables.index_partition_blocks = 2;

@@ -138,6 +138,15 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
+    /// Returns true if the winning entry comes from a block that requests have used lately.
+    #[inline]
+    pub(crate) fn is_hot(&self) -> bool {
+        match self.current.first().map(|at| &self.sources[*at]) {
+            Some(Source::Table(cursor) | Source::Level(LevelCursor { open: Some(cursor), .. })) => cursor.is_hot(),
+            _ => false,
+        }
+    }
+
     /// Creates a merge that is positioned on the first key that is not less than `from`.
     pub(crate) async fn seek(sources: Vec<Source>, from: &[u8]) -> Result<Merge, FileError> {
         Merge::seek_in_direction(sources, from, Direction::Forward).await

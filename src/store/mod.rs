@@ -53,6 +53,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod wal;
+pub(crate) mod warming;
 mod write;
 
 use std::cell::{Cell, RefCell};
@@ -96,6 +97,7 @@ use crate::rt::usage::Space;
 use crate::store::history::History;
 use crate::store::history::displaced::Keeper;
 
+pub(crate) use self::table::cache::sizing::CacheGrowth;
 #[doc(hidden)]
 pub use crate::compat::aliases::store::*;
 pub use crate::compat::scans::{Page, ScanRange};
@@ -308,7 +310,7 @@ impl Store {
             compactions: self.counters.compactions.get(),
             unlink_failures: self.counters.unlink_failures.get(),
             wal: self.wal.stats(),
-            memtable_bytes: state.memtables().map(|memtable| memtable.borrow().bytes()).sum(),
+            memtable_bytes: state.memtable_bytes(),
             frozen_memtables: state.frozen.len() as u64,
             log_queue_bytes: self.wal.queued_bytes() as u64,
             full: self.wal.is_rejecting_puts(),
@@ -357,6 +359,7 @@ impl Store {
                 ended && !self.scheduler.has_running_jobs()
             })
             .await;
+        self.shared.cache().erase_shard(self.options.shard);
         self.history.log_space_loss(self);
         // If this fails, the next start finds a shorter history.
         self.history.save(self).await.ok();
@@ -372,6 +375,10 @@ impl State {
     /// Returns all memtables, newest first.
     fn memtables(&self) -> impl Iterator<Item = &Rc<RefCell<Memtable>>> {
         std::iter::once(&self.active).chain(self.frozen.iter().rev())
+    }
+
+    fn memtable_bytes(&self) -> u64 {
+        self.memtables().map(|memtable| memtable.borrow().bytes()).sum()
     }
 
     /// Applies a row or a Paxos promise from the WAL group `seq`.

@@ -21,7 +21,7 @@ pub(super) fn has_large_memtable(store: &Store) -> bool {
 }
 
 fn has_many_blocks(store: &Store) -> bool {
-    CAN_PREFETCH && store.shared.cache().bytes() >= store.shared.tunables.prefetch_cached_bytes_min
+    CAN_PREFETCH && store.shared.cache().decoded_bytes() >= store.shared.tunables.prefetch_cached_bytes_min
 }
 
 /// Prefetches the rows of the first [`PREFETCH_KEYS_MAX`] keys from the active memtable or from cached blocks.

@@ -23,6 +23,7 @@ use super::memtable::{MemtableCursor, REFILL_MAX};
 use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
 use super::table::blobs::Blob;
+use super::table::cursor::CacheUse;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
 use crate::base::hash::partitioner::Partitioner;
@@ -302,7 +303,8 @@ impl Store {
             is_ahead && bounds.accepts(meta)
         };
         let state = self.state.borrow();
-        let cache = (!request.range.is_background).then(|| Rc::clone(self.shared.cache()));
+        let cache =
+            if request.range.is_background { CacheUse::Bypass } else { CacheUse::Fill(Rc::clone(self.shared.cache())) };
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
         let tables = (0..LEVELS).map(|level| match level {

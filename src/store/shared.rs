@@ -34,7 +34,9 @@ pub struct Shared {
     pub(crate) tunables: Tunables,
     completions: Completions,
     pub(crate) sizes: SizeSamples,
-    pub(super) table_memory: Rc<TableMemory>,
+    pub(crate) table_memory: Rc<TableMemory>,
+    /// The bytes that have been written since the memtables were last measured.
+    unmeasured_bytes: Cell<usize>,
     /// True once the operator has been warned that the tables exceed their memory.
     warned_of_memory_limit: Cell<bool>,
     partitioner: Cell<Partitioner>,
@@ -85,6 +87,7 @@ impl Shared {
             completions: Completions::default(),
             sizes: SizeSamples::default(),
             table_memory: TableMemory::new(rt, cache_bytes),
+            unmeasured_bytes: Cell::new(0),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
             placement: Cell::new(0),
@@ -116,10 +119,13 @@ impl Shared {
         self.queue_bytes_max.set(rt.memory_pool().size() as usize);
     }
 
+    pub(super) fn open_stores(&self) -> Vec<Rc<Store>> {
+        self.stores.borrow().iter().filter_map(Weak::upgrade).filter(|store| !store.closing.get()).collect()
+    }
+
     /// Returns the open shard with the lowest number that is at least `shard`.
     pub(super) fn first_store_from(&self, shard: u16) -> Option<Rc<Store>> {
-        let stores = self.stores.borrow();
-        let open = stores.iter().filter_map(Weak::upgrade).filter(|store| !store.closing.get());
+        let open = self.open_stores().into_iter();
         open.filter(|store| store.options.shard >= shard).min_by_key(|store| store.options.shard)
     }
 
@@ -185,8 +191,24 @@ impl Shared {
         self.history_windows.borrow().clone().unwrap_or_default()
     }
 
+    /// Records that rows of this length have entered a memtable.
+    pub(super) fn on_rows_written(&self, bytes: usize) {
+        self.unmeasured_bytes.update(|sum| sum + bytes);
+        if self.unmeasured_bytes.get() >= self.tunables.memtable_growth_step {
+            self.measure_memtables();
+        }
+    }
+
+    fn measure_memtables(&self) {
+        self.unmeasured_bytes.set(0);
+        let bytes: u64 = self.open_stores().iter().map(|store| store.state.borrow().memtable_bytes()).sum();
+        // A memtable does not count its index and its half-empty leaves.
+        self.table_memory.set_memtable_bytes(bytes + bytes / 4);
+    }
+
     /// Divides the memory for tables again. Called when the set of tables changes.
     fn fit_table_memory(&self) {
+        self.measure_memtables();
         let stores: Vec<_> = self.stores.borrow().iter().filter_map(Weak::upgrade).collect();
         let trees: Vec<_> = stores.iter().map(|store| store.levels()).collect();
         let other_bytes =

@@ -105,6 +105,7 @@ impl Store {
         let wal_bytes = self.wal.stats().bytes;
         let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
         drop(state);
+        self.shared.on_rows_written(group.body.len());
         self.reclaimer.on_write(self);
         if memtable_is_full || wal_is_long {
             self.freeze();

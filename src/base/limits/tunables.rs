@@ -41,6 +41,8 @@ pub(crate) struct Tunables {
     pub filter_partition_lines: usize,
     /// How long a background job works before it pauses.
     pub job_quantum: Duration,
+    /// The cache returns memory to the memtables whenever this many bytes have been written.
+    pub memtable_growth_step: usize,
     pub memtable_bytes_large: u64,
     pub transaction_keys_in_flight_max: usize,
     pub scan_page_bytes: usize,
@@ -76,6 +78,7 @@ impl Default for Tunables {
             index_partition_blocks: 256,
             filter_partition_lines: 64,
             job_quantum: TIME_QUANTUM,
+            memtable_growth_step: 256 << 10,
             memtable_bytes_large: MEMTABLE_BYTES_LARGE,
             expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,
             transaction_keys_in_flight_max: TRANSACTION_KEYS_IN_FLIGHT_MAX,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::base::time::show_time;
-use crate::base::units::{show_bytes, show_duration, show_size};
+use crate::base::units::{parse_duration, show_bytes, show_duration, show_size};
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url;
 use crate::cli::config::{local_node, tls, tokens};
@@ -25,18 +25,22 @@ use crate::cli::{StartError, help_if_requested, print_to, text_table};
 use crate::node::shared::backup_files::BackupInfo;
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
-use crate::rt::threaded::wall_ms;
+use crate::rt::threaded::{Clock, sleep, wall_ms};
 
 /// The exit code if no node can be queried.
 const EXIT_UNREACHABLE: u8 = 2;
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two rounds of requests with `-wait`.
+const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct StatusOptions {
     quiet: bool,
     json: bool,
     ready: bool,
+    /// How long to wait until all nodes are healthy, warm and without hints.
+    wait: Option<Duration>,
     authorities: Vec<String>,
 }
 
@@ -79,9 +83,17 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     };
     tls::install_trust(&authorities)?;
     let authorization = tokens::client_authorization()?;
-    let reports: Vec<NodeReport> =
-        authorities.iter().map(|node| query_node(node, authorization.as_deref(), options.ready)).collect();
-    let states: Vec<Health> = reports.iter().map(|node| node.classify(options.ready)).collect();
+    let clock = Clock::start();
+    let deadline = clock.now() + options.wait.unwrap_or_default();
+    let (reports, states) = loop {
+        let reports: Vec<NodeReport> =
+            authorities.iter().map(|node| query_node(node, authorization.as_deref(), options.ready)).collect();
+        let states: Vec<Health> = reports.iter().map(|node| node.classify_for(&options)).collect();
+        if states.iter().all(|state| *state == Health::Healthy) || clock.now() >= deadline {
+            break (reports, states);
+        }
+        sleep(WAIT_INTERVAL.min(deadline - clock.now()));
+    };
     match (options.quiet, options.json) {
         (true, _) => {}
         (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
@@ -108,10 +120,12 @@ pub(in crate::cli) fn syntax() -> Syntax {
             flag("url", "urls", "", "nodes to ask, separated by commas").repeatable(),
             switch("json", "print the nodes' full responses as JSON"),
             switch("ready", "check only that these nodes serve requests, and ignore the state of their peers"),
+            flag("wait", "duration", "", "wait up to this long until all nodes are healthy, warm and without hints"),
             switch("q", "print nothing; report only through the exit code"),
         ],
         notes: vec![
             "With -ready, KVSTORE_URL is ignored, so that a health check asks its own node.",
+            "With -wait, a node counts as healthy only once its cache is warm and, without -ready, it has no hints.",
             "Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage",
         ],
         ..Syntax::default()
@@ -128,7 +142,15 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     for text in line.text_operands() {
         authorities.push(url::authority(text, hint)?);
     }
-    Ok(StatusOptions { quiet: line.is_on("q")?, json: line.is_on("json")?, ready: line.is_on("ready")?, authorities })
+    let not_a_duration = |text| line.usage_error(format!("-wait: {text:?} is not a duration, such as 10m"));
+    let wait = line.text("wait").map(|text| parse_duration(text).ok_or_else(|| not_a_duration(text))).transpose()?;
+    Ok(StatusOptions {
+        wait,
+        quiet: line.is_on("q")?,
+        json: line.is_on("json")?,
+        ready: line.is_on("ready")?,
+        authorities,
+    })
 }
 
 /// Requests `/health`, `/ready` and `/metrics` from one node. Unless only its readiness counts, a member that
@@ -210,6 +232,16 @@ impl NodeReport {
         }
     }
 
+    /// Like [`NodeReport::classify`], but with `-wait` a healthy node must also be warm and without hints.
+    fn classify_for(&self, options: &StatusOptions) -> Health {
+        let has_hints = !options.ready && self.count("hint_bytes") > Some(0);
+        let is_catching_up = has_hints || self.count("cache_warming_bytes") > Some(0);
+        match self.classify(options.ready) {
+            Health::Healthy if options.wait.is_some() && is_catching_up => Health::Degraded,
+            health => health,
+        }
+    }
+
     fn count(&self, name: &str) -> Option<u64> {
         self.metrics[name].as_u64()
     }
@@ -271,6 +303,13 @@ impl NodeReport {
         let remaining = remaining.map(|bytes| format!("a full repair has {} to go", show_size(bytes)));
         let parts: Vec<String> = [ended("routine"), ended("full"), remaining].into_iter().flatten().collect();
         (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
+    /// Says how far the cache has been filled. Returns `None` once it is warm.
+    fn warming_summary(&self) -> Option<String> {
+        let remaining = show_bytes(self.count("cache_warming_bytes").filter(|bytes| *bytes > 0)?);
+        let cached = show_bytes(self.count("memory_cache_bytes")?);
+        Some(format!("the cache is warming: it has {cached}, with {remaining} to go"))
     }
 
     /// Says how large history is and how far back it reaches. Returns `None` if the node keeps none.
@@ -361,10 +400,10 @@ fn format_table(reports: &[NodeReport]) -> String {
     for node in reports {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
         lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
-        lines.extend(node.repair_summary().map(|summary| format!("{}: {summary}", node.node)));
-        lines.extend(node.history_summary().map(|summary| format!("{}: {summary}", node.node)));
-        let problems = node.problems().into_iter();
-        lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
+        let summaries = [node.repair_summary(), node.history_summary(), node.warming_summary()];
+        for text in summaries.into_iter().flatten().chain(node.problems()) {
+            lines.push(format!("{}: {text}", node.node));
+        }
     }
     // The members of a cluster have the same findings, apart from the figures in parentheses.
     let mut subjects = BTreeSet::new();
@@ -395,18 +434,23 @@ fn as_json(reports: &[NodeReport]) -> Value {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_node_that_reads_indexes_on_demand_is_healthy_but_asks_for_memory() {
-        let report = NodeReport {
+    /// Returns the report of a node that serves.
+    fn report_with(metrics: Value) -> NodeReport {
+        NodeReport {
             node: "a:1".to_owned(),
             health: json!({"status": "ok"}),
             ready: json!({"status": "ready", "reasons": []}),
-            metrics: json!({"dirty_slices": 0, "unpinned_index_bytes": 5_000_000}),
+            metrics,
             restore_warning: None,
             member_findings: Vec::new(),
             backups: Vec::new(),
             error: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_node_that_reads_indexes_on_demand_is_healthy_but_asks_for_memory() {
+        let report = report_with(json!({"dirty_slices": 0, "unpinned_index_bytes": 5_000_000}));
         assert_eq!(report.classify(false), Health::Healthy);
         assert!(report.problems()[0].starts_with("5 MB of indexes"), "{:?}", report.problems());
     }
@@ -414,18 +458,8 @@ mod tests {
     /// An operator who continues an upgrade or wipes the next disk while members lack data could lose that data.
     #[test]
     fn a_node_with_dirty_slices_is_degraded() {
-        let mut report = NodeReport {
-            node: "a:1".to_owned(),
-            health: json!({"status": "ok"}),
-            ready: json!({"status": "ready", "reasons": []}),
-            metrics: json!({"dirty_slices": 0}),
-            restore_warning: None,
-            member_findings: Vec::new(),
-            backups: Vec::new(),
-            error: None,
-        };
-        assert_eq!(report.classify(false), Health::Healthy);
-        report.metrics = json!({"dirty_slices": 7});
+        assert_eq!(report_with(json!({"dirty_slices": 0})).classify(false), Health::Healthy);
+        let report = report_with(json!({"dirty_slices": 7}));
         assert_eq!(report.classify(false), Health::Degraded);
         assert_eq!(report.classify(true), Health::Healthy, "it serves");
         assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
@@ -434,19 +468,21 @@ mod tests {
     }
 
     #[test]
+    fn only_waiting_counts_hints_and_a_cold_cache() {
+        let waiting = parse(&["-wait".to_owned(), "1m".to_owned()]).unwrap();
+        assert_eq!(report_with(json!({"dirty_slices": 0})).classify_for(&waiting), Health::Healthy);
+        for name in ["hint_bytes", "cache_warming_bytes"] {
+            let report = report_with(json!({"dirty_slices": 0, name: 1}));
+            assert_eq!(report.classify_for(&waiting), Health::Degraded);
+            assert_eq!(report.classify_for(&StatusOptions::default()), Health::Healthy);
+        }
+        assert!(parse(&["-wait".to_owned(), "kv1:8081".to_owned()]).unwrap_err().error.contains("not a duration"));
+    }
+
+    #[test]
     fn answers_to_probes_are_no_errors() {
         for (metrics, shown) in [(json!({"errors": 22, "failures": 2}), "2"), (json!({"errors": 22}), "22")] {
-            let report = NodeReport {
-                node: "a:1".to_owned(),
-                health: json!({"status": "ok"}),
-                ready: Value::Null,
-                metrics,
-                restore_warning: None,
-                member_findings: Vec::new(),
-                backups: Vec::new(),
-                error: None,
-            };
-            assert_eq!(report.row()[6], shown);
+            assert_eq!(report_with(metrics).row()[6], shown);
         }
     }
 }

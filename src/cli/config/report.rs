@@ -38,7 +38,7 @@ pub(in crate::cli) fn at_start(
         ("IO_BACKEND", backend.to_string()),
         ("MEMORY_LIMIT", rounded_size(budget.limit)),
         ("MEMTABLE_SIZE", rounded_size(config.store.memtable_bytes)),
-        ("CACHE_SIZE", rounded_size(config.cache_bytes * budget.cores as u64)),
+        ("CACHE_SIZE", rounded_size(config.cache_growth.bytes_max * budget.cores as u64)),
     ] {
         report.set_effective(name, value);
     }

@@ -41,6 +41,7 @@ use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve, tree};
+use crate::store::CacheGrowth;
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
 
 pub use crate::compat::settings::serve;
@@ -401,6 +402,10 @@ fn config(
         shards: identity.shards,
         partitioner: identity.partitioner,
         cache_bytes: budget.cache_bytes(settings.cache_bytes),
+        cache_growth: CacheGrowth {
+            bytes_max: budget.cache_bytes_max(settings.cache_bytes),
+            lent_bytes_per_shard: budget.lent_bytes_per_shard(cluster.is_some()),
+        },
         table_bytes: budget.table_bytes(),
         compression: settings.compression,
         blob_threshold: settings.blob_threshold,

@@ -54,6 +54,7 @@ use crate::rt::net::Token;
 use crate::store::completions::Completion;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
+use crate::store::warming::Warmer;
 use crate::store::{Store, WriteRejected};
 
 pub(crate) use self::barrier::Barrier;
@@ -63,6 +64,7 @@ pub(crate) struct Shards {
     pub rt: Rt,
     pub owners: ShardMap,
     pub shared: Rc<Shared>,
+    pub warmer: Rc<Warmer>,
     /// The contiguous block of shards that this core owns, in order.
     slots: Vec<ShardSlot>,
     /// The first shard of the block. It is stored because computing it takes a division.
@@ -161,6 +163,7 @@ impl Shards {
             rt: rt.clone(),
             owners,
             shared: Rc::clone(shared),
+            warmer: Warmer::new(shared),
             slots: Vec::new(),
             first: owners.shards_of(rt.core()).start,
             in_flight: vec![0; port.cores()],
@@ -487,6 +490,7 @@ impl Shards {
             snapshot.add(Metric::MemoryRequests, self.rt.memory_pool().held());
         }
         snapshot.add(Metric::MemoryCache, self.shared.cache_bytes());
+        snapshot.add(Metric::CacheWarmingBytes, self.warmer.remaining_bytes());
         snapshot.add(Metric::CacheHits, hits);
         snapshot.add(Metric::CacheMisses, misses);
         snapshot

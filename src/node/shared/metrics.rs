@@ -213,6 +213,9 @@ metrics! {
         CacheHits = 24, "cache_hits", result = "hit";
         CacheMisses = 25, "cache_misses", result = "miss";
     }
+    "kvstore_cache_warming_bytes": "Estimated bytes that are still to be read into the cache; 0 once it is warm." {
+        CacheWarmingBytes = 77, "cache_warming_bytes";
+    }
     "kvstore_hints_kept_total": "Hints stored for members that have missed a write." {
         HintsKept = 45, "hints_kept";
     }

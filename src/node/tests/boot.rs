@@ -17,6 +17,7 @@ use crate::node::{NodeConfig, NodeError, Started, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
+use crate::store::CacheGrowth;
 use crate::store::format::compress::Compression;
 use crate::store::format::initial_current;
 use crate::store::options::Options;
@@ -61,6 +62,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         shards,
         partitioner: Partitioner::UNGROUPED,
         cache_bytes: 1 << 20,
+        cache_growth: CacheGrowth { bytes_max: 1 << 20, lent_bytes_per_shard: 0 },
         table_bytes: 1 << 30,
         compression: Compression::Off,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),

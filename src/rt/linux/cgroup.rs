@@ -10,6 +10,8 @@
 
 #![expect(unsafe_code, reason = "a system call without pointers")]
 
+pub(super) mod spare;
+
 use std::path::{Path, PathBuf};
 
 use super::usage::memory_page_bytes;

@@ -163,6 +163,10 @@ impl Core {
         &self.0.temporary_files
     }
 
+    pub(super) async fn spare_memory(&self) -> Option<i64> {
+        self.blocking(Queue::Data, || Ok(cgroup::spare::spare_memory())).await.ok()?
+    }
+
     pub(super) fn trim_heap(&self) {
         self.0.shared.heap_trimmer.trim();
     }

@@ -80,7 +80,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 /// The size of a page of memory: 4, 16 or 64 KiB on arm64.
-pub(super) fn memory_page_bytes() -> usize {
+pub(in crate::rt) fn memory_page_bytes() -> usize {
     // SAFETY: no pointers; the page size is always known.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }

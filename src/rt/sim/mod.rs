@@ -411,6 +411,11 @@ impl Process {
         wall_ms_at(self.now()).saturating_add_signed(skew.unwrap_or(0))
     }
 
+    /// A simulated machine is short of memory in every eighth second.
+    pub(super) fn spare_memory(&self) -> i64 {
+        if self.now().since(Instant(0)).as_secs() % 8 == 7 { -1 << 30 } else { 1 << 30 }
+    }
+
     pub(super) fn entropy(&self) -> u64 {
         self.shared.exec.with_rng(|rng| rng.u64(..))
     }

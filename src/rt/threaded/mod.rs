@@ -48,3 +48,9 @@ pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
+
+/// Blocks the calling thread, which must not be that of a core.
+#[expect(clippy::disallowed_methods, reason = "this thread serves no core")]
+pub(crate) fn sleep(pause: std::time::Duration) {
+    std::thread::sleep(pause);
+}

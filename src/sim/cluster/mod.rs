@@ -23,6 +23,7 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::base::time::Instant;
 use crate::node::shared::settings_report::SettingsReport;
+use crate::store::CacheGrowth;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -343,6 +344,7 @@ impl SimCluster {
             shards: plan.shards,
             partitioner: self.partitioner,
             cache_bytes: plan.cache_bytes,
+            cache_growth: CacheGrowth { bytes_max: plan.cache_bytes, lent_bytes_per_shard: 0 },
             table_bytes: 1 << 30,
             // A restart with another number of cores changes the compression.
             compression: match cores {

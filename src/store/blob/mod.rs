@@ -80,19 +80,19 @@ impl BlobFile {
         Ok(self.handle.get_or_init(|| handle))
     }
 
-    /// Reads the bytes of a blob, without verifying them.
-    pub(crate) async fn read_raw(&self, blob: BlobRef) -> Result<Vec<u8>, FileError> {
+    /// Reads `len` bytes from the start of a blob, without verifying them.
+    pub(crate) async fn read_raw(&self, blob: BlobRef, len: usize) -> Result<Vec<u8>, FileError> {
         let handle = self.open().await?;
-        if blob.offset.saturating_add(blob.blob_bytes.into()) > handle.len() {
+        if blob.offset.saturating_add(len as u64) > handle.len() {
             return Err(self.damaged(blob, Corrupt("the file ends before this value does")));
         }
-        let read = handle.read_at(blob.offset, blob.blob_bytes as usize).await;
+        let read = handle.read_at(blob.offset, len).await;
         read.map_err(|error| FileError { offset: blob.offset, ..FileError::io(&self.name())(error) })
     }
 
     /// Reads and verifies a value.
     pub(crate) async fn read(&self, blob: BlobRef) -> Result<Vec<u8>, FileError> {
-        let bytes = self.read_raw(blob).await?;
+        let bytes = self.read_raw(blob, blob.blob_bytes as usize).await?;
         blob.unpack(bytes).map_err(|why| self.damaged(blob, why))
     }
 

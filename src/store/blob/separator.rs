@@ -75,6 +75,9 @@ impl<'a> Separator<'a> {
             value_bytes: to_u32(value.len()),
             crc: crc32fast::hash(value),
         };
+        if let Some(cache) = &self.new_tables.cache {
+            cache.add(reference.file, reference.offset, blob, false);
+        }
         out.append(blob);
         table.add_reference(key, with_value(entry, &reference.encode(&entry)), late);
         out.drain().await

@@ -8,6 +8,7 @@ use super::job::{Job, JobError};
 use crate::base::limits::COMPRESSED_PAYLOAD_BYTES_MAX;
 use crate::store::format::compress::{Compression, Compressor};
 use crate::store::table::Table;
+use crate::store::table::cursor::CacheUse;
 
 /// For each table, this many of its uncompressed values in a blob file are tried.
 const TRIED_BLOBS_MAX: usize = 4;
@@ -20,7 +21,7 @@ pub(super) async fn blob_files_to_convert(
 ) -> Result<BTreeSet<u64>, JobError> {
     let mut found = BTreeSet::new();
     let mut tried = BTreeMap::new();
-    let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+    let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(usize::MAX);
     cursor.seek(b"").await?;
     while cursor.head().is_some() {
         if let Some(blob) = cursor.blob().filter(|blob| blob.reference.file < id_limit) {

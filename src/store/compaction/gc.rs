@@ -20,6 +20,7 @@ use crate::store::format::blob::with_value;
 use crate::store::format::edit::{Edit, TableMeta};
 use crate::store::table::Table;
 use crate::store::table::blobs::{Blob, BlobReader};
+use crate::store::table::cursor::CacheUse;
 use crate::store::{State, Store};
 
 /// The copies that have been written but not installed.
@@ -117,7 +118,7 @@ impl<'a> Collector<'a> {
 
     /// Returns the blobs of `table` that the job moves, in key order.
     async fn blobs_to_move(&self, table: &Rc<Table>) -> Result<Vec<Blob>, JobError> {
-        let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+        let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(usize::MAX);
         let mut blobs = Vec::new();
         cursor.seek(b"").await?;
         while cursor.head().is_some() {
@@ -134,7 +135,7 @@ impl<'a> Collector<'a> {
     async fn copy_table(&mut self, level: u8, table: &Rc<Table>) -> Result<Option<TableMeta>, JobError> {
         let mut values = BlobReader::new(self.blobs_to_move(table).await?, None);
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
-        let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+        let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(usize::MAX);
         let mut writer = None;
         cursor.seek(b"").await?;
         while let Some((key, stored)) = cursor.head() {

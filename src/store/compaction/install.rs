@@ -87,6 +87,11 @@ impl Store {
         also(&mut state);
     }
 
+    /// Frees the room in the cache of a table or blob file that is being removed.
+    pub(crate) fn uncache_file(&self, id: u64) {
+        self.shared.cache().erase_file(self.options.shard, id);
+    }
+
     /// Keeps trying to unlink replaced tables that are still being read, until the last one is gone.
     pub(super) fn unlink_later(self: &Rc<Self>) {
         if !self.state.borrow().has_obsolete_files() || self.has_unlink_task.replace(true) {
@@ -124,7 +129,10 @@ impl Store {
             table.erase_from(self.shared.cache());
         }
         let blob_ids = self.state.borrow_mut().blobs.close_unused();
-        paths.extend(blob_ids.into_iter().map(|id| self.blob_dir.path_of(id)));
+        for id in blob_ids {
+            paths.push(self.blob_dir.path_of(id));
+            self.uncache_file(id);
+        }
         if paths.is_empty() {
             return;
         }

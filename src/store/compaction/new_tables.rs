@@ -17,6 +17,7 @@ use crate::store::format::compress::Compression;
 use crate::store::format::edit::{LEVELS, TableMeta};
 use crate::store::format::{TMP_SUFFIX, table_name};
 use crate::store::table::Table;
+use crate::store::table::cache::output::OutputCache;
 use crate::store::table::writer::{TablePolicy, TableWriter};
 
 /// The maximum size of a data block with more than one entry. A read that misses the cache fetches a whole block.
@@ -28,6 +29,8 @@ pub(crate) struct NewTables<'a> {
     ids: RefCell<Vec<u64>>,
     blob_ids: RefCell<Vec<u64>>,
     finishing: Rc<Finishing>,
+    /// `None` if only requests fill the cache.
+    pub cache: Option<Rc<OutputCache>>,
 }
 
 /// Counts the tables that separate tasks are finishing while the job continues.
@@ -40,7 +43,8 @@ struct Finishing {
 
 impl<'a> NewTables<'a> {
     pub(super) fn new(store: &'a Store) -> NewTables<'a> {
-        NewTables { store, ids: RefCell::default(), blob_ids: RefCell::default(), finishing: Rc::default() }
+        let cache = store.shared.table_memory.output_cache(store.options.shard).map(Rc::new);
+        NewTables { store, cache, ids: RefCell::default(), blob_ids: RefCell::default(), finishing: Rc::default() }
     }
 
     /// Waits until none of the job's files is being written or renamed.
@@ -61,6 +65,7 @@ impl<'a> NewTables<'a> {
         self.wait_until_finished().await;
         let ids = self.ids.take();
         for id in ids.into_iter().filter(|id| !self.store.state.borrow().references_table(*id)) {
+            self.store.uncache_file(id);
             let name = table_name(id);
             for name in [name.clone() + TMP_SUFFIX, name] {
                 // Usually only one of the two exists. A file that stays is removed at the next open.
@@ -69,6 +74,7 @@ impl<'a> NewTables<'a> {
         }
         for id in self.blob_ids.take() {
             if !self.store.state.borrow().blobs.contains(id) {
+                self.store.uncache_file(id);
                 self.store.rt.remove(&self.store.blob_dir.path_of(id)).await.ok();
             }
         }
@@ -98,7 +104,8 @@ impl<'a> NewTables<'a> {
             compression: if level > 0 { self.store.shared.compression() } else { Compression::Off },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
-        TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)
+        let writer = TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)?;
+        Ok(writer.caching_in(self.cache.clone()))
     }
 
     /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the

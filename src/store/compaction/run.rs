@@ -40,6 +40,7 @@ use crate::store::history::displaced::Successor;
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
+use crate::store::table::cursor::CacheUse;
 use crate::store::table::newer_rows::NewerRows;
 use crate::store::table::writer::TableWriter;
 
@@ -149,6 +150,9 @@ impl<'a> Compactor<'a> {
             } else {
                 let is_reference = expired.is_none() && merge.blob().is_some();
                 outputs.add(key, entry, stored.late, is_reference).await?;
+                if merge.is_hot() {
+                    outputs.mark_hot();
+                }
                 Some(if expired.is_some() { Newest::Replaced(Successor::of(entry)) } else { Newest::Kept })
             };
             if let Some(newest) = newest.filter(|newest| archive.wants(&merge, *newest)) {
@@ -181,13 +185,21 @@ impl<'a> Compactor<'a> {
         may_not_fit
     }
 
+    /// Returns the sources of the merge, and grants the output their room in the cache.
     fn inputs(&self) -> Vec<Source> {
+        let mut cache = CacheUse::Bypass;
+        if let Some(output) = &self.job.new_tables.cache {
+            cache = CacheUse::Peek(Rc::clone(self.store.shared.cache()));
+            for id in self.plan.upper.iter().chain(&self.plan.lower) {
+                output.inherit_from(*id);
+            }
+        }
         let levels = self.store.levels();
         let upper = levels.level(self.plan.from).iter().filter(|table| self.plan.upper.contains(&table.meta().id));
         let mut sources: Vec<Source> =
-            upper.map(|table| Source::Table(table.cursor(None).with_expected_rows(usize::MAX))).collect();
+            upper.map(|table| Source::Table(table.cursor(cache.clone()).with_expected_rows(usize::MAX))).collect();
         let lower = levels.level(self.plan.to).iter().filter(|table| self.plan.lower.contains(&table.meta().id));
-        sources.push(Source::Level(LevelCursor::new(lower.cloned().collect())));
+        sources.push(Source::Level(LevelCursor::new(lower.cloned().collect(), cache)));
         sources
     }
 
@@ -313,6 +325,11 @@ impl<'a> Outputs<'a> {
             self.job.on_output_written(written)?;
         }
         Ok(())
+    }
+
+    /// Records that requests have lately used the row that was added last.
+    fn mark_hot(&mut self) {
+        self.writer.as_mut().expect("a row has been added").mark_hot();
     }
 
     /// Returns true if an incremental step now would leave tables of at least half the target size, on average.

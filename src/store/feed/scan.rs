@@ -17,6 +17,7 @@ use crate::store::error::FileError;
 use crate::store::format::edit::LEVELS;
 use crate::store::memtable::MemtableCursor;
 use crate::store::merge::{Merge, Source};
+use crate::store::table::cursor::CacheUse;
 use crate::store::table::{Table, successor_key};
 
 /// The most keys that one page examines.
@@ -156,7 +157,7 @@ fn sources(store: &Store, from: &[u8], last: &[u8], since_ms: u64) -> (Vec<Sourc
     let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
     let to = largest_keys.fold(last, Ord::min).into();
     let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
-    let tables = tables.map(|table| Source::Table(table.cursor(None).with_expected_rows(READ_AHEAD)));
+    let tables = tables.map(|table| Source::Table(table.cursor(CacheUse::Bypass).with_expected_rows(READ_AHEAD)));
     let memtables = state.memtables();
     let memtables = memtables.map(|memtable| Source::Memtable(MemtableCursor::new(memtable, READ_AHEAD)));
     (memtables.chain(tables).collect(), to)

@@ -274,7 +274,10 @@ impl History {
         let mut bytes = 0;
         for run in self.retired.borrow_mut().extract_if(.., |run| !run.is_in_use()) {
             bytes += run.bytes;
-            names.extend(run.tables().iter().map(|table| table_name(table.meta().id)));
+            for table in run.tables() {
+                names.push(table_name(table.meta().id));
+                store.uncache_file(table.meta().id);
+            }
         }
         self.unlinking_bytes.update(|sum| sum + bytes);
         // The space is freed even if this fails. A start gives up the runs whose files it does not find.

@@ -16,6 +16,7 @@ use crate::base::time::{Instant, millis, show_time};
 use crate::base::units::show_bytes;
 use crate::store::Store;
 use crate::store::merge::{Merge, Source, TableFilter};
+use crate::store::table::cursor::CacheUse;
 
 /// How often the time left is stored, and the ranges without rows are examined again.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
@@ -173,7 +174,7 @@ async fn may_have_rows(store: &Store, range: &Range<Vec<u8>>) -> bool {
     if may_have_key(store.sources_of_range(&scan, 1, &filter), range).await {
         return true;
     }
-    let parts = Part::all(store, 0).iter().map(|part| part.source(&filter, 1, None)).collect();
+    let parts = Part::all(store, 0).iter().map(|part| part.source(&filter, 1, CacheUse::Bypass)).collect();
     may_have_key(parts, &(subject_of(&range.start)..subject_of(&range.end))).await
 }
 

@@ -18,6 +18,7 @@ use crate::store::compaction::pace::Pace;
 use crate::store::error::FileError;
 use crate::store::format::history::HistoryKey;
 use crate::store::merge::{Merge, TableFilter};
+use crate::store::table::cursor::CacheUse;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a merge has failed.
@@ -136,7 +137,8 @@ async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
     let filter = TableFilter::up_to(Direction::Forward, None);
     let mut cursors = Vec::new();
     for run in inputs {
-        cursors.push(Merge::seek(vec![run.source(&filter, usize::MAX, None)], b"").await.map_err(unreadable)?);
+        cursors
+            .push(Merge::seek(vec![run.source(&filter, usize::MAX, CacheUse::Bypass)], b"").await.map_err(unreadable)?);
     }
     let mut writer = RunWriter::new(job.store);
     let mut last_subject = Vec::new();

@@ -26,7 +26,7 @@ use crate::store::format::history::{HistoryKey, put_record_subject, put_subject,
 use crate::store::memtable::{Memtable, MemtableCursor};
 use crate::store::merge::blobs::{read_if_any, resolved};
 use crate::store::merge::{Merge, Source, TableFilter};
-use crate::store::table::cache::Cache;
+use crate::store::table::cursor::CacheUse;
 use crate::store::{ReadError, Store};
 
 /// A scan steps through this many rows of one key, and seeks if there are more.
@@ -61,7 +61,7 @@ impl Part {
         in_memory.map(Part::Memory).chain(runs.map(Part::Run)).collect()
     }
 
-    pub(super) fn source(&self, filter: &Rc<TableFilter>, rows: usize, cache: Option<Rc<Cache>>) -> Source {
+    pub(super) fn source(&self, filter: &Rc<TableFilter>, rows: usize, cache: CacheUse) -> Source {
         match self {
             Part::Memory(kept) => Source::Memtable(MemtableCursor::new(kept, rows).with_direction(filter.direction)),
             Part::Run(run) => run.source(filter, rows, cache),
@@ -190,8 +190,8 @@ impl Reader<'_> {
         memtables.map(Source::Memtable).chain(tables.map(Source::Table)).collect()
     }
 
-    fn cache(&self) -> Option<Rc<Cache>> {
-        Some(Rc::clone(self.store.shared.cache()))
+    fn cache(&self) -> CacheUse {
+        CacheUse::Fill(Rc::clone(self.store.shared.cache()))
     }
 
     async fn add_from_tree(&self, rows: &mut Rows, merge: &Merge, newest: Row<'_>) -> Result<(), FileError> {

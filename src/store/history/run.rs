@@ -7,7 +7,7 @@ use crate::store::format::history::RunTimes;
 use crate::store::levels::Levels;
 use crate::store::merge::{LevelCursor, Source, TableFilter};
 use crate::store::table::Table;
-use crate::store::table::cache::Cache;
+use crate::store::table::cursor::CacheUse;
 
 /// A run keeps its tables as this level of a tree, so that it is read with the same cursor.
 const LEVEL: u8 = 1;
@@ -36,7 +36,7 @@ impl Run {
     }
 
     /// Returns a cursor that expects to read about `rows` rows.
-    pub(super) fn source(&self, filter: &Rc<TableFilter>, rows: usize, cache: Option<Rc<Cache>>) -> Source {
+    pub(super) fn source(&self, filter: &Rc<TableFilter>, rows: usize, cache: CacheUse) -> Source {
         Source::Level(LevelCursor::for_scan(&self.levels, LEVEL.into(), filter, rows, cache))
     }
 

@@ -32,6 +32,7 @@ use crate::store::format::history::HistoryKey;
 use crate::store::memtable::Memtable;
 use crate::store::merge::blobs::{read_if_any, resolved};
 use crate::store::merge::{Merge, TableFilter};
+use crate::store::table::cursor::CacheUse;
 
 const IN_TREE: u8 = 0;
 const IN_HISTORY: u8 = 1;
@@ -202,7 +203,7 @@ impl Export<'_> {
     async fn read_history(&mut self, after: &[u8]) -> Result<Option<Vec<u8>>, FileError> {
         let filter = TableFilter::up_to(Direction::Forward, None);
         let parts = Part::all(self.store, 0);
-        let sources = parts.iter().map(|part| part.source(&filter, READ_AHEAD_ROWS, None)).collect();
+        let sources = parts.iter().map(|part| part.source(&filter, READ_AHEAD_ROWS, CacheUse::Bypass)).collect();
         let mut merge = Merge::seek(sources, &[after, &[0]].concat()).await?;
         let mut key = Vec::new();
         while let Some((stored_key, stored)) = merge.head() {

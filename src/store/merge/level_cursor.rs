@@ -9,15 +9,14 @@ use crate::store::error::FileError;
 use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
 use crate::store::table::Table;
-use crate::store::table::cache::Cache;
-use crate::store::table::cursor::TableCursor;
+use crate::store::table::cursor::{CacheUse, TableCursor};
 
 /// A cursor over the disjoint tables of one level, which it reads one after the other.
 pub(crate) struct LevelCursor {
     /// The tables after the open one.
     next: RemainingTables,
     pub(super) open: Option<TableCursor>,
-    cache: Option<Rc<Cache>>,
+    cache: CacheUse,
     /// The number of rows that will probably be read.
     rows: usize,
 }
@@ -134,8 +133,8 @@ impl RemainingTables {
 
 impl LevelCursor {
     /// Creates a cursor for a compaction that replaces these tables of a level.
-    pub(crate) fn new(tables: Vec<Rc<Table>>) -> LevelCursor {
-        LevelCursor { next: RemainingTables::Owned(tables.into()), open: None, cache: None, rows: usize::MAX }
+    pub(crate) fn new(tables: Vec<Rc<Table>>, cache: CacheUse) -> LevelCursor {
+        LevelCursor { next: RemainingTables::Owned(tables.into()), open: None, cache, rows: usize::MAX }
     }
 
     /// Creates a cursor for a scan of one level of a snapshot.
@@ -144,7 +143,7 @@ impl LevelCursor {
         level: usize,
         filter: &Rc<TableFilter>,
         rows: usize,
-        cache: Option<Rc<Cache>>,
+        cache: CacheUse,
     ) -> LevelCursor {
         let next = RemainingTables::Snapshot { levels: Rc::clone(levels), level, at: 0, filter: Rc::clone(filter) };
         LevelCursor { next, open: None, cache, rows }

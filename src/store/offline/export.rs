@@ -23,6 +23,7 @@ use crate::store::merge::blobs::resolved;
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::recovery::open::check_levels_disjoint;
 use crate::store::table::Table;
+use crate::store::table::cursor::CacheUse;
 use crate::store::wal::replay::replay;
 
 /// The number of entries that are read ahead at a time from the memtable of a replayed WAL.
@@ -110,7 +111,9 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
     let log = Rc::new(RefCell::new(log));
     let levels = Levels::new(tables);
     let mut sources = vec![Source::Memtable(MemtableCursor::new(&log, READ_AHEAD_ENTRIES))];
-    sources.extend(levels.level(0).iter().map(|table| Source::Table(table.cursor(None))));
-    sources.extend((1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec()))));
+    sources.extend(levels.level(0).iter().map(|table| Source::Table(table.cursor(CacheUse::Bypass))));
+    sources.extend(
+        (1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec(), CacheUse::Bypass))),
+    );
     Ok(sources)
 }

@@ -18,6 +18,7 @@ use crate::store::format::edit::TableMeta;
 use crate::store::format::{TMP_SUFFIX, table_name};
 use crate::store::merge::blobs::resolved;
 use crate::store::merge::{Merge, Source};
+use crate::store::table::cursor::CacheUse;
 use crate::store::table::writer::{TablePolicy, TableWriter};
 use crate::store::table::{Table, successor_key};
 
@@ -111,7 +112,7 @@ pub(super) async fn open_window(rt: &Rt, inputs: &mut [MergeInput], key: &[u8]) 
             Some(table) => Rc::clone(table),
             None => Table::open(rt, &input.path, input.shard, input.meta.clone()).await?,
         };
-        sources.push(Source::Table(table.cursor(None).verifying()));
+        sources.push(Source::Table(table.cursor(CacheUse::Bypass).verifying()));
         input.table = Some(table);
     }
     Ok(sources)

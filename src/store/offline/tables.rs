@@ -27,6 +27,7 @@ use crate::store::format::blob::{BlobRef, with_value};
 use crate::store::format::block::{Block, BlockCursor, StoredEntry};
 use crate::store::format::edit::TableMeta;
 use crate::store::format::table::{BlockType, FOOTER_BYTES, Footer, decode_props, unseal, unseal_data};
+use crate::store::table::cursor::CacheUse;
 use crate::store::table::writer::TableWriter;
 use crate::store::table::{Table, damaged_file, successor_key};
 
@@ -247,7 +248,7 @@ async fn read_from(
     from: &[u8],
     sink: &mut EntrySink<'_>,
 ) -> Result<Result<(), FileError>, FileError> {
-    let mut cursor = table.cursor(None).verifying();
+    let mut cursor = table.cursor(CacheUse::Bypass).verifying();
     if let Err(error) = cursor.seek(from).await {
         return Ok(Err(error));
     }

@@ -47,9 +47,10 @@ impl Store {
         if let Some(unapplied) = &unapplied
             && let Err(error) = self.replay_unapplied(unapplied).await
         {
-            // The shard may be opened again, so no job may outlive this attempt.
+            // The shard may be opened again, or replaced, so no job or cached block may outlive this attempt.
             self.closing.set(true);
             self.scheduler.wait_until(|| !self.scheduler.has_running_jobs()).await;
+            self.shared.cache().erase_shard(self.options.shard);
             return Err(error);
         }
         let Some(refused) = refused else {

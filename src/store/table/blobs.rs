@@ -1,10 +1,11 @@
 //! Reads the values that a table keeps in blob files. A read that fails makes the table suspect, as a bad block does.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::Table;
-use super::cache::{BlockId, Cache};
+use super::cache::{BlockId, Cache, Cached};
 use crate::base::record::Entry;
 use crate::store::blob::BlobFile;
 use crate::store::compaction::in_flight::InFlight;
@@ -63,21 +64,36 @@ impl Blob {
     }
 
     pub(crate) fn cached(&self, cache: &Cache) -> Option<BlobValue> {
-        cache.get_blob(self.cache_id())
+        let decode = |bytes: Cow<'_, [u8]>| Some(Cached::Blob(Rc::new(self.unpack(bytes.into_owned()).ok()?)));
+        cache.get(self.cache_id(), self.reference.blob_bytes, decode)?.into_blob()
     }
 
     /// Reads the value, and puts it into the cache if there is one.
     pub(crate) async fn read(&self, cache: Option<&Cache>) -> Result<BlobValue, FileError> {
-        let value = Rc::new(self.unpack(self.read_raw().await?)?);
-        if let Some(cache) = cache {
-            cache.insert_blob(self.cache_id(), Rc::clone(&value));
+        if let Some(cache) = cache
+            && let Cached::Blob(value) = cache.on_miss(self.cache_id(), async || self.read_into(cache).await).await?
+        {
+            return Ok(value);
         }
-        Ok(value)
+        Ok(Rc::new(self.unpack(self.read_raw().await?)?))
+    }
+
+    async fn read_into(&self, cache: &Cache) -> Result<Cached, FileError> {
+        let bytes = self.read_raw().await?;
+        let compressed = (bytes.len() < self.value_bytes()).then(|| bytes.clone());
+        let value = Rc::new(self.unpack(bytes)?);
+        cache.insert(self.cache_id(), compressed.as_ref().unwrap_or(&value), Cached::Blob(Rc::clone(&value)));
+        Ok(Cached::Blob(value))
     }
 
     /// Reads the bytes of the blob, without verifying them.
     pub(crate) async fn read_raw(&self) -> Result<Vec<u8>, FileError> {
-        let read = self.file()?.read_raw(self.reference).await;
+        self.read_file(self.reference.blob_bytes as usize).await
+    }
+
+    /// Reads `len` bytes of the blob's file, beginning with the blob.
+    pub(super) async fn read_file(&self, len: usize) -> Result<Vec<u8>, FileError> {
+        let read = self.file()?.read_raw(self.reference, len).await;
         read.inspect_err(|_| self.table.suspect.set(true))
     }
 
@@ -97,7 +113,7 @@ impl Blob {
     }
 
     /// Blob files and tables take their ids from one counter, so a blob cannot be mistaken for a block.
-    fn cache_id(&self) -> BlockId {
+    pub(super) fn cache_id(&self) -> BlockId {
         BlockId { shard: self.table.shard, table: self.reference.file, offset: self.reference.offset }
     }
 }

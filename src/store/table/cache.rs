@@ -1,18 +1,32 @@
-//! Pure. The block cache of one core, shared by its shards.
+//! The block cache of one core, shared by its shards (docs/decisions/0055-cache.md).
 //!
-//! The policy is S3-FIFO, which is scan resistant: a block must be requested twice before it can evict others that
-//! were. The hasher has constant seeds, so that a simulated run evicts the same blocks every time.
+//! ```text
+//! lookup ─▶ decoded tier: the hottest blocks ─▶ raw tier: blocks as they are on disk ─▶ disk
+//! ```
 //!
-//! The cache does not read blocks (see `Table::load`), and does not notice that a table is gone, so the code that
-//! deletes a table must erase its blocks. A block in use stays alive through its `Rc`, whether or not it is still in
-//! the cache.
+//! The decoded tier uses S3-FIFO, and the raw tier CLOCK behind an admission filter, so both resist scans. Hashers have
+//! constant seeds, so that a simulated run evicts the same blocks every time.
+//!
+//! Files never change, so no entry becomes stale. But the cache does not notice that a file is gone, so the code that
+//! deletes one must erase it. A block in use stays alive through its `Rc`, whether or not it is still in the cache.
 
+mod admission;
+pub(crate) mod output;
+mod raw;
+mod shared_reads;
+pub(crate) mod sizing;
+
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use quick_cache::Weighter;
 use quick_cache::unsync::{self, DefaultLifecycle};
 
+use self::admission::AdmissionFilter;
+use self::raw::{Evict, RawCache};
+use self::shared_reads::SharedReads;
+use self::sizing::Sizing;
 use super::index_range::IndexRange;
 use crate::base::hash::FixedState;
 use crate::store::format::block::Block;
@@ -25,7 +39,18 @@ pub(crate) struct BlockId {
     pub offset: u64,
 }
 
-/// An entry of the cache.
+impl BlockId {
+    #[inline]
+    fn file(self) -> (u16, u64) {
+        (self.shard, self.table)
+    }
+
+    fn advanced_by(self, bytes: usize) -> BlockId {
+        BlockId { offset: self.offset + bytes as u64, ..self }
+    }
+}
+
+/// An entry of the decoded tier.
 #[derive(Clone)]
 pub(crate) enum Cached {
     Block(Rc<Block>),
@@ -33,13 +58,40 @@ pub(crate) enum Cached {
     Index(Rc<IndexRange>),
     /// The lines of a partition of a filter.
     Filter(Rc<Vec<u8>>),
-    /// A value from a blob file. It is not erased with its file, but ages out.
+    /// A value from a blob file.
     Blob(Rc<Vec<u8>>),
 }
 
-/// A cache of parsed blocks, partitions and values from blob files, with a capacity in bytes.
+impl Cached {
+    #[inline]
+    pub(super) fn into_block(self) -> Option<Rc<Block>> {
+        match self {
+            Cached::Block(block) => Some(block),
+            _ => None,
+        }
+    }
+
+    pub(super) fn into_index(self) -> Option<Rc<IndexRange>> {
+        match self {
+            Cached::Index(index) => Some(index),
+            _ => None,
+        }
+    }
+
+    pub(super) fn into_blob(self) -> Option<Rc<Vec<u8>>> {
+        match self {
+            Cached::Blob(value) => Some(value),
+            _ => None,
+        }
+    }
+}
+
+/// A cache of blocks, partitions and values from blob files, with a capacity in bytes.
 pub(crate) struct Cache {
-    blocks: RefCell<unsync::Cache<BlockId, Cached, ByteWeighter, FixedState>>,
+    raw: RefCell<RawCache>,
+    admission: RefCell<AdmissionFilter>,
+    reads: SharedReads,
+    decoded: RefCell<unsync::Cache<BlockId, Cached, ByteWeighter, FixedState>>,
     hits: Cell<u64>,
     misses: Cell<u64>,
 }
@@ -63,86 +115,177 @@ impl Weighter<BlockId, Cached> for ByteWeighter {
     }
 }
 
+/// Returns the memory that decoded blocks of this size take, with the gaps that the allocator leaves between them.
+fn with_heap_overhead(bytes: u64) -> u64 {
+    bytes + bytes / 3
+}
+
 impl Cache {
-    /// Creates a cache for `capacity` bytes of blocks. A block larger than that is not cached at all.
+    /// Creates a cache that takes at most `capacity` bytes of memory.
     pub(crate) fn new(capacity: u64) -> Cache {
-        let items = capacity.div_ceil(BLOCK_BYTES_TYPICAL);
-        Cache {
-            blocks: RefCell::new(unsync::Cache::with(
-                usize::try_from(items).unwrap_or(usize::MAX),
-                capacity,
-                ByteWeighter,
-                FixedState,
-                DefaultLifecycle::default(),
-            )),
+        let bytes = Sizing { base: capacity, own: capacity, ..Sizing::default() }.decoded_capacity();
+        let items = bytes.div_ceil(BLOCK_BYTES_TYPICAL) as usize;
+        let decoded = unsync::Cache::with(items, bytes, ByteWeighter, FixedState, DefaultLifecycle::default());
+        let cache = Cache {
+            raw: RefCell::new(RawCache::new(capacity)),
+            admission: RefCell::default(),
+            reads: SharedReads::default(),
+            decoded: RefCell::new(decoded),
             hits: Cell::new(0),
             misses: Cell::new(0),
-        }
+        };
+        cache.resize(capacity, bytes);
+        cache
     }
 
-    /// Returns the block if it is cached, and counts a hit or a miss.
-    pub(crate) fn get(&self, id: BlockId) -> Option<Rc<Block>> {
-        match self.get_any(id)? {
-            Cached::Block(block) => Some(block),
-            _ => None,
-        }
+    /// Returns a block that is `len` bytes long on disk if it is cached, and counts a hit. `decode` is called if only
+    /// the raw tier has it.
+    #[inline]
+    pub(super) fn get(
+        &self,
+        id: BlockId,
+        len: u32,
+        decode: impl FnOnce(Cow<'_, [u8]>) -> Option<Cached>,
+    ) -> Option<Cached> {
+        let decoded = self.decoded.borrow().get(&id).cloned();
+        let cached = decoded.or_else(|| self.promote(id, len, decode))?;
+        self.hits.update(|hits| hits + 1);
+        Some(cached)
     }
 
-    /// Like [`Cache::get`], but neither the statistics nor the eviction policy count it.
+    /// Decodes a block of the raw tier, and adds it to the decoded one.
+    #[inline(never)]
+    fn promote(&self, id: BlockId, len: u32, decode: impl FnOnce(Cow<'_, [u8]>) -> Option<Cached>) -> Option<Cached> {
+        let cached = self.decode_raw(id, len, 1, decode)?;
+        self.decoded.borrow_mut().insert(id, cached.clone());
+        Some(cached)
+    }
+
+    /// Decodes a block of the raw tier, and adds `uses` to its uses. If it cannot be decoded, its file is erased, so
+    /// that the disk decides whether it is damaged.
+    pub(super) fn decode_raw<T>(
+        &self,
+        id: BlockId,
+        len: u32,
+        uses: u8,
+        decode: impl FnOnce(Cow<'_, [u8]>) -> Option<T>,
+    ) -> Option<T> {
+        let decoded = decode(self.raw.borrow_mut().get(id, len as usize, uses)?);
+        if decoded.is_none() {
+            self.erase_file(id.shard, id.table);
+        }
+        decoded
+    }
+
+    /// Returns a block of the decoded tier. Neither the statistics nor the eviction policy count this.
     #[inline]
     pub(crate) fn peek(&self, id: BlockId) -> Option<Rc<Block>> {
-        match self.blocks.borrow().peek(&id)? {
+        match self.decoded.borrow().peek(&id)? {
             Cached::Block(block) => Some(Rc::clone(block)),
             _ => None,
         }
     }
 
-    /// Like [`Cache::get`], for a value from a blob file.
-    pub(crate) fn get_blob(&self, id: BlockId) -> Option<Rc<Vec<u8>>> {
-        match self.get_any(id)? {
-            Cached::Blob(value) => Some(value),
-            _ => None,
+    /// Returns true if the raw tier has the block.
+    pub(super) fn contains(&self, id: BlockId, len: u32) -> bool {
+        self.raw.borrow().contains(id, len as usize)
+    }
+
+    /// Returns true if requests have used the block lately.
+    pub(super) fn is_hot(&self, id: BlockId) -> bool {
+        self.raw.borrow().is_used(id) || self.decoded.borrow().contains_key(&id)
+    }
+
+    /// Counts a miss, and runs `read` unless another task is reading the block. `read` should call [`Cache::insert`].
+    pub(super) fn on_miss<E>(
+        &self,
+        id: BlockId,
+        read: impl AsyncFnOnce() -> Result<Cached, E>,
+    ) -> impl Future<Output = Result<Cached, E>> {
+        self.misses.update(|misses| misses + 1);
+        self.reads.run(id, read)
+    }
+
+    /// Caches a block that a request has read and verified.
+    pub(super) fn insert(&self, id: BlockId, bytes: &[u8], decoded: Cached) {
+        self.decoded.borrow_mut().insert(id, decoded);
+        let mut raw = self.raw.borrow_mut();
+        if raw.has_room() || self.admission.borrow_mut().admits(id, bytes.len() as u64, raw.entries()) {
+            raw.insert(id, bytes, 0, Evict::LeastUsed);
         }
     }
 
-    #[inline]
-    pub(super) fn get_any(&self, id: BlockId) -> Option<Cached> {
-        let block = self.blocks.borrow().get(&id).cloned();
-        let counter = match block {
-            Some(_) => &self.hits,
-            None => &self.misses,
-        };
-        counter.update(|count| count + 1);
-        block
-    }
-
-    pub(crate) fn insert(&self, id: BlockId, block: Rc<Block>) {
-        self.insert_any(id, Cached::Block(block));
-    }
-
-    pub(crate) fn insert_blob(&self, id: BlockId, value: Rc<Vec<u8>>) {
-        self.insert_any(id, Cached::Blob(value));
-    }
-
-    pub(super) fn insert_any(&self, id: BlockId, entry: Cached) {
-        self.blocks.borrow_mut().insert(id, entry);
-    }
-
-    pub(crate) fn erase(&self, id: BlockId) {
-        self.blocks.borrow_mut().remove(&id);
-    }
-
-    /// Sets the capacity, and evicts what is beyond it.
-    pub(crate) fn resize(&self, capacity: u64) {
-        let mut blocks = self.blocks.borrow_mut();
-        if blocks.capacity() != capacity {
-            blocks.set_capacity(capacity);
+    /// Caches a verified block that no request has asked for. Returns false if there is no free room.
+    pub(super) fn offer(&self, id: BlockId, bytes: &[u8]) -> bool {
+        let mut raw = self.raw.borrow_mut();
+        let is_cached = raw.has_room() && raw.insert(id, bytes, 0, Evict::Nothing);
+        if is_cached {
+            self.admission.borrow_mut().on_unrequested(bytes.len() as u64, raw.capacity());
         }
+        is_cached
     }
 
-    /// Returns the total size of the cached blocks.
+    pub(super) fn erase_decoded(&self, id: BlockId) {
+        self.decoded.borrow_mut().remove(&id);
+    }
+
+    /// Erases a table or a blob file from the raw tier. Its decoded entries age out.
+    pub(crate) fn erase_file(&self, shard: u16, file: u64) {
+        self.raw.borrow_mut().erase(|other| other == (shard, file));
+    }
+
+    /// Erases all entries of a shard, because a shard that replaces it uses the same file ids.
+    pub(crate) fn erase_shard(&self, shard: u16) {
+        self.raw.borrow_mut().erase(|(other, _)| other == shard);
+        self.decoded.borrow_mut().retain(|id, _| id.shard != shard);
+    }
+
+    /// Sets the capacity, and the part of it for decoded blocks. [`Cache::shrink`] returns the memory beyond it.
+    pub(super) fn resize(&self, capacity: u64, decoded_capacity: u64) {
+        let mut decoded = self.decoded.borrow_mut();
+        if decoded.capacity() != decoded_capacity {
+            decoded.set_capacity(decoded_capacity);
+        }
+        self.raw.borrow_mut().set_capacity(capacity - with_heap_overhead(decoded_capacity));
+    }
+
+    /// Returns about `bytes_max` of the memory that exceeds the capacity. Returns true if none is left.
+    pub(super) fn shrink(&self, bytes_max: u64) -> bool {
+        self.raw.borrow_mut().shrink(bytes_max)
+    }
+
+    /// Returns some of the memory that erased files have left. The rest is likely to be used again soon.
+    pub(super) fn release_some_unused(&self) {
+        const SEGMENTS: usize = 8;
+        self.raw.borrow_mut().release_empty(SEGMENTS);
+    }
+
+    /// Returns the memory in use.
     pub(crate) fn bytes(&self) -> u64 {
-        self.blocks.borrow().weight()
+        self.raw.borrow().bytes() + self.decoded_bytes()
+    }
+
+    pub(crate) fn decoded_bytes(&self) -> u64 {
+        self.decoded.borrow().weight()
+    }
+
+    pub(crate) fn raw_capacity(&self) -> u64 {
+        self.raw.borrow().capacity()
+    }
+
+    /// Returns how much of a table or blob file the raw tier has.
+    pub(super) fn bytes_of(&self, shard: u16, file: u64) -> u64 {
+        self.raw.borrow().bytes_of((shard, file))
+    }
+
+    /// Estimates the bytes that [`Cache::offer`] would accept.
+    pub(crate) fn room(&self) -> u64 {
+        self.raw.borrow().room()
+    }
+
+    /// Returns the number of entries that the raw tier has evicted so far.
+    pub(super) fn evictions(&self) -> u64 {
+        self.raw.borrow().evictions()
     }
 
     /// Returns the numbers of hits and misses so far.
@@ -153,59 +296,71 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use super::output::OutputCache;
     use super::*;
-    use crate::base::record::{Entry, State};
-    use crate::base::version::Version;
-    use crate::store::format::block::BlockBuilder;
 
-    fn block(value_len: usize) -> Rc<Block> {
-        let mut builder = BlockBuilder::default();
-        let value = vec![0; value_len];
-        let entry = Entry { version: Version::ZERO, state: State::Live { value: &value, text: false } };
-        builder.add(b"key", entry, false);
-        Rc::new(Block::parse(&builder.finish().payload).unwrap())
+    const LEN: u32 = 1000;
+    const BYTES: [u8; LEN as usize] = [7; _];
+
+    fn id(table: u64, number: u64) -> BlockId {
+        BlockId { shard: 0, table, offset: number * u64::from(LEN) }
     }
 
-    fn id(shard: u16, table: u64, offset: u64) -> BlockId {
-        BlockId { shard, table, offset }
-    }
-
-    #[test]
-    fn bytes_are_bounded_and_the_same_run_evicts_the_same_blocks() {
-        let run = || {
-            let cache = Cache::new(1 << 20);
-            let mut rng = fastrand::Rng::with_seed(2);
-            let mut hits = Vec::new();
-            for _ in 0..5000 {
-                let id = id(0, 1, rng.u64(..500));
-                hits.push(cache.get(id).is_some());
-                cache.insert(id, block(10_000));
-            }
-            assert!(cache.blocks.borrow().weight() <= 1 << 20);
-            assert!(hits.iter().any(|&hit| hit) && hits.iter().any(|&hit| !hit));
-            (hits, cache.stats())
-        };
-        assert_eq!(run(), run());
-    }
-
-    #[test]
-    fn blocks_are_identified_by_shard_table_and_offset() {
-        let cache = Cache::new(1 << 20);
-        cache.insert(id(1, 2, 3), block(10));
-        for other in [id(0, 2, 3), id(1, 1, 3), id(1, 2, 4)] {
-            assert!(cache.get(other).is_none());
+    /// Reads a block as a request does. Returns true for a hit.
+    fn read(cache: &Cache, id: BlockId) -> bool {
+        let is_hit = cache.get(id, LEN, |bytes| Some(Cached::Blob(Rc::new(bytes.into())))).is_some();
+        if !is_hit {
+            cache.insert(id, &BYTES, Cached::Blob(Rc::new(BYTES.into())));
         }
-        assert!(cache.get(id(1, 2, 3)).is_some());
-        assert!(cache.peek(id(1, 2, 3)).is_some() && cache.peek(id(0, 2, 3)).is_none(), "neither is counted below");
-        cache.erase(id(1, 2, 3));
-        assert!(cache.get(id(1, 2, 3)).is_none());
-        assert_eq!(cache.stats(), (1, 4));
+        is_hit
+    }
+
+    /// Returns a full cache, in which the first 300 blocks of table 1 are hot.
+    fn full_cache() -> Rc<Cache> {
+        let cache = Rc::new(Cache::new(1 << 20));
+        cache.resize(1 << 20, 16 << 10);
+        assert!(!(0..2000).all(|number| cache.offer(id(1, number), &BYTES)));
+        assert!((0..900).all(|number| read(&cache, id(1, number % 300))));
+        cache
+    }
+
+    #[test]
+    fn a_long_scan_evicts_no_hot_block_but_a_new_working_set_gets_in() {
+        let cache = full_cache();
+        assert!(!(0..10_000).any(|number| read(&cache, id(2, number))));
+        assert!((0..300).all(|number| read(&cache, id(1, number))));
+
+        let mut rng = fastrand::Rng::with_seed(1);
+        let hits = (0..10_000).filter(|_| read(&cache, id(3, rng.u64(..500)))).count();
+        assert!(hits > 8000, "{hits}");
+        assert!(cache.bytes() <= 1 << 20);
+    }
+
+    #[test]
+    fn in_a_full_cache_only_hot_output_is_kept_and_evicts_no_hot_block() {
+        let cache = full_cache();
+        let output = OutputCache::new(&cache, 0);
+        output.inherit_from(1);
+        for number in 0..3000 {
+            output.add(2, id(2, number).offset, &BYTES, number % 10 == 0);
+        }
+        let cached: Vec<u64> = (0..3000).filter(|number| cache.contains(id(2, *number), LEN)).collect();
+        assert!(cached.len() > 280 && cached.iter().all(|number| number % 10 == 0), "{cached:?}");
+        assert!((0..300).all(|number| read(&cache, id(1, number))));
+    }
+
+    #[test]
+    fn a_shard_is_erased_from_both_tiers() {
+        let cache = Cache::new(1 << 20);
+        let ids = [id(1, 0), BlockId { shard: 1, ..id(1, 0) }];
+        assert_eq!(ids.map(|id| read(&cache, id)), [false, false]);
+        cache.erase_shard(0);
+        assert_eq!(ids.map(|id| read(&cache, id)), [false, true]);
     }
 
     #[test]
     fn a_block_larger_than_the_cache_is_not_kept() {
-        let cache = Cache::new(10_000);
-        cache.insert(id(0, 1, 0), block(20_000));
-        assert!(cache.get(id(0, 1, 0)).is_none());
+        let cache = Cache::new(900);
+        assert!(!read(&cache, id(1, 0)) && !read(&cache, id(1, 0)));
     }
 }

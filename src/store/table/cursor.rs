@@ -11,12 +11,14 @@
 //!
 //! The cursor does not filter tombstones or versions. It does not yield either, because a merge paces itself.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::Table;
 use super::blobs::Blob;
-use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
+use super::cache::{BLOCK_BYTES_TYPICAL, Cache, Cached};
 use super::index_range::IndexRange;
+use super::lookup::Part;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::store::boundary::{ABOVE_ALL_KEYS, SkipTarget};
@@ -27,10 +29,32 @@ use crate::store::format::block::reverse::PrecedingEntries;
 use crate::store::format::block::{Block, BlockCursor, StoredEntry};
 use crate::store::format::table::BlockHandle;
 
+/// How a cursor uses the block cache.
+#[derive(Clone)]
+pub(crate) enum CacheUse {
+    /// It reads the disk, and so finds any damage there.
+    Bypass,
+    /// It takes the blocks that are cached, and leaves the cache as it is.
+    Peek(Rc<Cache>),
+    /// It serves a request, and caches what it reads.
+    Fill(Rc<Cache>),
+}
+
+impl CacheUse {
+    fn to_fill(&self) -> Option<&Cache> {
+        match self {
+            CacheUse::Fill(cache) => Some(cache),
+            CacheUse::Bypass | CacheUse::Peek(_) => None,
+        }
+    }
+}
+
 /// Reads one table in the order of its direction. It has no current entry before the first `seek` or at the end.
 pub(crate) struct TableCursor {
     table: Rc<Table>,
-    cache: Option<Rc<Cache>>,
+    cache: CacheUse,
+    /// True if the cursor peeks, and requests have used its current block lately.
+    is_hot: bool,
     at: Option<BlockCursor>,
     /// Present if the cursor moves in reverse.
     preceding: Option<PrecedingEntries>,
@@ -47,7 +71,7 @@ pub(crate) struct TableCursor {
 }
 
 struct PendingRead {
-    start: u64,
+    range: Range<u64>,
     bytes: InFlight<Result<Vec<u8>, FileError>>,
 }
 
@@ -67,10 +91,11 @@ const AHEAD_BYTES_MIN: u64 = 32 << 10;
 const AHEAD_BYTES_MAX: u64 = 256 << 10;
 
 impl TableCursor {
-    pub(super) fn new(table: Rc<Table>, cache: Option<Rc<Cache>>) -> TableCursor {
+    pub(super) fn new(table: Rc<Table>, cache: CacheUse) -> TableCursor {
         TableCursor {
             table,
             cache,
+            is_hot: false,
             at: None,
             preceding: None,
             index: None,
@@ -113,14 +138,14 @@ impl TableCursor {
         self.ahead.next_bytes = self.first_bytes;
         self.ahead.has_read_max = false;
         self.next = None;
-        self.index = self.table.index_in_memory(self.cache.as_deref(), key, self.direction());
+        self.index = self.table.index_in_memory(self.cache.to_fill(), key, self.direction());
         self.number = self.index.as_ref().map_or(0, |index| index.find(key, self.direction()));
         self.at = self.cached().map(BlockCursor::new);
     }
 
     /// Sets `index` and `number` for a seek to `key`, and reads a partition if necessary.
     async fn load_index(&mut self, key: &[u8]) -> Result<(), FileError> {
-        let index = self.table.index_at(self.cache.as_deref(), key, self.direction()).await?;
+        let index = self.table.index_at(self.cache.to_fill(), key, self.direction()).await?;
         self.number = index.find(key, self.direction());
         self.index = Some(index);
         Ok(())
@@ -279,10 +304,24 @@ impl TableCursor {
         self.at.as_ref()?.key()
     }
 
+    /// Returns true if requests have used the current block lately. Only a cursor that peeks knows this.
+    #[inline]
+    pub(in crate::store) fn is_hot(&self) -> bool {
+        self.is_hot
+    }
+
     /// Returns the current block, if it is in the cache.
-    fn cached(&self) -> Option<Rc<Block>> {
+    fn cached(&mut self) -> Option<Rc<Block>> {
         let handle = self.handle(self.number)?;
-        self.cache.as_ref()?.get(self.table.block_id(handle.offset))
+        match &self.cache {
+            CacheUse::Bypass => None,
+            CacheUse::Fill(cache) => self.table.cached(cache, Part::Block(handle))?.into_block(),
+            CacheUse::Peek(cache) => {
+                let id = self.table.block_id(handle.offset);
+                self.is_hot = cache.is_hot(id);
+                cache.decode_raw(id, handle.bytes, 0, |bytes| self.table.parse(&bytes, handle).ok())
+            }
+        }
     }
 
     /// Loads the current block from the read-ahead buffer or from the file. Returns `None` after the last block.
@@ -290,6 +329,15 @@ impl TableCursor {
         let Some(handle) = self.handle(self.number) else {
             return Ok(None);
         };
+        let CacheUse::Fill(cache) = self.cache.clone() else {
+            return self.load_block(handle).await.map(Some);
+        };
+        let id = self.table.block_id(handle.offset);
+        let loaded = cache.on_miss(id, async || self.load_block(handle).await.map(Cached::Block)).await?;
+        loaded.into_block().map(Some).ok_or_else(|| self.damaged(Corrupt("a block of another kind")))
+    }
+
+    async fn load_block(&mut self, handle: BlockHandle) -> Result<Rc<Block>, FileError> {
         if self.ahead.get(handle).is_none() {
             self.read_ahead(handle).await?;
         }
@@ -299,22 +347,22 @@ impl TableCursor {
         } else {
             self.table.parse(bytes, handle)?
         };
+        if let Some(cache) = self.cache.to_fill() {
+            cache.insert(self.table.block_id(handle.offset), bytes, Cached::Block(Rc::clone(&block)));
+        }
         if u64::from(handle.bytes) > AHEAD_BYTES_MAX {
             // A large value was read alone. Free the buffer, because the block is a copy of it, and a merge holds one
             // block of each table.
             self.ahead.bytes = Vec::new();
         }
-        if let Some(cache) = &self.cache {
-            cache.insert(self.table.block_id(handle.offset), block.clone());
-        }
-        Ok(Some(block))
+        Ok(block)
     }
 
     /// Reads `first`, which is block `self.number`, and as many whole blocks after it as fit the window.
     async fn read_ahead(&mut self, first: BlockHandle) -> Result<(), FileError> {
-        let in_flight = self.next.take().filter(|next| next.start == first.offset);
+        let in_flight = self.next.take().filter(|next| next.range.contains(&first.offset));
         let (start, bytes) = match in_flight {
-            Some(next) => (next.start, next.bytes.join().await?),
+            Some(next) => (next.range.start, next.bytes.join().await?),
             None => {
                 let (start, len) = self.window(self.number, first);
                 (start, self.table.read(start, len).await?)
@@ -340,8 +388,9 @@ impl TableCursor {
         }
         let next = self.handle(number);
         if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
-            let bytes = self.table.begin_read(start, self.window(number, block).1);
-            self.next = Some(PendingRead { start, bytes });
+            let (_, len) = self.window(number, block);
+            let bytes = self.table.begin_read(start, len);
+            self.next = Some(PendingRead { range: start..start + len as u64, bytes });
         }
     }
 
@@ -405,7 +454,7 @@ mod tests {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
             let table = Table::open(&rt, path, 0, meta).await.unwrap();
             let before = world.disk(0).ops();
-            let mut cursor = table.cursor(cache.cloned());
+            let mut cursor = table.cursor(cache.cloned().map_or(CacheUse::Bypass, CacheUse::Fill));
             assert!(cursor.head().is_none(), "not before the first seek");
             cursor.advance().await.unwrap();
             assert!(cursor.head().is_none());
@@ -439,7 +488,7 @@ mod tests {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
             let table = Table::open(&rt, path, 0, meta).await.unwrap();
             let before = world.disk(0).ops();
-            let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+            let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(usize::MAX);
             cursor.seek(b"").await.unwrap();
             for read in 1..=rows.len() as u64 {
                 assert!(cursor.head().is_some());
@@ -466,7 +515,7 @@ mod tests {
             let table = Table::open(&rt, path, 0, meta).await.unwrap();
             for (from, count) in (0..80u32).flat_map(|from| [(from, 10), (from, 100)]) {
                 let before = world.disk(0).ops();
-                let mut cursor = table.cursor(None).with_expected_rows(count);
+                let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(count);
                 cursor.seek(&from.to_be_bytes()).await.unwrap();
                 for _ in 0..count {
                     cursor.advance().await.unwrap();
@@ -489,7 +538,7 @@ mod tests {
         world.run(&rt, async {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
             let table = Table::open(&rt, path, 0, meta).await.unwrap();
-            let mut cursor = table.cursor(None);
+            let mut cursor = table.cursor(CacheUse::Bypass);
             cursor.seek(b"").await.unwrap();
             for is_reading_ahead in [false, true] {
                 for _ in 0..3500 {

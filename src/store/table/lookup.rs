@@ -40,25 +40,25 @@ impl Table {
         let Some(partition) = self.filter_partitions.find(hash) else {
             return Ok(true);
         };
-        match self.in_memory(cache, loaded, partition.at) {
+        match self.in_memory(cache, loaded, Part::Filter(partition)) {
             Some(Cached::Filter(lines)) => Ok(self.filter_partitions.may_hold(&lines, hash)),
             _ => Err(Part::Filter(partition)),
         }
     }
 
-    /// Returns the block that would hold `key`, or the part that must be read first. It does no I/O or allocation.
+    /// Returns the block that would hold `key`, or the part that must be read first. It does no I/O.
     pub(crate) fn probe(&self, cache: &Cache, loaded: &LoadedParts, key: &[u8]) -> Result<Rc<Block>, Part> {
         let handle = match &*self.pinned.index.borrow() {
             Some(index) => index.block_of(key),
             None => {
                 let part = Part::Index(self.index_partitions.find(key, Direction::Forward));
-                match self.in_memory(cache, loaded, self.location(part)) {
+                match self.in_memory(cache, loaded, part) {
                     Some(Cached::Index(index)) => index.block_of(key),
                     _ => return Err(part),
                 }
             }
         };
-        match self.in_memory(cache, loaded, handle) {
+        match self.in_memory(cache, loaded, Part::Block(handle)) {
             Some(Cached::Block(block)) => Ok(block),
             _ => Err(Part::Block(handle)),
         }
@@ -71,12 +71,19 @@ impl Table {
     }
 
     #[inline]
-    fn in_memory(&self, cache: &Cache, loaded: &LoadedParts, at: BlockHandle) -> Option<Cached> {
-        let id = self.block_id(at.offset);
+    fn in_memory(&self, cache: &Cache, loaded: &LoadedParts, part: Part) -> Option<Cached> {
+        let id = self.block_id(self.location(part).offset);
         // The cache is asked last, or it would take a part that this lookup has just read for one that is used often.
-        loaded.iter().find(|(other, _)| *other == id).map(|(_, part)| part.clone()).or_else(|| cache.get_any(id))
+        loaded.iter().find(|(other, _)| *other == id).map(|(_, part)| part.clone()).or_else(|| self.cached(cache, part))
     }
 
+    #[inline]
+    pub(super) fn cached(&self, cache: &Cache, part: Part) -> Option<Cached> {
+        let at = self.location(part);
+        cache.get(self.block_id(at.offset), at.bytes, |bytes| self.decode(part, &bytes).ok())
+    }
+
+    #[inline]
     pub(crate) fn location(&self, part: Part) -> BlockHandle {
         match part {
             Part::Filter(partition) => partition.at,
@@ -87,20 +94,33 @@ impl Table {
 
     /// Reads a part, and adds it to the cache and to `loaded`.
     pub(crate) async fn load(&self, cache: &Cache, loaded: &mut LoadedParts, part: Part) -> Result<(), FileError> {
-        let at = self.location(part);
-        let bytes = self.read(at.offset, at.bytes as usize).await?;
-        let parsed = match part {
-            Part::Filter(partition) => {
-                partition.verify(&bytes).map_err(|why| self.damaged(at, why))?;
-                Cached::Filter(Rc::new(bytes))
-            }
-            Part::Index(number) => Cached::Index(self.parse_index_partition(number, &bytes)?),
-            Part::Block(_) => Cached::Block(self.parse(&bytes, at)?),
-        };
-        let id = self.block_id(at.offset);
-        cache.insert_any(id, parsed.clone());
-        loaded.push((id, parsed));
+        let decoded = self.read_into(cache, part).await?;
+        loaded.push((self.block_id(self.location(part).offset), decoded));
         Ok(())
+    }
+
+    async fn read_into(&self, cache: &Cache, part: Part) -> Result<Cached, FileError> {
+        let at = self.location(part);
+        let id = self.block_id(at.offset);
+        let read = async || {
+            let bytes = self.read(at.offset, at.bytes as usize).await?;
+            let decoded = self.decode(part, &bytes)?;
+            cache.insert(id, &bytes, decoded.clone());
+            Ok(decoded)
+        };
+        cache.on_miss(id, read).await
+    }
+
+    /// Verifies and parses the bytes of a part.
+    fn decode(&self, part: Part, bytes: &[u8]) -> Result<Cached, FileError> {
+        match part {
+            Part::Filter(partition) => {
+                partition.verify(bytes).map_err(|why| self.damaged(partition.at, why))?;
+                Ok(Cached::Filter(Rc::new(bytes.to_vec())))
+            }
+            Part::Index(number) => self.parse_index_partition(number, bytes).map(Cached::Index),
+            Part::Block(at) => self.parse(bytes, at).map(Cached::Block),
+        }
     }
 
     /// Returns the index that a seek to `key` needs, if it is pinned or cached.
@@ -110,13 +130,8 @@ impl Table {
         key: &[u8],
         direction: Direction,
     ) -> Option<Rc<IndexRange>> {
-        self.pinned_index().or_else(|| {
-            let at = self.location(Part::Index(self.index_partitions.find(key, direction)));
-            match cache?.get_any(self.block_id(at.offset))? {
-                Cached::Index(index) => Some(index),
-                _ => None,
-            }
-        })
+        self.pinned_index()
+            .or_else(|| self.cached(cache?, Part::Index(self.index_partitions.find(key, direction)))?.into_index())
     }
 
     /// Returns the index that a seek to `key` needs. A partition that must be read is added to `cache`.
@@ -130,12 +145,13 @@ impl Table {
             return Ok(index);
         }
         let number = self.index_partitions.find(key, direction);
-        let at = self.location(Part::Index(number));
-        let index = self.parse_index_partition(number, &self.read(at.offset, at.bytes as usize).await?)?;
-        if let Some(cache) = cache {
-            cache.insert_any(self.block_id(at.offset), Cached::Index(Rc::clone(&index)));
+        if let Some(cache) = cache
+            && let Cached::Index(index) = self.read_into(cache, Part::Index(number)).await?
+        {
+            return Ok(index);
         }
-        Ok(index)
+        let at = self.location(Part::Index(number));
+        self.parse_index_partition(number, &self.read(at.offset, at.bytes as usize).await?)
     }
 
     pub(crate) fn parse_index_partition(&self, number: usize, bytes: &[u8]) -> Result<Rc<IndexRange>, FileError> {

@@ -6,24 +6,29 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use super::Table;
 use super::cache::Cache;
+use super::cache::output::OutputCache;
+use super::cache::sizing::{CacheGrowth, Sizing};
 use super::pinned::Pin;
-use crate::base::limits::CACHE_BYTES_MIN;
 use crate::rt::Rt;
 use crate::store::format::edit::LEVELS;
 use crate::store::levels::Levels;
 
 /// The cache keeps the limit divided by this number, unless it is configured to be smaller.
 const CACHE_DIVISOR: u64 = 8;
+/// The interval at which the machine's spare memory is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The cache returns this much memory before it lets other tasks run.
+const SHRINK_STEP_BYTES: u64 = 512 << 10;
 
 /// The memory of one core's tables.
 pub(crate) struct TableMemory {
     rt: Rt,
     pub(crate) cache: Rc<Cache>,
-    /// The configured capacity of the cache.
-    cache_bytes: u64,
+    sizing: Cell<Sizing>,
     /// The limit for the cache and all tables together.
     pub(crate) limit: Cell<u64>,
     /// The memory of all open tables, including those that are not yet or no longer in a tree.
@@ -40,7 +45,7 @@ impl TableMemory {
         Rc::new(TableMemory {
             rt: rt.clone(),
             cache: Rc::new(Cache::new(cache_bytes)),
-            cache_bytes,
+            sizing: Cell::new(Sizing { base: cache_bytes, own: cache_bytes, ..Sizing::default() }),
             limit: Cell::new(u64::MAX),
             used: Rc::default(),
             shortfall: Cell::new(0),
@@ -68,7 +73,7 @@ impl TableMemory {
     /// further memory that counts towards the limit. Returns false if the tables exceed the limit even so.
     pub(crate) fn fit(self: &Rc<Self>, trees: &[Rc<Levels>], other_bytes: u64) -> bool {
         let limit = self.limit.get();
-        let pinned_max = limit - self.cache_bytes.min(limit / CACHE_DIVISOR);
+        let pinned_max = limit - self.sizing.get().base.min(limit / CACHE_DIVISOR);
         let tables_of = |level| trees.iter().flat_map(move |tree| tree.level(level));
         let mut pinned = other_bytes + (0..LEVELS).flat_map(tables_of).map(|table| table.base_bytes()).sum::<u64>();
         let mut shortfall = 0;
@@ -88,13 +93,71 @@ impl TableMemory {
             }
         }
         self.shortfall.set(shortfall);
-        self.cache.resize(limit.saturating_sub(pinned).max(CACHE_BYTES_MIN).min(self.cache_bytes));
+        self.resize_cache(|sizing| {
+            sizing.own = limit.saturating_sub(pinned);
+            sizing.shards = trees.len() as u64;
+            sizing.data = (0..LEVELS).flat_map(tables_of).map(|table| table.meta_with_blobs().bytes).sum();
+        });
         let starts_task = !to_pin.is_empty() && !self.has_pin_task.replace(true);
         self.to_pin.replace(to_pin);
         if starts_task {
             self.rt.spawn(Rc::clone(self).pin_all());
         }
         pinned <= limit
+    }
+
+    /// Lets the cache grow while the machine has memory to spare, and lets background jobs use it. The node has this
+    /// many `cores`.
+    pub(crate) async fn let_cache_grow(self: &Rc<Self>, growth: CacheGrowth, cores: usize) {
+        self.resize_cache(|sizing| sizing.growth = growth);
+        self.measure_spare_memory(cores).await;
+        self.rt.spawn(Rc::clone(self).follow_spare_memory(cores));
+    }
+
+    async fn follow_spare_memory(self: Rc<Self>, cores: usize) {
+        loop {
+            self.rt.sleep(MEASURE_INTERVAL).await;
+            // The result does not matter to a cache that is far from its base size.
+            if self.cache.bytes() > self.sizing.get().base / 4 {
+                self.measure_spare_memory(cores).await;
+            }
+            self.cache.release_some_unused();
+            while !self.cache.shrink(SHRINK_STEP_BYTES) {
+                self.rt.yield_now().await;
+            }
+        }
+    }
+
+    async fn measure_spare_memory(&self, cores: usize) {
+        let spare = self.rt.spare_memory().await.map(|bytes| bytes / cores as i64);
+        self.update_sizing(|sizing| sizing.on_spare_memory(spare, self.cache.bytes()));
+    }
+
+    /// Takes the memory of the core's memtables back from the cache, or lends it what they have freed.
+    pub(crate) fn set_memtable_bytes(&self, bytes: u64) {
+        self.resize_cache(|sizing| sizing.memtables = bytes);
+    }
+
+    /// Changes the size of the cache, which returns the difference at once.
+    fn resize_cache(&self, change: impl FnOnce(&mut Sizing)) {
+        let before = self.sizing.get().capacity();
+        self.update_sizing(change);
+        self.cache.shrink(before.saturating_sub(self.sizing.get().capacity()) + SHRINK_STEP_BYTES);
+    }
+
+    fn update_sizing(&self, change: impl FnOnce(&mut Sizing)) {
+        let mut sizing = self.sizing.get();
+        change(&mut sizing);
+        self.sizing.set(sizing);
+        if sizing.decoded_capacity() < self.cache.decoded_bytes() {
+            self.rt.trim_heap();
+        }
+        self.cache.resize(sizing.capacity(), sizing.decoded_capacity());
+    }
+
+    /// Returns the cache for the output of a background job, or `None` if only requests fill the cache.
+    pub(crate) fn output_cache(&self, shard: u16) -> Option<OutputCache> {
+        (self.sizing.get().growth.bytes_max > 0).then(|| OutputCache::new(&self.cache, shard))
     }
 
     async fn pin_all(self: Rc<Self>) {

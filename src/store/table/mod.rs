@@ -8,7 +8,7 @@
 //! block.
 
 pub(super) mod blobs;
-pub(super) mod cache;
+pub(crate) mod cache;
 pub(super) mod cursor;
 pub(super) mod extents;
 pub(super) mod index_range;
@@ -16,6 +16,7 @@ pub(super) mod lookup;
 pub(super) mod memory;
 pub(super) mod newer_rows;
 pub(super) mod pinned;
+pub(super) mod warm;
 pub(super) mod writer;
 
 use std::cell::Cell;
@@ -23,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use self::cache::{BLOCK_BYTES_TYPICAL, BlockId, Cache};
-use self::cursor::TableCursor;
+use self::cursor::{CacheUse, TableCursor};
 use self::index_range::IndexRange;
 use self::pinned::Pinned;
 use super::blob::{BlobDir, BlobFile};
@@ -79,6 +80,8 @@ pub(crate) struct Table {
     suspect: Cell<bool>,
     /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
     corruption: Cell<Option<(u32, Instant)>>,
+    /// The cache's number of evictions when the whole table was last read into it.
+    warmed_at: Cell<Option<u64>>,
 }
 
 /// The memory of an open table with its file handle and its entry in the manifest, apart from keys and partitions.
@@ -195,6 +198,7 @@ impl Table {
             filter_partitions,
             suspect: Cell::new(false),
             corruption: Cell::new(None),
+            warmed_at: Cell::new(None),
         }))
     }
 
@@ -246,16 +250,16 @@ impl Table {
         self.parse(&self.read(block.offset, block.bytes as usize).await?, block)
     }
 
-    /// Removes the data blocks of a replaced table from the cache. Unless the index is pinned, they age out instead.
+    /// Removes a replaced table from the cache. Unless the index is pinned, its decoded blocks age out instead.
     pub(crate) fn erase_from(&self, cache: &Cache) {
+        cache.erase_file(self.shard, self.meta.id);
         for block in self.pinned_index().iter().flat_map(|index| index.handles()) {
-            cache.erase(self.block_id(block.offset));
+            cache.erase_decoded(self.block_id(block.offset));
         }
     }
 
-    /// Returns a cursor in key order. It looks for blocks in `cache` first, and inserts those that it reads.
-    /// Compactions and background scans pass `None` to bypass the cache.
-    pub(crate) fn cursor(self: &Rc<Self>, cache: Option<Rc<Cache>>) -> TableCursor {
+    /// Returns a cursor in key order.
+    pub(crate) fn cursor(self: &Rc<Self>, cache: CacheUse) -> TableCursor {
         TableCursor::new(self.clone(), cache)
     }
 
@@ -451,7 +455,7 @@ mod tests {
         cache: Option<Rc<Cache>>,
         from: &[u8],
     ) -> Result<Vec<(Vec<u8>, (OwnedEntry, bool))>, FileError> {
-        let mut cursor = table.cursor(cache);
+        let mut cursor = table.cursor(cache.map_or(CacheUse::Bypass, CacheUse::Fill));
         cursor.seek(from).await?;
         let mut rows = Vec::new();
         while let Some((key, stored)) = cursor.head() {

@@ -16,7 +16,9 @@
 
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 
+use super::cache::output::OutputCache;
 use super::extents::Extents;
 use crate::base::hash::KeyHash;
 use crate::base::record::Entry;
@@ -62,6 +64,9 @@ pub(crate) struct TableWriter {
     blob_files: FileList,
     /// The total length of the blobs that the table refers to.
     blob_bytes: u64,
+    cache: Option<Rc<OutputCache>>,
+    /// True if the block being built has a row that requests have used lately.
+    is_block_hot: bool,
 }
 
 /// The number of keys that are added to the Bloom filter between two yields, which takes about 100 µs.
@@ -95,7 +100,19 @@ impl TableWriter {
             uncompressed_bytes: 0,
             blob_files: FileList::new(),
             blob_bytes: 0,
+            cache: None,
+            is_block_hot: false,
         })
+    }
+
+    /// Makes the writer pass its data blocks to `cache`.
+    pub(crate) fn caching_in(self, cache: Option<Rc<OutputCache>>) -> TableWriter {
+        TableWriter { cache, ..self }
+    }
+
+    /// Records that requests have lately used the row that was added last.
+    pub(crate) fn mark_hot(&mut self) {
+        self.is_block_hot = true;
     }
 
     /// Adds an entry. Panics unless keys are strictly ascending. For `late`, see `StoredEntry::late`.
@@ -213,6 +230,9 @@ impl TableWriter {
         }
         self.index.close_block(&block, block.payload.len() as u64);
         self.out.append(&block.payload);
+        if let Some(cache) = &self.cache {
+            cache.add(table, offset, &block.payload, std::mem::take(&mut self.is_block_hot));
+        }
         self.block.recycle(block.payload);
     }
 
@@ -381,7 +401,7 @@ mod tests {
             world.disk(0).write(path, &bytes);
             let found = world.run(&rt, async {
                 let table = Table::open(&rt, path, 0, meta.clone()).await.unwrap();
-                let mut cursor = table.cursor(None);
+                let mut cursor = table.cursor(crate::store::table::cursor::CacheUse::Bypass);
                 cursor.seek(b"").await.unwrap();
                 let mut found = Rows::new();
                 while let Some((key, stored)) = cursor.head() {

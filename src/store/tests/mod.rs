@@ -19,6 +19,7 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 
+mod cache;
 mod chunked_replay;
 mod cleanup;
 mod compression;
@@ -163,7 +164,7 @@ fn prefetching_from_cached_blocks_changes_no_result_and_no_statistic() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 16 << 20, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, 32 << 20, Rc::new(|_: &str| {}));
         shared.divide_disk(1);
         let options = Options { memtable_bytes: 16 << 20, ..options() };
         let mut shard = TestShard::open_on(&shared, &rt, options, 0).await;

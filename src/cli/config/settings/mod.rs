@@ -324,7 +324,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "CACHE_SIZE",
         flag: None,
         default: "",
-        help: "total size of the node's block cache; default: 256MB per serving core",
+        help: "upper bound for the node's block cache; default: the memory that nothing else is using",
         set: |settings, text| store_valid(&mut settings.cache_bytes, size(text, 1 << 20, 1 << 40).map(Some)),
     },
     Setting {

@@ -64,7 +64,7 @@ pub(crate) struct Settings {
     pub memtable_bytes: u64,
     pub l0_files_max: usize,
     pub keys_per_block_max: usize,
-    /// The total size of the block caches of all cores. If `None`, each core gets `CACHE_BYTES_PER_CORE`.
+    /// The upper bound for the block caches of all cores together.
     pub cache_bytes: Option<u64>,
     /// The compression of blob files, and of tables below level 0.
     pub compression: Compression,

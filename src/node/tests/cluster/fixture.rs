@@ -160,6 +160,7 @@ impl TestCluster {
         if self.on_disk {
             config.store.memtable_bytes = 2 << 10;
             config.cache_bytes = 0;
+            config.cache_growth.bytes_max = 0;
         }
         config.cluster = Some(ClusterSettings {
             topology: topology.expect("valid members"),

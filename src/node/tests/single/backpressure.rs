@@ -186,7 +186,7 @@ fn a_value_in_a_blob_file_is_read_only_once_there_is_memory_for_it() {
         let before = reads();
         client.send(get("/get?key=big").as_bytes()).await;
         client.rt.sleep(Duration::from_millis(500)).await;
-        assert_eq!(reads(), before + 1, "only the block is read");
+        assert_eq!(reads(), before, "the flush has cached the block, and the blob is not read");
         drop(taken);
         assert!(client.read_response(Method::Get).await == format!("200 {value}"));
     });

@@ -15,6 +15,7 @@ use crate::store::compaction::job::{Job, JobError};
 use crate::store::format::block::BlockCursor;
 use crate::store::levels::Levels;
 use crate::store::table::Table;
+use crate::store::table::cursor::CacheUse;
 use crate::store::table::newer_rows::NewerRows;
 
 /// The most rows in a sample.
@@ -114,7 +115,7 @@ impl Sample {
     /// Samples the bytes of the table's blobs. It reads the whole table, because the index does not show references.
     pub(super) async fn of_blobs(job: &Job<'_>, table: &Rc<Table>) -> Result<Sample, JobError> {
         let mut points = Points::new(&mut Rng::with_seed(table.meta().id), table.blob_bytes());
-        let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+        let mut cursor = table.cursor(CacheUse::Bypass).with_expected_rows(usize::MAX);
         let mut sample = Sample::default();
         cursor.seek(b"").await?;
         while let Some((key, stored)) = cursor.head() {
