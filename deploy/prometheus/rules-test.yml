@@ -184,6 +184,28 @@ tests:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations:
               summary: "a:1 has no memory for 1MiB of indexes and filters; a higher MEMORY_LIMIT would speed up reads"
+  - name: a disk is saturated for a moment, then by writes, and then by reads
+    interval: 1m
+    input_series:
+      - series: kvstore_disk_saturated{instance="a:1"}
+        values: "1x4 0x9 1x40"
+      - series: kvstore_disk_saturated_by_reads{instance="a:1"}
+        values: "0x39 1x15"
+    alert_rule_test:
+      - alertname: KvstoreDiskSaturated
+        eval_time: 12m
+      - alertname: KvstoreDiskSaturated
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations:
+              summary: "requests wait for the disk of a:1, which is at its limit; a faster disk would help"
+      - alertname: KvstoreDiskSaturated
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations:
+              summary: "requests wait for the disk of a:1, which is at its limit; more memory would help"
   - name: a prefix reaches 90 % of its limit, and another node has no limits
     interval: 1m
     input_series:

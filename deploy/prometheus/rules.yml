@@ -106,6 +106,15 @@ groups:
             {{ $labels.instance }} has no memory for {{ $value | humanize1024 }}B of indexes and filters;
             a higher MEMORY_LIMIT would speed up reads
 
+      - alert: KvstoreDiskSaturated
+        expr: avg_over_time(kvstore_disk_saturated_by_reads[5m]) and avg_over_time(kvstore_disk_saturated[5m]) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            requests wait for the disk of {{ $labels.instance }}, which is at its limit;
+            {{ if gt $value 0.25 }}more memory{{ else }}a faster disk{{ end }} would help
+
       - alert: KvstoreSlowDisk
         expr: histogram_quantile(0.99, rate(kvstore_wal_sync_duration_seconds_bucket[5m])) > 0.05
         for: 10m

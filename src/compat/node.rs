@@ -46,6 +46,7 @@ pub async fn run(
         shards: config.shards,
         partitioner: Partitioner::UNGROUPED,
         cache_bytes: config.cache_bytes,
+        disk: None,
         cache_growth: CacheGrowth::default(),
         table_bytes: config.table_bytes,
         compression: config.compression,

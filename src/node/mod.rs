@@ -105,6 +105,7 @@ use crate::base::limits::TOMBSTONE_AGE_MIN;
 use crate::base::limits::tunables::Tunables;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
+use crate::rt::disk::DiskSettings;
 use crate::rt::mesh::Port;
 use crate::rt::reload::Latest;
 use crate::store::CacheGrowth;
@@ -135,10 +136,12 @@ pub(crate) struct NodeConfig {
     pub cache_growth: CacheGrowth,
     /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together.
     pub table_bytes: u64,
-    /// The compression of the blob files, and of the tables below level 0.
+    /// The compression of blob files and tables.
     pub compression: Compression,
     /// The length from which values are stored in blob files, or `None` to keep all values in tables.
     pub blob_threshold: Option<usize>,
+    /// `None` if the disk scheduler is off.
+    pub disk: Option<DiskSettings>,
     pub tunables: Tunables,
     /// The consistency level of requests that name none.
     pub default_level: ConsistencyLevel,
@@ -193,6 +196,9 @@ pub(crate) async fn run_core(
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
     let logger = Logger::new(&rt, log_handler.into());
+    if let Some(settings) = config.disk {
+        rt.disk().turn_on(settings);
+    }
     let shared = Shared::with_tunables(&rt, config.cache_bytes, logger.warnings(), config.tunables);
     shared.set_partitioner(config.partitioner);
     shared.limit_table_memory(config.table_bytes);

@@ -8,6 +8,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
+use super::disk::IoClass;
 use super::{Inner, Rt, either, linux, sim};
 use crate::base::limits::{DISK_PAGE_BYTES, SHARED_ZEROS_BYTES};
 
@@ -24,7 +25,12 @@ pub enum Mode {
 }
 
 /// An open file. Closed when dropped. Operations on one file may overlap; the caller orders what must be ordered.
-pub struct File(FileInner);
+pub struct File {
+    rt: Rt,
+    inner: FileInner,
+    /// The class of the file's writes.
+    class: IoClass,
+}
 
 enum FileInner {
     Linux(linux::File),
@@ -51,10 +57,12 @@ pub(super) enum MappedInner {
 impl Rt {
     /// Opens `path` for direct I/O, or for buffered I/O where the file system has no other.
     pub async fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
-        Ok(File(match &self.0 {
+        let inner = match &self.0 {
             Inner::Linux(core) => FileInner::Linux(core.open(path, mode).await?),
             Inner::Sim(process) => FileInner::Sim(process.open(path, mode).await?),
-        }))
+        };
+        let class = if mode == Mode::WriteDurable { IoClass::Log } else { IoClass::Background };
+        Ok(File { rt: self.clone(), inner, class })
     }
 
     /// Maps an existing file read-only. Bytes that a failed sync has left only in the page cache are discarded.
@@ -123,7 +131,7 @@ impl File {
     /// Length in bytes: as found at open, grown by writes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        match &self.0 {
+        match &self.inner {
             FileInner::Linux(file) => file.len(),
             FileInner::Sim(file) => file.len(),
         }
@@ -136,7 +144,7 @@ impl File {
 
     /// True if enough descriptors remain free when this file stays open permanently.
     pub(super) fn may_stay_open(&self) -> bool {
-        match &self.0 {
+        match &self.inner {
             FileInner::Linux(file) => file.may_stay_open(),
             FileInner::Sim(_) => true,
         }
@@ -145,17 +153,30 @@ impl File {
     /// Reads exactly `len` bytes from `pos` (any alignment; whole pages are read and the range is copied out).
     /// `UnexpectedEof` if the file has fewer.
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
-        match &self.0 {
-            FileInner::Linux(file) => file.read_at(pos, len).await,
-            FileInner::Sim(file) => file.read_at(pos, len).await,
-        }
+        self.read_as(IoClass::Read, pos, len).await
+    }
+
+    /// Like [`File::read_at`], for any class.
+    pub(crate) async fn read_as(&self, class: IoClass, pos: u64, len: usize) -> io::Result<Vec<u8>> {
+        let transfer = self.rt.disk().begin(&self.rt, class, len).await;
+        let bytes = match &self.inner {
+            FileInner::Linux(file) => file.read_at(pos, len).await?,
+            FileInner::Sim(file) => file.read_at(pos, len).await?,
+        };
+        self.rt.disk().end_read(&self.rt, transfer);
+        Ok(bytes)
+    }
+
+    /// Sets the class of the following writes. At first, durable writes belong to the log and others to the background.
+    pub(crate) fn write_as(&mut self, class: IoClass) {
+        self.class = class;
     }
 
     /// A zero-filled buffer of `len` bytes, a multiple of [`DISK_PAGE_BYTES`].
     #[must_use]
     pub fn alloc(&self, len: usize) -> Buf {
         assert_whole_pages(len);
-        Buf(match &self.0 {
+        Buf(match &self.inner {
             FileInner::Linux(_) => BufInner::Aligned(linux::Buf::zeroed(len)),
             FileInner::Sim(_) => BufInner::Plain(vec![0; len]),
         })
@@ -165,7 +186,7 @@ impl File {
     /// at most [`SHARED_ZEROS_BYTES`].
     pub(crate) fn zeros(&self, len: usize) -> Buf {
         assert!(len <= SHARED_ZEROS_BYTES, "{len} zeros are too many");
-        match &self.0 {
+        match &self.inner {
             FileInner::Linux(_) => Buf(BufInner::Aligned(linux::Buf::Zeros(len))),
             FileInner::Sim(_) => self.alloc(len),
         }
@@ -182,14 +203,17 @@ impl File {
     pub(crate) async fn write_prefix(&self, buf: Buf, len: usize, pos: u64) -> io::Result<Buf> {
         assert_whole_pages(len);
         assert!(pos.is_multiple_of(DISK_PAGE_BYTES as u64), "direct I/O writes at page boundaries, not at {pos}");
-        match (&self.0, buf.0) {
+        let transfer = self.rt.disk().begin(&self.rt, self.class, len).await;
+        match (&self.inner, buf.0) {
             (FileInner::Linux(file), BufInner::Aligned(buf)) => {
                 let whole_len = buf.len();
                 let buf = file.write_at(buf.select(0..len), pos).await?;
+                self.rt.disk().end_write(&self.rt, transfer, file.writes_through());
                 Ok(Buf(BufInner::Aligned(buf.select(0..whole_len))))
             }
             (FileInner::Sim(file), BufInner::Plain(bytes)) => {
                 file.write_at(bytes[..len].to_vec(), pos).await?;
+                self.rt.disk().end_write(&self.rt, transfer, file.writes_through());
                 Ok(Buf(BufInner::Plain(bytes)))
             }
             _ => unreachable!("a buffer is written to a file of the backend that allocated it"),
@@ -199,7 +223,7 @@ impl File {
     /// Gives an empty file this length, and all the space it needs, without writing to it. `Unsupported` on some file
     /// systems.
     pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        match &self.0 {
+        match &self.inner {
             FileInner::Linux(file) => file.allocate(bytes).await,
             FileInner::Sim(file) => file.allocate(bytes).await,
         }
@@ -208,7 +232,7 @@ impl File {
     /// Everything written before is on stable storage when this returns Ok. After an error nothing may be
     /// assumed and the sync must not be retried on this file.
     pub async fn sync(&self) -> io::Result<()> {
-        match &self.0 {
+        match &self.inner {
             FileInner::Linux(file) => file.sync().await,
             FileInner::Sim(file) => file.sync().await,
         }

@@ -14,11 +14,12 @@
 //!
 //! Invariants: nothing above names glommio, `std::fs`, `std::net`, `std::thread` or a clock. A future of this layer may
 //! be dropped at any await; buffers belong to the operation in flight. Cores share no data structures but those of
-//! [`mesh`], [`stop`], [`memory_pool`], [`resolve`], [`reload`], [`tls`] and [`log`].
+//! [`mesh`], [`stop`], [`memory_pool`], `disk`, [`resolve`], [`reload`], [`tls`] and [`log`].
 
 pub(crate) mod arena;
 pub mod blocking_fs;
 pub(crate) mod dir_guard;
+pub(crate) mod disk;
 mod epoll;
 pub mod file;
 pub mod jobs;

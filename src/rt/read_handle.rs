@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::disk::IoClass;
 use super::file::{File, Mode};
 use super::semaphore::Permits;
 use super::{Inner, Rt};
@@ -51,8 +52,12 @@ impl ReadHandle {
 
     /// As [`File::read_at`].
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.read_as(IoClass::Read, pos, len).await
+    }
+
+    pub(crate) async fn read_as(&self, class: IoClass, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let (file, _permit) = self.file().await?;
-        file.read_at(pos, len).await
+        file.read_as(class, pos, len).await
     }
 
     /// Returns the open file. If it cannot stay open, also returns the permit that must be held until it is closed.

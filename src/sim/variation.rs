@@ -9,6 +9,7 @@ use super::plan::{NODES_MAX, Plan};
 use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
 use crate::rt::sim::net::SOCKET_BYTES;
+use crate::rt::sim::throttle::Limits;
 use crate::store::CacheGrowth;
 
 /// How a run departs from its plan. The default changes nothing.
@@ -22,6 +23,8 @@ pub(super) struct Variation {
     /// True if a file of each shard is damaged where the plan would flip one bit on a stopped node.
     pub(super) damages_files: bool,
     pub(super) history: Option<Retention>,
+    /// The limits of each disk, which end together with the other limits that make requests fail.
+    disk_limits: Option<Limits>,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -122,6 +125,9 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
         damages_files: rng.u8(..3) > 0,
         history: Retention::draw(&plan),
+        disk_limits: rng
+            .bool()
+            .then(|| Limits { operations_per_second: rng.u64(250..1000), bytes_per_second: 20 << 20 }),
     };
     (plan, variation)
 }
@@ -165,6 +171,10 @@ impl Variation {
 
     pub(super) fn forgets_promises(&self) -> bool {
         self.shrunk.contains(&Limit::FulfilledPromises)
+    }
+
+    pub(super) fn disk_limits(&self, is_healed: bool) -> Option<Limits> {
+        self.disk_limits.filter(|_| self.overloads() && !is_healed)
     }
 
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {

@@ -151,7 +151,7 @@ impl Shared {
         self.partitioner.get()
     }
 
-    /// Sets the compression of new tables below level 0, which is initially off. Existing tables stay as they
+    /// Sets the compression of new tables, which is initially off. Existing tables stay as they
     /// are until a compaction rewrites them.
     pub fn compress_tables(&self, compression: Compression) {
         self.compression.set(compression);

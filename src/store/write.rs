@@ -286,6 +286,7 @@ impl Store {
             WriteStall::RejectAll
         });
         self.wal.set_rate(admission.write_rate(&state, &self.scheduler));
+        admission.update_urgency(&state);
     }
 
     /// Flushes what can be flushed, and returns true if space for the WAL can be expected soon.

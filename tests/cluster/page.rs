@@ -170,6 +170,8 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"status":"degraded"}"#, "c:1 has no link to a member that this node reaches"),
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
+    (r#"{"disk_saturated":1}"#, "Requests wait for the disk of c:1, which is at its limit: a faster disk"),
+    (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "at its limit: more memory would help"),
     (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
     (r#"{"history_shortfall_seconds":7200}"#, "The history of c:1 lacks 2"),
     (r#"{"prefix_rules_hash":7}"#, "The prefix rules of c:1 differ from those of a:1"),
@@ -208,6 +210,13 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     // It was started again.
     mock_response(browser, all, &told(1, 10, 0, [0, 0]));
     wait_for_element_text(browser, "tbody tr:last-child", "up – – –");
+    for (uptime_ms, reads) in [(1000, 0), (2000, 100)] {
+        let times = json!({"within_us": [250], "counts": [reads], "count": reads});
+        let report =
+            json!({"uptime_ms": uptime_ms, "read_times": times, "cache_hits": 3 * reads, "cache_misses": reads});
+        mock_response(browser, all, &with_fields(&later, &report));
+    }
+    wait_for_element_text(browser, "tbody tr:last-child", "p50 ≤ 250 µs 75 % cache hits");
 }
 
 fn purging_is_mentioned_once_it_is_overdue(browser: &mut Browser, all: &Value) {

@@ -57,11 +57,39 @@ fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
     connection.answer().expect("an answer")
 }
 
+fn metric(node: &Node, name: &str) -> u64 {
+    let metrics: serde_json::Value = serde_json::from_slice(&node.request("GET /metrics", "", "").body).expect("JSON");
+    metrics[name].as_u64().expect("a number")
+}
+
+/// Writes more than the cache can hold. The values are too long to be compressed.
+fn fill_cache(node: &Node) {
+    let value = vec![b'c'; MB];
+    run_clients(&[node.port], 1, 150, |client, key| put(client, 1000 + key, &value));
+    assert!(metric(node, "memory_cache_bytes") > 32 << 20);
+}
+
+#[test]
+fn after_a_restart_status_waits_until_reads_need_no_disk() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &[]);
+    run_clients(&[node.port], 4, 25, |client, key| put(client, key, &vec![b'v'; 100 * key]));
+    node.run("compact").exits(0);
+    assert!(node.stop().success());
+
+    let node = Node::start(dir.path(), &[], &[]);
+    node.run("status -wait 2m").exits(0);
+    run_clients(&[node.port], 4, 25, |client, key| client.get(&format!("/kv/k{key}")).expect("an answer"));
+    assert!(metric(&node, "disk_warming_bytes") > 0 && metric(&node, "cache_hits") >= 100);
+    assert_eq!(metric(&node, "cache_misses"), 0);
+}
+
 #[test]
 #[ignore = "long run"]
 fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
+    fill_cache(&node);
     let value = vec![b'v'; MB];
     run_clients(&[node.port], 16, 20, |client, key| put(client, key, &value));
     check_peak(&node);
@@ -79,6 +107,7 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
 fn large_batches_queue_for_the_memory_budget() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
+    fill_cache(&node);
     let value = "v".repeat(100_000);
     let items: Vec<String> = (0..180).map(|n| format!(r#"{{"key":"k{n}","value":"{value}"}}"#)).collect();
     let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
@@ -112,6 +141,7 @@ fn a_start_with_a_log_longer_than_memory_works() {
 fn stalled_uploads_block_only_large_requests() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
+    fill_cache(&node);
     let part = vec![b'v'; 7 << 20];
     thread::scope(|scope| {
         let uploads: Vec<_> = (0..72)
@@ -170,6 +200,7 @@ fn a_hung_member_costs_its_peers_bounded_memory() {
         let starting = ports.map(start);
         starting.map(|thread| thread.join().expect("it starts")).into()
     });
+    fill_cache(&nodes[0]);
     nodes[2].signal("STOP");
     let value = vec![b'v'; MB];
     run_clients(&ports[..2], 16, 12, |client, key| put(client, key, &value));

@@ -305,11 +305,24 @@ impl NodeReport {
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
-    /// Says how far the cache has been filled. Returns `None` once it is warm.
+    /// Says how far the cache has been filled. Returns `None` once less than a megabyte is left.
     fn warming_summary(&self) -> Option<String> {
-        let remaining = show_bytes(self.count("cache_warming_bytes").filter(|bytes| *bytes > 0)?);
+        let remaining = show_bytes(self.count("cache_warming_bytes").filter(|bytes| *bytes >= 1 << 20)?);
         let cached = show_bytes(self.count("memory_cache_bytes")?);
         Some(format!("the cache is warming: it has {cached}, with {remaining} to go"))
+    }
+
+    /// Says that requests wait for the disk, and what would help. Returns `None` if they do not.
+    fn disk_saturation(&self) -> Option<String> {
+        let advice = if self.count("cache_warming_bytes") > Some(0) {
+            "the cache is still warming"
+        } else if self.count("disk_saturated_by_reads") == Some(1) {
+            "reads miss the cache, so more memory would help"
+        } else {
+            "it is busy with writes and background work, so a faster disk would help more than memory"
+        };
+        let is_saturated = self.count("disk_saturated") == Some(1);
+        is_saturated.then(|| format!("requests wait for the disk, which is at its limit: {advice}"))
     }
 
     /// Says how large history is and how far back it reaches. Returns `None` if the node keeps none.
@@ -366,6 +379,7 @@ impl NodeReport {
                 "{size} of indexes and filters do not fit in memory: a higher MEMORY_LIMIT would speed up reads"
             ));
         }
+        problems.extend(self.disk_saturation());
         if let Some(seconds @ 1..) = self.count("history_grace_seconds") {
             let left = show_duration(Duration::from_secs(seconds));
             let size = show_bytes(self.count("history_bytes").unwrap_or(0));
@@ -465,6 +479,16 @@ mod tests {
         assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
         report.metrics = json!({"shards_full": 1, "tombstones": 9});
         assert!(report.problems()[1].starts_with("9 tombstones"), "{:?}", report.problems());
+    }
+
+    #[test]
+    fn a_node_with_a_saturated_disk_is_healthy_and_says_what_would_help() {
+        for (by_reads, advice) in [(1, "more memory would help"), (0, "a faster disk")] {
+            let report =
+                report_with(json!({"dirty_slices": 0, "disk_saturated": 1, "disk_saturated_by_reads": by_reads}));
+            assert_eq!(report.classify(false), Health::Healthy);
+            assert!(report.problems()[0].contains(advice), "{:?}", report.problems());
+        }
     }
 
     #[test]

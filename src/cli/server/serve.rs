@@ -36,6 +36,7 @@ use crate::node::peer::membership::{epoch_file, members_file};
 use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{NodeConfig, NodeError};
 use crate::rt::dir_guard::EXIT_IO;
+use crate::rt::disk::DiskSettings;
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
@@ -406,6 +407,9 @@ fn config(
             bytes_max: budget.cache_bytes_max(settings.cache_bytes),
             lent_bytes_per_shard: budget.lent_bytes_per_shard(cluster.is_some()),
         },
+        disk: settings
+            .schedules_disk
+            .then_some(DiskSettings { logs: identity.shards, commit_interval: settings.wal_commit_interval }),
         table_bytes: budget.table_bytes(),
         compression: settings.compression,
         blob_threshold: settings.blob_threshold,

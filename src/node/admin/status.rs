@@ -5,9 +5,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::mixed_restore::RestoreReport;
+use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Metric, Snapshot};
+use crate::node::shared::metrics::JSON_NAMES;
 use crate::node::shared::purge_status::{PurgeReport, PurgeWarning};
 use crate::node::shared::settings_report::SettingsReport;
 use crate::rt::linux::Backend;
@@ -113,20 +115,46 @@ pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> V
     reasons
 }
 
+/// The metrics that a status report has under their own names.
+const REPORTED_METRICS: [Metric; 23] = [
+    Metric::Errors,
+    Metric::Failures,
+    Metric::ReadsFailed,
+    Metric::WritesFailed,
+    Metric::CrossZoneBytes,
+    Metric::HintBytes,
+    Metric::DirtySlices,
+    Metric::Epoch,
+    Metric::MovedBytes,
+    Metric::MovingBytes,
+    Metric::CleaningBytes,
+    Metric::L0Files,
+    Metric::Gaps,
+    Metric::ShardsClosed,
+    Metric::PrefixRulesHash,
+    Metric::HistoryBytes,
+    Metric::HistorySince,
+    Metric::HistoryShortfall,
+    Metric::HistoryGrace,
+    Metric::CacheHits,
+    Metric::CacheMisses,
+    Metric::DiskSaturated,
+    Metric::DiskSaturatedByReads,
+];
+
 /// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
 pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> Value {
     let sum = |metrics: &[Metric]| metrics.iter().map(|metric| status.sum.get(*metric)).sum::<u64>();
     let disk = status.usage.unwrap_or_default().disk;
     let [mut writes, others @ ..] = status.sum.writes;
     others.iter().for_each(|other| writes.merge(other));
-    let (within_us, counts): (Vec<u64>, Vec<u64>) = writes.cumulative().unzip();
     let expiry = Some(status.sum.get(Metric::CertificateExpiry)).filter(|expiry| *expiry > 0);
     let peers = status.members.iter().flat_map(|members| &members.names);
     let slow_peers = peers.filter_map(|(node, name)| {
         let latency_us = status.sum.latency_of(*node).slow?.as_micros() as u64;
         Some(json!({"name": name, "latency_us": latency_us}))
     });
-    json!({
+    let mut report = json!({
         "status": status.state_name(),
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_ms": status.uptime.as_millis() as u64,
@@ -134,36 +162,27 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "shards": status.shards,
         "clock_offset_ms": status.members.as_ref().map_or(0, |members| members.view.ahead_tenths * 100),
         "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans, Metric::Transactions]),
-        "errors": sum(&[Metric::Errors]),
-        "failures": sum(&[Metric::Failures]),
-        "reads_failed": sum(&[Metric::ReadsFailed]),
-        "writes_failed": sum(&[Metric::WritesFailed]),
-        "write_times": {"within_us": within_us, "counts": counts, "count": writes.count()},
+        "write_times": times_report(&writes),
+        "read_times": times_report(&status.sum.reads),
         "slow_peers": slow_peers.collect::<Value>(),
-        "cross_zone_bytes": sum(&[Metric::CrossZoneBytes]),
-        "hint_bytes": sum(&[Metric::HintBytes]),
-        "dirty_slices": sum(&[Metric::DirtySlices]),
-        "epoch": sum(&[Metric::Epoch]),
-        "moved_bytes": sum(&[Metric::MovedBytes]),
-        "moving_bytes": sum(&[Metric::MovingBytes]),
-        "cleaning_bytes": sum(&[Metric::CleaningBytes]),
         "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
         "restored": status.members.as_ref().map(|members| &members.restored),
-        "l0_files": sum(&[Metric::L0Files]),
-        "gaps": sum(&[Metric::Gaps]),
-        "shards_closed": sum(&[Metric::ShardsClosed]),
         "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
         "certificate_seconds": expiry.map(|expiry| expiry as i64 - (status.wall_ms / 1000) as i64),
         "consistency": status.members.as_ref().map(|members| &members.consistency),
         "history": settings.value("HISTORY"),
-        "prefix_rules_hash": sum(&[Metric::PrefixRulesHash]),
-        "history_bytes": sum(&[Metric::HistoryBytes]),
-        "history_since": sum(&[Metric::HistorySince]),
-        "history_shortfall_seconds": sum(&[Metric::HistoryShortfall]),
-        "history_grace_seconds": sum(&[Metric::HistoryGrace]),
         "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
         "disk_bytes": disk.total_bytes,
         "disk_free_bytes": disk.free_bytes,
-    })
+    });
+    for metric in REPORTED_METRICS {
+        report[JSON_NAMES[metric as usize]] = status.sum.get(metric).into();
+    }
+    report
+}
+
+fn times_report(times: &LatencyHistogram) -> Value {
+    let (within_us, counts): (Vec<u64>, Vec<u64>) = times.cumulative().unzip();
+    json!({"within_us": within_us, "counts": counts, "count": times.count()})
 }

@@ -17,6 +17,7 @@ mod apply;
 mod barrier;
 mod compaction;
 mod cross_core;
+mod disk_metrics;
 mod disk_read;
 mod estimates;
 mod history;
@@ -491,6 +492,7 @@ impl Shards {
         }
         snapshot.add(Metric::MemoryCache, self.shared.cache_bytes());
         snapshot.add(Metric::CacheWarmingBytes, self.warmer.remaining_bytes());
+        disk_metrics::add_to(&mut snapshot, &self.rt);
         snapshot.add(Metric::CacheHits, hits);
         snapshot.add(Metric::CacheMisses, misses);
         snapshot

@@ -18,6 +18,7 @@ use crate::base::checksummed::node_format;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
 use crate::base::slices::Slices;
 use crate::rt::Rt;
+use crate::rt::disk::IoClass;
 use crate::rt::file::Mode;
 use crate::store::format::shard_dir;
 
@@ -604,7 +605,7 @@ impl Archive {
         let mut hasher = Xxh3::new();
         for offset in (0..file.len()).step_by(BACKUP_PIECE_BYTES as usize) {
             let bytes = (file.len() - offset).min(BACKUP_PIECE_BYTES);
-            hasher.update(&file.read_at(offset, bytes as usize).await?);
+            hasher.update(&file.read_as(IoClass::Background, offset, bytes as usize).await?);
         }
         let line = format!("{:032x}  {path}\n", hasher.digest128());
         Ok(BackupReply::Chunk(line.into_bytes(), Some(self)))
@@ -629,7 +630,7 @@ impl Archive {
             chunk.extend(tar::header(path, file.len(), self.label.began_ms / 1000));
         }
         let bytes = file.len().saturating_sub(self.sent).min(BACKUP_PIECE_BYTES);
-        chunk.extend(file.read_at(self.sent, bytes as usize).await?);
+        chunk.extend(file.read_as(IoClass::Background, self.sent, bytes as usize).await?);
         self.sent += bytes;
         if self.sent >= file.len() {
             chunk.extend(tar::padding(self.sent));

@@ -8,6 +8,13 @@ pub(crate) struct Family {
     pub samples: &'static [(&'static str, Metric)],
 }
 
+impl Family {
+    /// Converts the value of a metric to the family's unit. Counters of time are kept in microseconds.
+    pub(crate) fn scale(&self, value: u64) -> f64 {
+        if self.name.ends_with("_seconds_total") { value as f64 / 1e6 } else { value as f64 }
+    }
+}
+
 /// Declares the families, each with its name, its help text and its metrics.
 ///
 /// A metric has a position and a name in the JSON object, and a label if its family has several. A new one takes the
@@ -215,6 +222,33 @@ metrics! {
     }
     "kvstore_cache_warming_bytes": "Estimated bytes that are still to be read into the cache; 0 once it is warm." {
         CacheWarmingBytes = 77, "cache_warming_bytes";
+    }
+    "kvstore_disk_operations_total": "Reads and writes of logs, tables and blob files." {
+        DiskLogOperations = 78, "disk_log_operations", class = "log";
+        DiskReadOperations = 79, "disk_read_operations", class = "read";
+        DiskWarmingOperations = 80, "disk_warming_operations", class = "warming";
+        DiskBackgroundOperations = 81, "disk_background_operations", class = "background";
+    }
+    "kvstore_disk_transferred_bytes_total": "Bytes read from and written to logs, tables and blob files." {
+        DiskLogBytes = 82, "disk_log_bytes", class = "log";
+        DiskReadBytes = 83, "disk_read_bytes", class = "read";
+        DiskWarmingBytes = 84, "disk_warming_bytes", class = "warming";
+        DiskBackgroundBytes = 85, "disk_background_bytes", class = "background";
+    }
+    "kvstore_disk_wait_seconds_total": "Time for which transfers were held back, because the disk was at its limit." {
+        DiskLogWait = 86, "disk_log_wait_us", class = "log";
+        DiskReadWait = 87, "disk_read_wait_us", class = "read";
+        DiskWarmingWait = 88, "disk_warming_wait_us", class = "warming";
+        DiskBackgroundWait = 89, "disk_background_wait_us", class = "background";
+    }
+    "kvstore_disk_limit": "The transfers of up to 40 KB that the disk is allowed per second, or 0 without a limit." {
+        DiskLimit = 90, "disk_limit";
+    }
+    "kvstore_disk_saturated": "1 while requests wait for a disk that is at its limit." {
+        DiskSaturated = 91, "disk_saturated";
+    }
+    "kvstore_disk_saturated_by_reads": "1 while the disk is saturated with cache misses, so more memory would help." {
+        DiskSaturatedByReads = 92, "disk_saturated_by_reads";
     }
     "kvstore_hints_kept_total": "Hints stored for members that have missed a write." {
         HintsKept = 45, "hints_kept";

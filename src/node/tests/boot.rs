@@ -15,6 +15,7 @@ use crate::node::api::monitor::MonitorConfig;
 use crate::node::shared::settings_report::SettingsReport;
 use crate::node::{NodeConfig, NodeError, Started, run_core};
 use crate::rt::Rt;
+use crate::rt::disk::DiskSettings;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
 use crate::store::CacheGrowth;
@@ -61,6 +62,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         },
         shards,
         partitioner: Partitioner::UNGROUPED,
+        disk: Some(DiskSettings { logs: shards, commit_interval: Duration::from_millis(5) }),
         cache_bytes: 1 << 20,
         cache_growth: CacheGrowth { bytes_max: 1 << 20, lent_bytes_per_shard: 0 },
         table_bytes: 1 << 30,

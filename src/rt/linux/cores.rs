@@ -21,6 +21,7 @@ use super::malloc_trim::HeapTrimmer;
 use super::panics::abort_on_panic;
 use super::watchdog::{Heartbeat, watch};
 use super::{Core, check_io_uring, preflight, ring};
+use crate::rt::disk::SharedDisk;
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
@@ -112,6 +113,7 @@ pub(super) struct Shared {
     pub(super) stop: Stop,
     pub(super) heap_trimmer: HeapTrimmer,
     pub(super) memory_pool: MemoryPool,
+    pub(super) disk: SharedDisk,
 }
 
 /// What belongs to one core alone, and is created before any body runs because that can fail.
@@ -202,6 +204,7 @@ impl Cores {
             stop: stop.clone(),
             heap_trimmer: HeapTrimmer::start(),
             memory_pool: MemoryPool::default(),
+            disk: SharedDisk::default(),
         };
         let mut running = Vec::new();
         for ((thread, share), body) in self.threads.into_iter().zip(self.shares).zip(bodies) {

@@ -74,6 +74,7 @@ pub use usage::space;
 pub(super) use usage::{file_bytes_max, usage};
 pub(crate) use usage::{known_space, reserved_bytes};
 
+use super::disk::DiskScheduler;
 use super::file::Mode;
 use super::memory_pool::MemoryPool;
 use super::semaphore::Semaphore;
@@ -103,6 +104,7 @@ struct Inner {
     own: Resources,
     shared: Shared,
     temporary_files: Semaphore,
+    disk: DiskScheduler,
     request_limiter: RequestLimiter,
     in_flight: InFlight,
     /// An error says why the kernel gives no ring. Without one, the I/O threads read and write.
@@ -118,6 +120,7 @@ impl Core {
     fn start(own: Resources, shared: Shared, share: Share) -> Core {
         let core = Core(Rc::new(Inner {
             ring: shared.uses_rings.then(|| Ring::new(shared.backend)),
+            disk: DiskScheduler::new(shared.disk.clone()),
             own,
             shared,
             temporary_files: Semaphore::new(TEMPORARY_FILES_MAX),
@@ -157,6 +160,10 @@ impl Core {
 
     pub(super) fn memory_pool(&self) -> &MemoryPool {
         &self.0.shared.memory_pool
+    }
+
+    pub(super) fn disk(&self) -> &DiskScheduler {
+        &self.0.disk
     }
 
     pub(super) fn temporary_files(&self) -> &Semaphore {

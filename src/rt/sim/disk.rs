@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use super::Shared;
 use super::inode::{Inode, Loss};
+use super::throttle::{Limits, Throttle};
 use crate::rt::usage::Space;
 
 pub(super) type Link = Rc<RefCell<Inode>>;
@@ -144,6 +145,11 @@ impl Disk {
     #[must_use]
     pub fn rotten_reads(&self) -> u64 {
         self.with(|drive| drive.rotten_reads)
+    }
+
+    /// From now on reads and writes queue beyond these limits.
+    pub(crate) fn set_limits(&self, limits: Option<Limits>) {
+        self.with(|drive| drive.throttle.limits = limits);
     }
 
     /// From now on every operation takes this much longer.
@@ -258,6 +264,7 @@ pub(super) struct Drive {
     rot: Option<(String, u32)>,
     rotten_reads: u64,
     pub(super) slowness: Duration,
+    pub(super) throttle: Throttle,
 }
 
 pub(super) struct PendingWrite {

@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::future::pending;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::Process;
 use super::disk::{Drive, Fault, Link, Op, PendingWrite, parent};
@@ -80,8 +81,16 @@ impl Process {
 
     /// Waits for the simulated device latency: usually microseconds, and occasionally a stall.
     async fn device_latency(&self) {
+        self.device_latency_after(Duration::ZERO).await;
+    }
+
+    async fn transfer_latency(&self, bytes: usize) {
+        self.device_latency_after(self.drive(|drive| drive.throttle.enqueue(self.now(), bytes))).await;
+    }
+
+    async fn device_latency_after(&self, queued: Duration) {
         let usual = self.shared.exec.draw_latency(200_000, 20_000_000);
-        let pause = usual + self.drive(|drive| drive.slowness);
+        let pause = queued + usual + self.drive(|drive| drive.slowness);
         Sleep::lasting(&self.shared.exec, pause).await;
         self.halt_if_dead().await;
     }
@@ -208,9 +217,13 @@ impl File {
         self.len.get()
     }
 
+    pub(in crate::rt) fn writes_through(&self) -> bool {
+        self.mode == Mode::WriteDurable
+    }
+
     pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let fault = self.process.begin(Op::Read, |_| ()).await;
-        self.process.device_latency().await;
+        self.process.transfer_latency(len).await;
         if let Some(error) = fault.and_then(|fault| fault.error(false)) {
             return Err(error);
         }
@@ -241,7 +254,7 @@ impl File {
         let fault = self.process.begin(Op::Write, register).await;
         self.process.drive(register);
         let in_flight = InFlight { process: &self.process, id };
-        self.process.device_latency().await;
+        self.process.transfer_latency(len).await;
         let Some(pending_write) = in_flight.take_pending() else {
             unreachable!("a living process finds its write where it left it")
         };

@@ -22,6 +22,7 @@ mod inode;
 pub mod net;
 mod pages;
 mod socket;
+pub(crate) mod throttle;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use std::time::Duration;
 use self::disk::{Disk, Drive};
 use self::exec::{Exec, Sleep, Step, TaskWaker};
 use self::net::Network;
+use super::disk::{DiskScheduler, SharedDisk};
 use super::memory_pool::MemoryPool;
 use super::stop::Stop;
 use super::{Inner, Rt};
@@ -166,6 +168,7 @@ impl World {
         let incarnation = Rc::new(Incarnation::new());
         self.shared.incarnations.borrow_mut().insert(node, Rc::clone(&incarnation));
         self.shared.drives.borrow_mut().entry(node).or_default();
+        let disk = SharedDisk::default();
         (0..cores)
             .map(|core| {
                 Rt(Inner::Sim(Process {
@@ -173,6 +176,7 @@ impl World {
                     incarnation: Rc::clone(&incarnation),
                     node,
                     core,
+                    disk: Rc::new(DiskScheduler::new(disk.clone())),
                 }))
             })
             .collect()
@@ -395,9 +399,14 @@ pub(super) struct Process {
     incarnation: Rc<Incarnation>,
     node: u16,
     core: usize,
+    disk: Rc<DiskScheduler>,
 }
 
 impl Process {
+    pub(super) fn disk(&self) -> &DiskScheduler {
+        &self.disk
+    }
+
     pub(super) fn core(&self) -> usize {
         self.core
     }

@@ -23,6 +23,7 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::base::time::Instant;
 use crate::node::shared::settings_report::SettingsReport;
+use crate::rt::disk::DiskSettings;
 use crate::store::CacheGrowth;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
@@ -297,6 +298,7 @@ impl SimCluster {
         let announced = Rc::new(Cell::new(false));
         let exits = CoreExits::default();
         let has_failed_shard = Rc::new(Cell::new(false));
+        self.disk(node).set_limits(self.variation().disk_limits(self.is_healed));
         let rts = self.world.boot(node, cores);
         let memory_pool = rts[0].memory_pool().clone();
         if let Some(bytes) = self.host.request_bytes {
@@ -345,6 +347,7 @@ impl SimCluster {
             partitioner: self.partitioner,
             cache_bytes: plan.cache_bytes,
             cache_growth: CacheGrowth { bytes_max: plan.cache_bytes, lent_bytes_per_shard: 0 },
+            disk: Some(DiskSettings { logs: plan.shards, commit_interval: Duration::from_millis(5) }),
             table_bytes: 1 << 30,
             // A restart with another number of cores changes the compression.
             compression: match cores {

@@ -25,6 +25,7 @@ use super::error::FileError;
 use super::format::blob::BlobRef;
 use super::format::{Corrupt, blob_name, shard_dir};
 use crate::rt::Rt;
+use crate::rt::disk::IoClass;
 use crate::rt::read_handle::ReadHandle;
 
 /// The directory with the blob files of one shard. Tables that are opened with the same `BlobDir` share their files.
@@ -81,18 +82,18 @@ impl BlobFile {
     }
 
     /// Reads `len` bytes from the start of a blob, without verifying them.
-    pub(crate) async fn read_raw(&self, blob: BlobRef, len: usize) -> Result<Vec<u8>, FileError> {
+    pub(crate) async fn read_raw(&self, class: IoClass, blob: BlobRef, len: usize) -> Result<Vec<u8>, FileError> {
         let handle = self.open().await?;
         if blob.offset.saturating_add(len as u64) > handle.len() {
             return Err(self.damaged(blob, Corrupt("the file ends before this value does")));
         }
-        let read = handle.read_at(blob.offset, len).await;
+        let read = handle.read_as(class, blob.offset, len).await;
         read.map_err(|error| FileError { offset: blob.offset, ..FileError::io(&self.name())(error) })
     }
 
     /// Reads and verifies a value.
     pub(crate) async fn read(&self, blob: BlobRef) -> Result<Vec<u8>, FileError> {
-        let bytes = self.read_raw(blob, blob.blob_bytes as usize).await?;
+        let bytes = self.read_raw(IoClass::Background, blob, blob.blob_bytes as usize).await?;
         blob.unpack(bytes).map_err(|why| self.damaged(blob, why))
     }
 

@@ -126,7 +126,7 @@ impl Store {
         let mut paths = Vec::new();
         for table in free {
             paths.push(self.dir.join("sst").join(table_name(table.meta().id)));
-            table.erase_from(self.shared.cache());
+            table.erase_from(self.shared.cache()).await;
         }
         let blob_ids = self.state.borrow_mut().blobs.close_unused();
         for id in blob_ids {

@@ -96,12 +96,13 @@ impl<'a> NewTables<'a> {
         let bloom = BloomSize::new(bloom);
         let levels = self.store.levels();
         let is_last = (level + 1..LEVELS).all(|below| levels.level(below).is_empty());
+        // Writers wait for flushes, which compression speeds up only on a slow disk.
+        let compresses = level > 0 || self.store.rt.disk().is_slow();
         let policy = TablePolicy {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: if is_last { bloom } else { bloom.for_upper_level() },
-            // Writers wait for flushes, whose tables are soon rewritten.
-            compression: if level > 0 { self.store.shared.compression() } else { Compression::Off },
+            compression: if compresses { self.store.shared.compression() } else { Compression::Off },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
         let writer = TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)?;

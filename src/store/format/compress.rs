@@ -15,7 +15,7 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, 
 use super::Corrupt;
 use crate::base::limits::COMPRESSED_PAYLOAD_BYTES_MAX;
 
-/// How new blob files, and new tables below level 0, are compressed.
+/// How new blob files and tables are compressed. Level 0 is compressed only on a slow disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
     #[default]

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use crate::base::quote::quoted;
 use crate::base::version::Version;
+use crate::rt::disk::IoClass;
 use crate::store::Store;
 use crate::store::compaction::job::{Job, JobError};
 use crate::store::error::FileError;
@@ -171,7 +172,7 @@ impl<'a> Scrub<'a> {
     }
 
     async fn read(&self, at: BlockHandle) -> Result<Vec<u8>, FileError> {
-        self.table.read(at.offset, at.bytes as usize).await
+        self.table.read(IoClass::Background, at.offset, at.bytes as usize).await
     }
 
     /// Reads the table with its blobs while `goes_on` returns true.
@@ -387,7 +388,7 @@ impl<'a> Scrub<'a> {
             self.store.feed.end();
         });
         self.store.save_repair_state();
-        self.table.erase_from(self.store.shared.cache());
+        self.table.erase_from(self.store.shared.cache()).await;
         quarantine_table(self.store, meta.id).await;
         if lost == 0 {
             let shard = self.store.options.shard;

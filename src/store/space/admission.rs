@@ -20,6 +20,7 @@ use crate::base::bugs::Bug;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::rt::disk::Urgency;
 use crate::store::compaction::job::Lane;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::format::shard_dir;
@@ -55,6 +56,8 @@ pub(crate) struct Admission {
     /// Whether the last attempt to make the shard writable found a read-only file system.
     pub(in crate::store) is_disk_read_only: Cell<bool>,
     throttle: Cell<Throttle>,
+    /// Held while writes are near a stall.
+    urgency: Cell<Option<Urgency>>,
     /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
     last_space_check: Cell<(Instant, u64)>,
 }
@@ -73,6 +76,7 @@ impl Admission {
             dir: options.dir.join(shard_dir(options.shard)),
             shared: Rc::clone(shared),
             wal: Rc::clone(wal),
+            urgency: Cell::new(None),
             reserve,
             space_state: Cell::default(),
             logged_space_state: Cell::default(),
@@ -162,6 +166,13 @@ impl Admission {
     fn l0_stall_threshold(&self) -> usize {
         let files_min = self.shared.tunables.l0_files_wait_min;
         files_min.max(5 * self.options.l0_files_max)
+    }
+
+    /// Gives background work priority on the disk from just before writes would have to wait for it.
+    pub(crate) fn update_urgency(&self, state: &State) {
+        let l0_files = state.levels.level(0).len() + state.frozen.len();
+        let is_near_stall = state.frozen.len() + 1 >= FROZEN_MAX || l0_files + 1 >= self.l0_throttle_threshold();
+        self.urgency.set((is_near_stall || self.wal.delays_writes()).then(|| self.rt.disk().urgency()));
     }
 
     /// Records a measurement in the throttle.

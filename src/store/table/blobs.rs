@@ -7,6 +7,7 @@ use std::rc::Rc;
 use super::Table;
 use super::cache::{BlockId, Cache, Cached};
 use crate::base::record::Entry;
+use crate::rt::disk::IoClass;
 use crate::store::blob::BlobFile;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::error::FileError;
@@ -79,7 +80,7 @@ impl Blob {
     }
 
     async fn read_into(&self, cache: &Cache) -> Result<Cached, FileError> {
-        let bytes = self.read_raw().await?;
+        let bytes = self.read_file(IoClass::Read, self.reference.blob_bytes as usize).await?;
         let compressed = (bytes.len() < self.value_bytes()).then(|| bytes.clone());
         let value = Rc::new(self.unpack(bytes)?);
         cache.insert(self.cache_id(), compressed.as_ref().unwrap_or(&value), Cached::Blob(Rc::clone(&value)));
@@ -88,12 +89,12 @@ impl Blob {
 
     /// Reads the bytes of the blob, without verifying them.
     pub(crate) async fn read_raw(&self) -> Result<Vec<u8>, FileError> {
-        self.read_file(self.reference.blob_bytes as usize).await
+        self.read_file(IoClass::Background, self.reference.blob_bytes as usize).await
     }
 
     /// Reads `len` bytes of the blob's file, beginning with the blob.
-    pub(super) async fn read_file(&self, len: usize) -> Result<Vec<u8>, FileError> {
-        let read = self.file()?.read_raw(self.reference, len).await;
+    pub(super) async fn read_file(&self, class: IoClass, len: usize) -> Result<Vec<u8>, FileError> {
+        let read = self.file()?.read_raw(class, self.reference, len).await;
         read.inspect_err(|_| self.table.suspect.set(true))
     }
 

@@ -21,6 +21,7 @@ use super::index_range::IndexRange;
 use super::lookup::Part;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
+use crate::rt::disk::IoClass;
 use crate::store::boundary::{ABOVE_ALL_KEYS, SkipTarget};
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::error::FileError;
@@ -41,6 +42,10 @@ pub(crate) enum CacheUse {
 }
 
 impl CacheUse {
+    fn io_class(&self) -> IoClass {
+        if self.to_fill().is_some() { IoClass::Read } else { IoClass::Background }
+    }
+
     fn to_fill(&self) -> Option<&Cache> {
         match self {
             CacheUse::Fill(cache) => Some(cache),
@@ -365,7 +370,7 @@ impl TableCursor {
             Some(next) => (next.range.start, next.bytes.join().await?),
             None => {
                 let (start, len) = self.window(self.number, first);
-                (start, self.table.read(start, len).await?)
+                (start, self.table.read(self.cache.io_class(), start, len).await?)
             }
         };
         let end = start + bytes.len() as u64;
@@ -389,7 +394,7 @@ impl TableCursor {
         let next = self.handle(number);
         if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
             let (_, len) = self.window(number, block);
-            let bytes = self.table.begin_read(start, len);
+            let bytes = self.table.begin_read(self.cache.io_class(), start, len);
             self.next = Some(PendingRead { range: start..start + len as u64, bytes });
         }
     }

@@ -11,6 +11,7 @@ use super::cache::{BlockId, Cache, Cached};
 use super::index_range::IndexRange;
 use crate::base::hash::KeyHash;
 use crate::base::scan::Direction;
+use crate::rt::disk::IoClass;
 use crate::store::error::FileError;
 use crate::store::format::block::Block;
 use crate::store::format::partitions::PartitionHandle;
@@ -103,7 +104,7 @@ impl Table {
         let at = self.location(part);
         let id = self.block_id(at.offset);
         let read = async || {
-            let bytes = self.read(at.offset, at.bytes as usize).await?;
+            let bytes = self.read(IoClass::Read, at.offset, at.bytes as usize).await?;
             let decoded = self.decode(part, &bytes)?;
             cache.insert(id, &bytes, decoded.clone());
             Ok(decoded)
@@ -151,7 +152,7 @@ impl Table {
             return Ok(index);
         }
         let at = self.location(Part::Index(number));
-        self.parse_index_partition(number, &self.read(at.offset, at.bytes as usize).await?)
+        self.parse_index_partition(number, &self.read(IoClass::Background, at.offset, at.bytes as usize).await?)
     }
 
     pub(crate) fn parse_index_partition(&self, number: usize, bytes: &[u8]) -> Result<Rc<IndexRange>, FileError> {

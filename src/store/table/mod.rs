@@ -44,6 +44,7 @@ use crate::base::limits::tunables::Tunables;
 use crate::base::scan::Direction;
 use crate::base::time::Instant;
 use crate::rt::Rt;
+use crate::rt::disk::IoClass;
 use crate::rt::read_handle::ReadHandle;
 
 /// The key range that an unreadable block may hold.
@@ -247,14 +248,21 @@ impl Table {
 
     /// Reads a block, bypassing the cache.
     pub(super) async fn read_block(&self, block: BlockHandle) -> Result<Rc<Block>, FileError> {
-        self.parse(&self.read(block.offset, block.bytes as usize).await?, block)
+        self.parse(&self.read(IoClass::Background, block.offset, block.bytes as usize).await?, block)
     }
 
     /// Removes a replaced table from the cache. Unless the index is pinned, its decoded blocks age out instead.
-    pub(crate) fn erase_from(&self, cache: &Cache) {
+    pub(crate) async fn erase_from(&self, cache: &Cache) {
+        const BLOCKS_PER_YIELD: usize = 512;
         cache.erase_file(self.shard, self.meta.id);
-        for block in self.pinned_index().iter().flat_map(|index| index.handles()) {
+        let Some(index) = self.pinned_index().filter(|_| cache.decoded_bytes() > 0) else {
+            return;
+        };
+        for (count, block) in (1..).zip(index.handles()) {
             cache.erase_decoded(self.block_id(block.offset));
+            if count % BLOCKS_PER_YIELD == 0 {
+                self.rt.yield_now().await;
+            }
         }
     }
 
@@ -281,14 +289,19 @@ impl Table {
     }
 
     /// Starts to read part of the file in a separate task.
-    pub(super) fn begin_read(self: &Rc<Self>, offset: u64, len: usize) -> InFlight<Result<Vec<u8>, FileError>> {
+    pub(super) fn begin_read(
+        self: &Rc<Self>,
+        class: IoClass,
+        offset: u64,
+        len: usize,
+    ) -> InFlight<Result<Vec<u8>, FileError>> {
         let table = Rc::clone(self);
-        InFlight::start(&self.rt, async move { table.read(offset, len).await })
+        InFlight::start(&self.rt, async move { table.read(class, offset, len).await })
     }
 
     /// Reads part of the file. The range comes from the index, which `open` checked against the length of the file.
-    pub(super) async fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, FileError> {
-        let read = self.file.read_at(offset, len).await;
+    pub(super) async fn read(&self, class: IoClass, offset: u64, len: usize) -> Result<Vec<u8>, FileError> {
+        let read = self.file.read_as(class, offset, len).await;
         read.map_err(|error| {
             self.suspect.set(true);
             FileError { offset, ..FileError::io(&relative_path(self.shard, self.meta.id))(error) }
@@ -667,7 +680,7 @@ mod tests {
             get(&table, &cache, key).await.unwrap();
             assert_eq!(world.disk(0).ops(), reads);
             assert_eq!(cache.stats(), (1, 1));
-            table.erase_from(&cache);
+            table.erase_from(&cache).await;
             let probe = table.probe(&cache, &Vec::new(), key);
             assert!(matches!(probe, Err(Part::Block(_))));
         });

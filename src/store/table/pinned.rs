@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use super::Table;
 use super::index_range::IndexRange;
+use crate::rt::disk::IoClass;
 use crate::store::error::FileError;
 use crate::store::format::bloom::Filter;
 use crate::store::format::index::SparseIndex;
@@ -130,7 +131,7 @@ impl Table {
             return Ok(index);
         }
         let at = self.footer.index;
-        self.parse_index(&self.read(at.offset, at.bytes as usize).await?)
+        self.parse_index(&self.read(IoClass::Background, at.offset, at.bytes as usize).await?)
     }
 
     /// Parses the bytes of the index block.
@@ -144,7 +145,7 @@ impl Table {
 
     async fn read_filter(&self) -> Result<Filter, FileError> {
         let at = self.footer.filter;
-        self.parse_filter(&self.read(at.offset, at.bytes as usize).await?)
+        self.parse_filter(&self.read(IoClass::Background, at.offset, at.bytes as usize).await?)
     }
 
     /// Parses the bytes of the filter block.

@@ -10,6 +10,8 @@ use super::Table;
 use super::blobs::Blob;
 use super::cache::{BlockId, Cache};
 use super::cursor::CacheUse;
+use crate::base::limits::DISK_PAGE_BYTES;
+use crate::rt::disk::IoClass;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::compaction::pace::Pace;
 use crate::store::error::FileError;
@@ -56,7 +58,9 @@ impl Table {
         }
         let mut bytes = self.footer.index.offset.saturating_sub(cache.bytes_of(self.shard, self.meta.id));
         for (file, referred_bytes) in &self.blob_files {
-            let uncached = file.bytes().saturating_sub(cache.bytes_of(self.shard, file.id()));
+            // The file is padded to whole pages.
+            let cached = cache.bytes_of(self.shard, file.id()).next_multiple_of(DISK_PAGE_BYTES as u64);
+            let uncached = file.bytes().saturating_sub(cached);
             bytes += referred_bytes.saturating_mul(uncached) / file.bytes().max(1);
         }
         bytes
@@ -120,8 +124,8 @@ impl TableWarmer<'_> {
         let start = batch[0].id.offset;
         let len = (batch.iter().map(Item::end).fold(start, u64::max) - start) as usize;
         match batch[0].blob.clone() {
-            Some(blob) => InFlight::start(&self.table.rt, async move { blob.read_file(len).await }),
-            None => self.table.begin_read(start, len),
+            Some(blob) => InFlight::start(&self.table.rt, async move { blob.read_file(IoClass::Warming, len).await }),
+            None => self.table.begin_read(IoClass::Warming, start, len),
         }
     }
 

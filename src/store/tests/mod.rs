@@ -36,6 +36,7 @@ mod offline_salvage;
 mod reopening;
 mod row_meta;
 mod scans;
+mod slow_disk;
 mod table_boundaries;
 mod table_memory;
 mod transactions;

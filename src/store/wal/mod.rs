@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Group commit needs no timer: the records that arrive during one write form the next group. A single writer waits for
-//! only one device write, and a thousand writers share one.
+//! only one device write, and a thousand writers share one. Only on a disk that is at its limit does a log with several
+//! writers wait between syncs, so that more of them share one.
 //!
 //! Invariants:
 //! - `durable` is called once per group, in order, and only after the group is on stable storage.
@@ -51,11 +52,15 @@ use crate::base::bugs::Bug;
 use crate::base::histogram::LatencyHistogram;
 use crate::base::notify::Notify;
 use crate::base::record::Row;
+use crate::base::time::Instant;
 use crate::rt::Rt;
 
 /// An idle WAL gets a SEAL marker after this long. From then on, corruption of the last group cannot be mistaken for a
 /// torn write.
 const SEAL_AFTER: Duration = Duration::from_millis(10);
+
+/// A WAL has a lone writer if this many groups in a row have had one record, and none has waited behind them.
+const LONE_GROUPS: u64 = 8;
 
 /// The interval at which a WAL that cannot get a new segment checks again for free space.
 const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -343,13 +348,20 @@ impl Wal {
         durable: &mut impl AsyncFnMut(&mut PendingGroup, u64),
         failed: &mut impl FnMut(&[u64], &io::Error),
     ) -> io::Result<()> {
+        let mut lone_groups = LONE_GROUPS;
         loop {
             self.wait_for_rate_limit().await;
             match self.next_action(writer.is_sealed()).await {
                 CommitAction::Group(mut group) if !group.needs_hook || self.run_pre_write_hook().await => {
+                    let began_at = self.rt.now();
                     let written = self.commit(&mut writer, &mut group, durable, failed).await;
+                    let is_shared = group.tickets.len() > 1;
                     self.queue.borrow_mut().done(group);
                     written?;
+                    lone_groups = if is_shared || self.queued_bytes() > 0 { 0 } else { lone_groups + 1 };
+                    if lone_groups < LONE_GROUPS {
+                        self.wait_for_more_records(began_at).await;
+                    }
                 }
                 CommitAction::Group(group) | CommitAction::Reject(group) => {
                     let error = io::Error::new(io::ErrorKind::StorageFull, "memtables cannot be flushed");
@@ -361,6 +373,15 @@ impl Wal {
                 CommitAction::Closed if writer.is_sealed() => return Ok(()),
                 CommitAction::Closed => return self.write_marker(&mut writer, Kind::Seal).await,
             }
+        }
+    }
+
+    /// Lets the next group grow if the disk is at its limit. The last sync began at `synced_at`.
+    async fn wait_for_more_records(&self, synced_at: Instant) {
+        if !self.queue.borrow().has_full_group()
+            && let Some(delay) = self.rt.disk().commit_delay(&self.rt, synced_at)
+        {
+            self.rt.sleep(delay).await;
         }
     }
 

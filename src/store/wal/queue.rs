@@ -162,6 +162,11 @@ impl Queue {
             self.idle.push(group);
         }
     }
+
+    /// Returns true if the front group takes no more records.
+    pub(crate) fn has_full_group(&self) -> bool {
+        self.groups.len() > 1
+    }
 }
 
 #[cfg(test)]

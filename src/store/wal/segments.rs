@@ -31,16 +31,22 @@ use std::time::Duration;
 use crate::base::limits::{DISK_PAGE_BYTES, SHARED_ZEROS_BYTES, TIME_QUANTUM};
 use crate::base::notify::Notify;
 use crate::rt::Rt;
+use crate::rt::disk::IoClass;
 use crate::rt::file::{File, Mode};
 use crate::store::format::segment_name;
-use crate::store::space::footprint::{first_bytes, next_segment_bytes};
+use crate::store::space::footprint::{FIRST_SEGMENT_BYTES, first_bytes, next_segment_bytes};
 use crate::store::space::reserve::{Reserve, is_out_of_space};
 
 /// Zeros are written in pieces of this size.
 const CHUNK_BYTES: u64 = SHARED_ZEROS_BYTES as u64;
-/// One segment is always kept ready. A second is kept only if it can be recycled, which costs just a rename.
+/// On a slow disk the pieces are smaller, because commits wait behind them.
+const SLOW_CHUNK_BYTES: u64 = 256 << 10;
+/// On a slow disk, segments double up to this size, so that a commit never waits long for the zeros of one.
+const SLOW_SEGMENT_BYTES: u64 = 16 << 20;
+/// One segment is always kept ready. More are kept only if they can be recycled, which costs just a rename.
 const READY_MIN: usize = 1;
-const READY_MAX: usize = 2;
+/// The ready segments take at most the space of this many of the configured size.
+const READY_MAX: u64 = 2;
 /// The delay before the first retry after a failure. It doubles with each further failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -95,6 +101,25 @@ struct PoolState {
     /// True in low-space mode; see [`SegmentPool::set_low_space`].
     is_low_space: bool,
     closed: bool,
+}
+
+/// The sizes of new segments.
+#[derive(Clone, Copy)]
+struct SegmentSizes {
+    configured: u64,
+    is_disk_slow: bool,
+}
+
+impl SegmentSizes {
+    /// Returns the size at which growth ends.
+    fn full(self) -> u64 {
+        if self.is_disk_slow { self.configured.min(SLOW_SEGMENT_BYTES) } else { self.configured }
+    }
+
+    fn after(self, last: u64) -> u64 {
+        let next = if self.is_disk_slow && last >= FIRST_SEGMENT_BYTES { 2 * last } else { next_segment_bytes(last) };
+        next.min(self.full())
+    }
 }
 
 enum PoolJob {
@@ -218,7 +243,11 @@ impl SegmentPool {
     pub(crate) fn can_recycle(&self, bytes: u64) -> bool {
         let state = self.state.borrow();
         let stock = state.ready.len() + state.spare.len();
-        bytes == self.segment_bytes && stock < READY_MAX && !state.closed && !state.is_shrunk
+        !state.closed && state.recycles(bytes, stock, self.sizes())
+    }
+
+    fn sizes(&self) -> SegmentSizes {
+        SegmentSizes { configured: self.segment_bytes, is_disk_slow: self.rt.disk().is_slow() }
     }
 
     /// Hands over a segment whose content is no longer needed.
@@ -306,7 +335,7 @@ impl SegmentPool {
     }
 
     async fn next_job(&self) -> PoolJob {
-        poll_fn(|cx| match self.state.borrow_mut().job(self.segment_bytes) {
+        poll_fn(|cx| match self.state.borrow_mut().job(self.sizes()) {
             Some(job) => Poll::Ready(job),
             None => {
                 self.work_available.register(cx);
@@ -365,18 +394,22 @@ impl SegmentPool {
     }
 
     async fn write_zeros(&self, tmp: &Path, bytes: u64) -> io::Result<()> {
-        let file = self.rt.open(tmp, Mode::Create).await?;
+        let mut file = self.rt.open(tmp, Mode::Create).await?;
+        let chunk_bytes = if self.rt.disk().is_slow() { SLOW_CHUNK_BYTES } else { CHUNK_BYTES };
         let mut at = 0;
         while at < bytes {
             if self.state.borrow().closed {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            let len = CHUNK_BYTES.min(bytes - at);
+            if self.state.borrow().requested_bytes > 0 {
+                file.write_as(IoClass::Log);
+            }
+            let len = chunk_bytes.min(bytes - at);
             let started_at = self.rt.now();
             let zeros = file.zeros(usize::try_from(len).expect("a chunk fits memory"));
             file.write_at(zeros, at).await?;
             at += len;
-            if self.state.borrow().requested_bytes == 0 {
+            if self.state.borrow().requested_bytes == 0 && self.rt.disk().limit().is_none() {
                 // No task waits for the segment, so leave the disk to other I/O for as long as this write took.
                 self.rt.sleep(self.rt.now().since(started_at).max(TIME_QUANTUM)).await;
             }
@@ -429,15 +462,21 @@ impl PoolState {
         self.suffices(self.requested_bytes)
     }
 
-    fn job(&mut self, segment_bytes: u64) -> Option<PoolJob> {
+    /// Returns true if a released segment of this size is worth keeping beside `stock` others.
+    fn recycles(&self, bytes: u64, stock: usize, sizes: SegmentSizes) -> bool {
+        let is_full_size = bytes == sizes.configured || (bytes == sizes.full() && !self.is_low_space);
+        is_full_size && (stock as u64 + 1) * bytes <= READY_MAX * sizes.configured && !self.is_shrunk
+    }
+
+    fn job(&mut self, sizes: SegmentSizes) -> Option<PoolJob> {
         if self.closed {
             return Some(PoolJob::Stop);
         }
-        if !self.is_satisfied() && self.requested_bytes > segment_bytes {
+        if !self.is_satisfied() && self.requested_bytes > sizes.configured {
             return Some(PoolJob::Create(self.requested_bytes));
         }
         if let Some(spare) = self.spare.pop() {
-            let recycle = spare.bytes == segment_bytes && self.ready.len() < READY_MAX && !self.is_shrunk;
+            let recycle = self.recycles(spare.bytes, self.ready.len(), sizes);
             return Some(if recycle { PoolJob::Recycle(spare) } else { PoolJob::Remove(spare) });
         }
         if self.ready.len() < READY_MIN || !self.is_satisfied() {
@@ -446,8 +485,8 @@ impl PoolState {
                 let is_needed = self.requested_bytes > 0 || self.refusing.is_some();
                 return is_needed.then(|| PoolJob::Create(self.least_bytes()));
             }
-            let next = self.last_created_bytes.map_or(0, next_segment_bytes);
-            return Some(PoolJob::Create(next.max(self.least_bytes()).min(segment_bytes)));
+            let next = self.last_created_bytes.map_or(0, |last| sizes.after(last));
+            return Some(PoolJob::Create(next.max(self.least_bytes()).min(sizes.configured)));
         }
         None
     }

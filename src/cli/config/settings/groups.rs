@@ -46,8 +46,15 @@ pub(in crate::cli) const SECURITY: &[&str] = &[
 
 const LOGS: &[&str] = &["SLOW_REQUEST", "REQUEST_LOG", "REQUEST_LOG_SIZE", "TRUSTED_PROXIES"];
 
-const MACHINE: &[&str] =
-    &["MEMORY_LIMIT", "KVSTORE_CORES", "KVSTORE_SHARDS", "CACHE_SIZE", "IO_BACKEND", "KVSTORE_SHARED_CPUS"];
+const MACHINE: &[&str] = &[
+    "MEMORY_LIMIT",
+    "KVSTORE_CORES",
+    "KVSTORE_SHARDS",
+    "CACHE_SIZE",
+    "IO_BACKEND",
+    "DISK_SCHEDULER",
+    "KVSTORE_SHARED_CPUS",
+];
 
 const STORAGE: &[&str] = &[
     "COMPRESSION",

@@ -293,6 +293,13 @@ pub const SETTINGS: &[Setting] = &[
         set: |settings, text| store_valid(&mut settings.io_backend, io_backend(text)),
     },
     Setting {
+        env: "DISK_SCHEDULER",
+        flag: None,
+        default: "true",
+        help: "find the limit of a slow disk, and let requests go before background work",
+        set: |settings, text| store_valid(&mut settings.schedules_disk, boolean(text)),
+    },
+    Setting {
         env: "MEMORY_LIMIT",
         flag: Some("memory-limit"),
         default: "",
@@ -354,8 +361,8 @@ pub const SETTINGS: &[Setting] = &[
         env: "WAL_COMMIT_INTERVAL",
         flag: None,
         default: "5ms",
-        help: "ignored, and accepted for compatibility; the log is synced as soon as the disk is idle",
-        set: |_, text| duration(text, 0, 1000, "5ms").map(|_| ()),
+        help: "longest wait between two syncs of a log, up to 10ms; only while the disk is at its limit",
+        set: |settings, text| store_valid(&mut settings.wal_commit_interval, duration(text, 0, 1000, "5ms")),
     },
     Setting {
         env: "WAL_MAX_BATCH_SIZE",

@@ -66,9 +66,11 @@ pub(crate) struct Settings {
     pub keys_per_block_max: usize,
     /// The upper bound for the block caches of all cores together.
     pub cache_bytes: Option<u64>,
-    /// The compression of blob files, and of tables below level 0.
+    /// The compression of blob files and tables.
     pub compression: Compression,
     pub gc_grace: Duration,
+    pub schedules_disk: bool,
+    pub wal_commit_interval: Duration,
     pub wal_records_per_group_max: usize,
     pub virtual_nodes: u32,
     /// The (member, zone) pairs.

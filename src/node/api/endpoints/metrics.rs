@@ -76,7 +76,7 @@ fn put_labelled_field(out: &mut Vec<u8>, name: &str, label: &str, value: u64) {
 pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeStatus) {
     for family in FAMILIES {
         let samples = family.samples.iter();
-        let samples = samples.map(|(label, metric)| (*label, status.sum.get(*metric) as f64));
+        let samples = samples.map(|(label, metric)| (*label, family.scale(status.sum.get(*metric))));
         put(out, family.name, family.help, samples);
     }
     put_busy(out, &status.sum);

@@ -4,7 +4,7 @@
 const INTERVAL_MS = 2000;
 const PATIENCE_MS = 5000;
 const HISTORY_MS = 300_000;
-/** The window for write latency percentiles. One polling interval would have too few writes. */
+/** The window for percentiles and hit rates. One polling interval would have too few requests. */
 const WINDOW_MS = 10_000;
 /** A member whose statistics are older than this has stopped reporting. */
 const FRESH_MS = 3000;
@@ -55,6 +55,9 @@ let tracks = new Map();
 /** The samples for the charts, oldest first. Each has its time, the total rates and the rates of each member. */
 let history = [];
 
+/** Subtracts two latency histograms. Older members report none for reads. */
+const difference = (now, then) => now && then && { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
+
 /** Adds a member's report to its track. Rates use the member's own uptime, so delayed reports do not distort them. */
 function follow(member, { told, rates } = { told: [] }) {
   const last = told.at(-1);
@@ -62,13 +65,13 @@ function follow(member, { told, rates } = { told: [] }) {
   if (member.uptime_ms === last.uptime_ms) return { told, rates };
   const kept = told.filter((it) => it === last || member.uptime_ms - it.uptime_ms <= WINDOW_MS);
   const perSecond = (name) => (Math.max(0, member[name] - last[name]) * 1000) / (member.uptime_ms - last.uptime_ms);
-  const [now, then] = [member.write_times, kept[0].write_times];
-  const writes = { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
+  const [writes, reads] = ["write_times", "read_times"].map((name) => difference(member[name], kept[0][name]));
+  const [hits, misses] = ["cache_hits", "cache_misses"].map((name) => member[name] - kept[0][name]);
   // A member that runs an older program does not report these two counters.
   const [failedWrites, failedReads] = ["writes_failed", "reads_failed"].map((name) => perSecond(name) || 0);
   // Nor does it tell its own failures from other answers with a 5xx status.
   const errors = perSecond("failures" in member ? "failures" : "errors");
-  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors, failedWrites, failedReads, writes } };
+  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors, failedWrites, failedReads, writes, reads, hitRate: hits / (hits + misses) } };
 }
 
 function together(all) {
@@ -89,9 +92,9 @@ function record(cluster) {
 }
 
 /** Returns the upper bound of the latency bucket that holds this percentile, or the last bound if it lies beyond. */
-function percentile(rates, share) {
-  if (!(rates?.writes.count > 0)) return undefined;
-  const { within_us, counts, count } = rates.writes;
+function percentile(times, share) {
+  if (!(times?.count > 0)) return undefined;
+  const { within_us, counts, count } = times;
   const at = counts.findIndex((n) => n >= share * count);
   return { us: within_us.at(at), text: `${at < 0 ? ">" : "≤"} ${micros(within_us.at(at))}` };
 }
@@ -220,6 +223,7 @@ function* ofMember(member, cluster) {
   else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
   if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or free disk space, but do not remove files from its data directory.`];
   if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or free disk space before puts are refused.`];
+  if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name}, which is at its limit: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
     yield cluster.n > 1
       ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
@@ -366,12 +370,12 @@ function failures({ failedWrites, failedReads } = {}) {
 
 function tiles() {
   const { all } = history.at(-1);
-  const [p50, p99] = [0.5, 0.99].map((share) => percentile(all, share)?.text);
+  const [p50, p99] = [0.5, 0.99].map((share) => percentile(all?.writes, share)?.text);
   const hadErrors = history.some((it) => it.all?.errors > 0);
   return el("div", { class: "charts" },
     tile("Requests per second", rate(all?.requests), (it) => it.all?.requests, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
-    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all, 0.99)?.us, micros, "c2"));
+    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"));
 }
 
 function who(member, at) {
@@ -404,6 +408,8 @@ function requests(member, rates, at) {
   return [line(rate(rates?.requests)), chart(pick, ceiling(pick), colour(at))];
 }
 
+const latency = (times) => [line(percentile(times, 0.99)?.text ?? NONE), times?.count > 0 && small(`p50 ${percentile(times, 0.5).text}`)];
+
 function certificate(member) {
   const seconds = member.certificate_seconds;
   const text = seconds === null ? "no TLS" : seconds > 0 ? `${span(seconds)} left` : "ended";
@@ -414,7 +420,8 @@ function certificate(member) {
 const FIGURES = [
   ["Requests/s", requests],
   ["Errors/s", (_, rates) => [line(rate(rates?.errors), rates?.errors > 0 && "bad"), failures(rates)]],
-  ["Writes, p99", (_, rates) => [line(percentile(rates, 0.99)?.text ?? NONE), rates?.writes.count > 0 && small(`p50 ${percentile(rates, 0.5).text}`)]],
+  ["Writes, p99", (_, rates) => latency(rates?.writes)],
+  ["Reads, p99", (_, rates) => [...latency(rates?.reads), rates?.hitRate >= 0 && small(`${percent(rates.hitRate)} cache hits`)]],
   ["Pending handoff", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing"))],
   ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn")],
   ["Disk", disk],

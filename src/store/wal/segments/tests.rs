@@ -1,9 +1,9 @@
 //! Tests of the pool of segments on a simulated disk that fills up or fails.
 
 use super::*;
+use crate::rt::disk::DiskSettings;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
-use crate::store::space::footprint::FIRST_SEGMENT_BYTES;
 
 const DIR: &str = "/wal";
 const SEGMENT: u64 = 16 * FIRST_SEGMENT_BYTES;
@@ -118,5 +118,25 @@ fn a_smaller_segment_for_a_nearly_full_disk_has_whole_pages() {
         disk.set_capacity(used + SEGMENT / 4);
         pool.take(0).await.unwrap();
         assert_eq!(pool.take(0).await.unwrap().bytes, SEGMENT / 8 + page);
+    });
+}
+
+#[test]
+fn a_slow_disk_gets_smaller_segments_and_recycles_more_of_them() {
+    run(async |rt, disk| {
+        disk.slow_down(Duration::from_millis(1));
+        rt.disk().turn_on(DiskSettings { logs: 1, commit_interval: Duration::ZERO });
+        let pool = start(rt, SEGMENT).await.unwrap();
+        let mut used = Vec::new();
+        for _ in 0..5 {
+            let segment = pool.take(0).await.unwrap();
+            segment.file.write_at(segment.file.alloc(DISK_PAGE_BYTES), 0).await.unwrap();
+            used.push(segment);
+        }
+        for segment in used.drain(2..) {
+            assert_eq!(segment.bytes, SLOW_SEGMENT_BYTES);
+            assert!(pool.can_recycle(segment.bytes));
+            pool.recycle(segment.into());
+        }
     });
 }

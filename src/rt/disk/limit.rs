@@ -1,0 +1,277 @@
+//! Pure. Finds the rate that a disk sustains without a queue, from the latency of small transfers.
+//!
+//! There is no limit at first. If even the fastest small transfer of a window is late, the disk has a queue, and the
+//! limit becomes a little less than what it has delivered. While the limit holds transfers back and none is late, it
+//! rises, ever faster, until there is a queue again or it is lifted.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// A window ends once it has this length and `WINDOW_UNITS_MIN`.
+const WINDOW_MIN: Duration = Duration::from_millis(20);
+const WINDOW_UNITS_MIN: f64 = 40.0;
+/// A longer window says nothing about a queue: the disk was nearly idle, or the process was paused.
+const WINDOW_MAX: Duration = Duration::from_millis(200);
+/// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
+const LATE_MARGIN: Duration = Duration::from_millis(1);
+/// The lowest limit, in units per second.
+const RATE_MIN: f64 = 200.0;
+/// A disk that delivers more than this empties its queue quickly, and gets no limit.
+const RATE_MAX: f64 = 20_000.0;
+/// The part of the delivered rate that is allowed after a queue was found.
+const DECREASE: f64 = 0.9;
+/// The relative difference up to which two delivered rates count as the same.
+const CAPACITY_TOLERANCE: f64 = 0.05;
+/// The relative rise of the limit per second, just after a decrease.
+const RISE: f64 = 0.1;
+/// If transfers are still late after this many decreases, the disk has become slower and has no queue.
+const DECREASES_MAX: u32 = 8;
+/// A limit is lifted if no transfer has been late for this long.
+const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
+/// The time over which the delivered rate is averaged.
+const RATE_PERIOD: Duration = Duration::from_millis(60);
+/// The time over which the waiting of requests is averaged.
+const WAITING_PERIOD: Duration = Duration::from_secs(2);
+/// A disk whose small transfers all take this long is remote, and likely to have little bandwidth.
+const REMOTE_LATENCY: Duration = Duration::from_micros(500);
+
+/// The kinds of small transfer whose latency is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Sample {
+    Read,
+    Write,
+}
+
+/// What keeps a disk at its limit while requests wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Saturation {
+    /// Cache misses take at least a third of the disk.
+    Reads,
+    Other,
+}
+
+/// What has been observed during some time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Observations {
+    /// The cost of the transfers that have ended.
+    pub units: f64,
+    /// The part of `units` that the reads of requests have cost.
+    pub read_units: f64,
+    /// The sum of their latencies.
+    pub in_flight: Duration,
+    /// The lowest latency of each kind of [`Sample`].
+    fastest: [Option<Duration>; 2],
+    /// The number of timers that have measured how late a core notices events, and the sum of their delays.
+    pub timers: u32,
+    pub timer_delay: Duration,
+    /// True if the limit has held anything back.
+    pub is_held: bool,
+    /// The sum of the times for which the reads of requests were held back.
+    pub read_wait: Duration,
+}
+
+impl Observations {
+    pub(super) fn add_sample(&mut self, sample: Sample, latency: Duration) {
+        let fastest = &mut self.fastest[sample as usize];
+        *fastest = Some(fastest.map_or(latency, |fastest| fastest.min(latency)));
+    }
+
+    fn merge(&mut self, other: Observations) {
+        for sample in [Sample::Read, Sample::Write] {
+            if let Some(latency) = other.fastest[sample as usize] {
+                self.add_sample(sample, latency);
+            }
+        }
+        self.units += other.units;
+        self.in_flight += other.in_flight;
+        self.read_units += other.read_units;
+        self.timers += other.timers;
+        self.timer_delay += other.timer_delay;
+        self.is_held |= other.is_held;
+        self.read_wait += other.read_wait;
+    }
+
+    /// Returns true if a busy CPU could make a transfer this late: it delays both the start and the end.
+    fn cpu_may_explain(&self, lateness: Duration) -> bool {
+        self.timer_delay.checked_div(self.timers).is_none_or(|delay| lateness <= 2 * delay)
+    }
+}
+
+/// The estimate of one disk's limit.
+#[derive(Debug, Default)]
+pub(super) struct DiskLimit {
+    /// The allowed units per second, or `None` for no limit.
+    rate: Option<f64>,
+    window: Observations,
+    window_start: Instant,
+    /// The latency of each kind of [`Sample`] without a queue.
+    usual: [Option<Duration>; 2],
+    /// The recent units per second.
+    delivered: f64,
+    /// The units per second that the disk delivered when a queue last began.
+    capacity: f64,
+    /// True if the previous window was late.
+    was_late: bool,
+    /// The number of decreases since a window was on time.
+    decreases: u32,
+    /// The time at which the queue that caused the last decrease is gone.
+    drained_at: Instant,
+    /// For how long the limit has risen since the last decrease.
+    risen_for: Duration,
+    /// The recent share of the time in which requests have waited for the disk.
+    waiting_share: f64,
+    /// The recent share of the units that the reads of requests have cost.
+    read_share: f64,
+}
+
+impl DiskLimit {
+    pub(super) fn rate(&self) -> Option<f64> {
+        self.rate
+    }
+
+    /// Returns the limit if most of it is in use.
+    pub(super) fn rate_if_reached(&self, now: Instant) -> Option<f64> {
+        self.rate.filter(|rate| self.delivered > 0.6 * rate && now - self.window_start <= WINDOW_MAX)
+    }
+
+    /// Returns true if the cores should measure their own delay, without which no window counts as late.
+    pub(super) fn needs_timers(&self, now: Instant) -> bool {
+        self.was_late || self.rate_if_reached(now).is_some()
+    }
+
+    /// Returns the cause if requests have lately waited for the disk most of the time.
+    pub(super) fn saturation(&self, now: Instant) -> Option<Saturation> {
+        let cause = if self.read_share > 1.0 / 3.0 { Saturation::Reads } else { Saturation::Other };
+        (self.waiting_share > 0.5 && now - self.window_start < WAITING_PERIOD).then_some(cause)
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.rate.is_some() || self.usual.into_iter().flatten().min() >= Some(REMOTE_LATENCY)
+    }
+
+    /// Adds what a core has observed. If that reveals a queue, returns the time that the disk needs to empty it.
+    pub(super) fn observe(&mut self, now: Instant, observations: Observations) -> Option<Duration> {
+        self.window.merge(observations);
+        let length = now - self.window_start;
+        if length < WINDOW_MIN || (length <= WINDOW_MAX && self.window.units < WINDOW_UNITS_MIN) {
+            return None;
+        }
+        let window = std::mem::take(&mut self.window);
+        let start = std::mem::replace(&mut self.window_start, now);
+        let delivered = window.units / length.as_secs_f64();
+        // Transfers that hardly overlap cannot have waited for each other.
+        let lateness = self.lateness(&window).filter(|_| length <= WINDOW_MAX && window.in_flight >= 2 * length);
+        // Lateness at the rate of the last queue needs no further proof.
+        let is_at_capacity = self.rate.is_some() && (delivered / self.capacity - 1.0).abs() < CAPACITY_TOLERANCE;
+        let queue = lateness.filter(|lateness| is_at_capacity || !window.cpu_may_explain(*lateness));
+        let have_requests_waited = queue.is_some() || window.read_wait > length;
+        average(&mut self.delivered, delivered, length, RATE_PERIOD);
+        average(&mut self.waiting_share, have_requests_waited.into(), length, WAITING_PERIOD);
+        average(&mut self.read_share, window.read_units / window.units.max(1.0), length, WAITING_PERIOD);
+        if start < self.drained_at {
+            return None;
+        }
+        // One late window may be chance, unless the limit was being tested.
+        let is_credible = std::mem::replace(&mut self.was_late, lateness.is_some()) || window.is_held;
+        if let Some(queue) = queue.filter(|_| is_credible) {
+            self.decrease(delivered.max(self.delivered), &window);
+            self.drained_at = now + queue.min(WINDOW_MAX) + LATE_MARGIN;
+            return Some(queue + LATE_MARGIN);
+        }
+        if lateness.is_none() {
+            self.decreases = 0;
+            self.learn_usual(&window, length);
+        }
+        if window.is_held {
+            self.rise(length.min(WINDOW_MAX));
+        }
+        self.rate.take_if(|rate| *rate > RATE_MAX || now - self.drained_at > LIMIT_LIFETIME);
+        None
+    }
+
+    /// Returns by how much all small transfers of the window were late, or `None` if one was not or there was none.
+    fn lateness(&self, window: &Observations) -> Option<Duration> {
+        let mut least: Option<Duration> = None;
+        for (fastest, usual) in window.fastest.into_iter().zip(self.usual) {
+            if let Some(fastest) = fastest {
+                let lateness = fastest.checked_sub(usual? + usual?.max(LATE_MARGIN))?;
+                least = Some(least.map_or(lateness, |least| least.min(lateness)));
+            }
+        }
+        least
+    }
+
+    /// The usual latency falls quickly and rises slowly, so that a growing queue does not come to look usual.
+    fn learn_usual(&mut self, window: &Observations, length: Duration) {
+        for (fastest, usual) in window.fastest.into_iter().zip(&mut self.usual) {
+            let Some(fastest) = fastest else { continue };
+            let usual = usual.get_or_insert(fastest);
+            if fastest < *usual {
+                *usual = (*usual + fastest) / 2;
+            } else {
+                *usual += (fastest - *usual).min(LATE_MARGIN).mul_f64(length.min(WINDOW_MAX).as_secs_f64() / 2.0);
+            }
+        }
+    }
+
+    fn decrease(&mut self, delivered: f64, window: &Observations) {
+        self.risen_for = Duration::ZERO;
+        if self.decreases == 0 {
+            self.capacity = delivered;
+        }
+        self.decreases += 1;
+        if self.decreases > DECREASES_MAX {
+            self.usual = window.fastest;
+            self.rate = None;
+            self.decreases = 0;
+            return;
+        }
+        let rate = DECREASE * self.rate.map_or(delivered, |rate| delivered.clamp(rate / 2.0, rate));
+        self.rate = (rate <= RATE_MAX).then_some(rate.max(RATE_MIN));
+    }
+
+    /// Raises the limit by a tenth in the first second, and over thirtyfold within five.
+    fn rise(&mut self, length: Duration) {
+        self.risen_for += length;
+        let acceleration = 1.0 + self.risen_for.as_secs_f64().powi(4) / 20.0;
+        if let Some(rate) = &mut self.rate {
+            *rate *= 1.0 + RISE * acceleration * length.as_secs_f64();
+        }
+    }
+}
+
+/// Updates a moving average over `period` with a value that has held for `length`.
+fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
+    *mean += (value - *mean) * length.div_duration_f64(period).min(1.0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the limit after a window that is on time, and three with these latencies and delays of timers.
+    fn limit_after(length_ms: u64, units: f64, latency_ms: u64, delay_ms: u64) -> Option<f64> {
+        let mut limit = DiskLimit::default();
+        let mut now = Instant(0);
+        for latency_ms in [1, latency_ms, latency_ms, latency_ms] {
+            let timer_delay = Duration::from_millis(delay_ms);
+            let in_flight = Duration::from_millis(latency_ms).mul_f64(units);
+            let mut observations = Observations { units, in_flight, timers: 1, timer_delay, ..Observations::default() };
+            observations.add_sample(Sample::Read, Duration::from_millis(latency_ms));
+            now = now + Duration::from_millis(length_ms);
+            limit.observe(now, observations);
+        }
+        limit.rate().map(f64::round)
+    }
+
+    #[test]
+    fn only_a_queue_in_a_slow_disk_sets_a_limit() {
+        assert_eq!(limit_after(20, 60.0, 10, 0), Some(2700.0));
+        assert_eq!(limit_after(20, 60.0, 2, 0), None, "nothing is late");
+        assert_eq!(limit_after(20, 60.0, 10, 5), None, "the CPU is busy");
+        assert_eq!(limit_after(500, 60.0, 490, 0), None, "the process was paused");
+        assert_eq!(limit_after(150, 45.0, 3, 0), None, "one transfer runs at a time");
+        assert_eq!(limit_after(20, 2000.0, 10, 0), None, "the disk is fast");
+    }
+}
