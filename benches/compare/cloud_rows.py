@@ -156,6 +156,8 @@ def rolling(store: Store) -> Figures:
 
     # The directory of a member holds the addresses of its cluster, so no data set can be reused.
     store.client.load()
+    # Otherwise each restart would begin the first full repair of this new cluster.
+    store.command("repair -q")
     for volume in store.volumes:
         volume.wait_until_idle()
     warm_up(store)
@@ -206,7 +208,6 @@ def logs(store: Store) -> Figures:
 
 def load(store: Store) -> Figures:
     (volume,) = store.volumes
-    store.apply_limits()
     began, before = time.monotonic(), volume.traffic()
     report = store.client.load()
     say(f"batches in each second: {report.by_second}")
@@ -223,7 +224,6 @@ def load(store: Store) -> Figures:
 
 def burst(store: Store) -> Figures:
     (volume,) = store.volumes
-    store.apply_limits()
     volume.wait_until_idle()
     before = volume.traffic()
     store.command("bench -quiet -cpus 1 -workload put -value-size 100 -c 1 -n 1000")
@@ -250,7 +250,7 @@ ROWS = {
     "background": Row(background, EIGHT_CORES),
     "mget": Row(mget, Setup(500, env=("CACHE_SIZE=8MB",))),
     "logs": Row(logs, EIGHT_CORES),
-    "load": Row(load, Setup(1500, memory_mb=512, starts_empty=True), has_kvrocks=True),
-    "load4g": Row(load, Setup(1500, memory_mb=4096, starts_empty=True), has_kvrocks=True),
-    "burst": Row(burst, Setup(0, starts_empty=True)),
+    "load": Row(load, Setup(1500, memory_mb=512, starts_empty=True, starts_limited=True), has_kvrocks=True),
+    "load4g": Row(load, Setup(1500, memory_mb=4096, starts_empty=True, starts_limited=True), has_kvrocks=True),
+    "burst": Row(burst, Setup(0, starts_empty=True, starts_limited=True)),
 }

@@ -43,6 +43,8 @@ class Setup:
     # Settings of kvstore, each as NAME=VALUE.
     env: tuple[str, ...] = ()
     starts_empty: bool = False
+    # A node learns the latency of its disk from its start. Rows without a warm-up need no faster disk for that time.
+    starts_limited: bool = False
 
 
 class Server:
@@ -163,7 +165,7 @@ def data_set(settings: Settings, system: str, setup: Setup) -> Path:
 
 @contextlib.contextmanager
 def on_volumes(settings: Settings, system: str, setup: Setup, volumes: list[Volume], label: str) -> Iterator[Store]:
-    """Runs a system with a volume for each member. The volumes have no limits until `Store.apply_limits`."""
+    """Runs a system with a volume for each member. By default they have no limits until `Store.apply_limits`."""
     folders = [volume.path / "data" for volume in volumes]
     for volume, folder in zip(volumes, folders):
         volume.limit(UNLIMITED)
@@ -171,6 +173,8 @@ def on_volumes(settings: Settings, system: str, setup: Setup, volumes: list[Volu
         if not setup.starts_empty:
             shutil.copytree(data_set(settings, system, setup), folder)
         volume.drop_page_cache()
+        if setup.starts_limited:
+            volume.limit(settings.limits)
     with started(settings, system, setup, folders, label) as store:
         if not setup.starts_empty:
             # A start may flush what it has recovered from its log, and then compact.
