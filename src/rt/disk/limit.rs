@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 /// A window ends once it has this length and `WINDOW_UNITS_MIN`.
 const WINDOW_MIN: Duration = Duration::from_millis(20);
 const WINDOW_UNITS_MIN: f64 = 40.0;
-/// A longer window says nothing about a queue: the disk was nearly idle, or the process was paused.
+/// A longer window says nothing about a queue, because the disk was nearly idle.
 const WINDOW_MAX: Duration = Duration::from_millis(200);
 /// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
@@ -105,6 +105,9 @@ pub(super) struct DiskLimit {
     rate: Option<f64>,
     window: Observations,
     window_start: Instant,
+    observed_at: Instant,
+    /// The longest time in the window without an observation.
+    longest_gap: Duration,
     /// The latency of each kind of [`Sample`] without a queue.
     usual: [Option<Duration>; 2],
     /// The recent units per second.
@@ -153,6 +156,8 @@ impl DiskLimit {
     /// Adds what a core has observed. If that reveals a queue, returns the time that the disk needs to empty it.
     pub(super) fn observe(&mut self, now: Instant, observations: Observations) -> Option<Duration> {
         self.window.merge(observations);
+        self.longest_gap = self.longest_gap.max(now - self.observed_at);
+        self.observed_at = now;
         let length = now - self.window_start;
         if length < WINDOW_MIN || (length <= WINDOW_MAX && self.window.units < WINDOW_UNITS_MIN) {
             return None;
@@ -160,8 +165,10 @@ impl DiskLimit {
         let window = std::mem::take(&mut self.window);
         let start = std::mem::replace(&mut self.window_start, now);
         let delivered = window.units / length.as_secs_f64();
+        // A queue delivers steadily. What arrives after a stall says nothing about the rate of the disk.
+        let is_steady = 2 * std::mem::take(&mut self.longest_gap) <= length && length <= WINDOW_MAX;
         // Transfers that hardly overlap cannot have waited for each other.
-        let lateness = self.lateness(&window).filter(|_| length <= WINDOW_MAX && window.in_flight >= 2 * length);
+        let lateness = self.lateness(&window).filter(|_| is_steady && window.in_flight >= 2 * length);
         // Lateness at the rate of the last queue needs no further proof.
         let is_at_capacity = self.rate.is_some() && (delivered / self.capacity - 1.0).abs() < CAPACITY_TOLERANCE;
         let queue = lateness.filter(|lateness| is_at_capacity || !window.cpu_may_explain(*lateness));
@@ -250,16 +257,18 @@ fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
 mod tests {
     use super::*;
 
-    /// Returns the limit after a window that is on time, and three with these latencies and delays of timers.
-    fn limit_after(length_ms: u64, units: f64, latency_ms: u64, delay_ms: u64) -> Option<f64> {
+    /// Returns the limit after five reports that are on time and fifteen with this latency. They come at this interval,
+    /// each with these units and this delay of a timer.
+    fn limit_after(interval_ms: u64, units: f64, latency_ms: u64, delay_ms: u64) -> Option<f64> {
         let mut limit = DiskLimit::default();
         let mut now = Instant(0);
-        for latency_ms in [1, latency_ms, latency_ms, latency_ms] {
+        for report in 0..20 {
+            let latency = Duration::from_millis(if report < 5 { 1 } else { latency_ms });
             let timer_delay = Duration::from_millis(delay_ms);
-            let in_flight = Duration::from_millis(latency_ms).mul_f64(units);
+            let in_flight = latency.mul_f64(units);
             let mut observations = Observations { units, in_flight, timers: 1, timer_delay, ..Observations::default() };
-            observations.add_sample(Sample::Read, Duration::from_millis(latency_ms));
-            now = now + Duration::from_millis(length_ms);
+            observations.add_sample(Sample::Read, latency);
+            now = now + Duration::from_millis(interval_ms);
             limit.observe(now, observations);
         }
         limit.rate().map(f64::round)
@@ -267,11 +276,11 @@ mod tests {
 
     #[test]
     fn only_a_queue_in_a_slow_disk_sets_a_limit() {
-        assert_eq!(limit_after(20, 60.0, 10, 0), Some(2700.0));
-        assert_eq!(limit_after(20, 60.0, 2, 0), None, "nothing is late");
-        assert_eq!(limit_after(20, 60.0, 10, 5), None, "the CPU is busy");
-        assert_eq!(limit_after(500, 60.0, 490, 0), None, "the process was paused");
-        assert_eq!(limit_after(150, 45.0, 3, 0), None, "one transfer runs at a time");
-        assert_eq!(limit_after(20, 2000.0, 10, 0), None, "the disk is fast");
+        assert_eq!(limit_after(4, 12.0, 10, 0), Some(2700.0));
+        assert_eq!(limit_after(4, 12.0, 1, 0), None, "nothing is late");
+        assert_eq!(limit_after(4, 12.0, 10, 5), None, "the CPU is busy");
+        assert_eq!(limit_after(80, 64.0, 80, 0), None, "the disk or the process stalls");
+        assert_eq!(limit_after(30, 9.0, 3, 0), None, "one transfer runs at a time");
+        assert_eq!(limit_after(4, 400.0, 10, 0), None, "the disk is fast");
     }
 }
