@@ -3,8 +3,6 @@
 # They share its cores and its disk, so this shows how a cluster behaves and not how fast it is. Where the engine's
 # seccomp profile refuses io_uring, the nodes use epoll; compose.io-uring.yaml allows io_uring.
 
-name: kvstore
-
 x-node: &node
   image: kvstore:0.12.0
   restart: on-failure
@@ -42,8 +40,5 @@ services:
     ports: ["127.0.0.1:8083:8081"]
     volumes: ["kv3:/data"]
 
-# Up to version 0.12.0 the project was called docker. The volumes keep that prefix, so that an upgrade finds its data.
-volumes:
-  kv1: { name: "${VOLUME_PREFIX:-docker}_kv1" }
-  kv2: { name: "${VOLUME_PREFIX:-docker}_kv2" }
-  kv3: { name: "${VOLUME_PREFIX:-docker}_kv3" }
+# Their names begin with the project's. A `name` in this file would hide the data of existing installations.
+volumes: { kv1: {}, kv2: {}, kv3: {} }
