@@ -473,7 +473,7 @@ mod tests {
     #[test]
     fn a_node_with_dirty_slices_is_degraded() {
         assert_eq!(report_with(json!({"dirty_slices": 0})).classify(false), Health::Healthy);
-        let report = report_with(json!({"dirty_slices": 7}));
+        let mut report = report_with(json!({"dirty_slices": 7}));
         assert_eq!(report.classify(false), Health::Degraded);
         assert_eq!(report.classify(true), Health::Healthy, "it serves");
         assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
