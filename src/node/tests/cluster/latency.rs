@@ -257,8 +257,9 @@ fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
         for request in [read as Request, write] {
             scene.load(&[A; 4], request, Duration::from_secs(1), Duration::from_millis(2));
             let before = scene.cluster.metric(A, "hedged_requests");
+            // The budget saves up ten hedged requests, which would distort the share in a short run.
             let times =
-                scene.load(&[A; 4], request, Duration::from_secs(2) + 200 * round_trip, Duration::from_millis(2));
+                scene.load(&[A; 4], request, Duration::from_secs(8) + 200 * round_trip, Duration::from_millis(2));
             let requests = times.concat().len() as u64;
             let hedged = scene.cluster.metric(A, "hedged_requests") - before;
             assert!(requests > 400 && hedged * 20 <= requests, "SEED={seed}: {hedged} of {requests}");
