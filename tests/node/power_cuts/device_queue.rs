@@ -37,8 +37,13 @@ fn numbers(path: &Path) -> Vec<usize> {
     text.split_whitespace().map(|number| number.parse().expect("a number")).collect()
 }
 
+/// Starts a node whose cache holds few of the values, so that reads reach the disk.
 fn start(disk: &Disk) -> Node {
-    Node::start(disk.root(), &[("BLOB_THRESHOLD", "off")], &["-cores", "2"])
+    Node::start(
+        disk.root(),
+        &[("BLOB_THRESHOLD", "off"), ("CACHE_SIZE", "1MB"), ("COMPRESSION", "off")],
+        &["-cores", "2"],
+    )
 }
 
 fn send(node: &Node, method: &str, key: &str, body: &str) -> Connection {
