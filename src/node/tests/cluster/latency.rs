@@ -334,7 +334,8 @@ fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and
     for slow in [Some((C, Cause::Distance)), Some((A, Cause::Distance)), None] {
         scene.allows_unknown = true;
         scene.change_to(slow, &[A, B, C], update);
-        scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(60));
+        // A distant member learns of a successor only from requests, and one client may leave out a key for long.
+        scene.load(&[A, B, C, A, B, C], update, NOTICE_TIME, Duration::from_millis(60));
         scene.allows_unknown = false;
         scene.origins.take();
         scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(60));
