@@ -156,8 +156,6 @@ def rolling(store: Store) -> Figures:
 
     # The directory of a member holds the addresses of its cluster, so no data set can be reused.
     store.client.load()
-    # Otherwise each restart would begin the first full repair of this new cluster.
-    store.command("repair -q")
     for volume in store.volumes:
         volume.wait_until_idle()
     warm_up(store)
