@@ -54,7 +54,7 @@ class Error(Exception):
 
 
 class ConditionFailed(Error):
-    """A condition or a bound is false. Nothing was written. After `incr`, `ttl` is the counter's seconds left."""
+    """A condition or a bound is false, so nothing was applied. After `incr`, `ttl` is the counter's seconds left."""
 
     def __init__(self, message: str, code: str = "", ttl: int | None = None) -> None:
         super().__init__(message, code)
