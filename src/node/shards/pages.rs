@@ -61,7 +61,11 @@ impl Shards {
 
     /// True if a page of this length is queued, and the limit of concurrent reads lets it start.
     pub(crate) fn can_read_page(&self, length: PageLength) -> bool {
-        !self.pages.queued[length as usize].is_empty() && self.pages.reading.get() < self.memory.pages_reading_max()
+        if self.pages.queued[length as usize].is_empty() {
+            return false;
+        }
+        let item_bytes = self.shared.table_memory.longest_item_bytes.get();
+        self.pages.reading.get() < self.memory.pages_reading_max(item_bytes as usize)
     }
 
     /// Reads the oldest queued page of this length: at once if it is in memory, and otherwise in a task.

@@ -5,11 +5,14 @@
 
 use std::cell::Cell;
 
-use crate::base::limits::{SCAN_BYTES_PER_CORE_MAX, SCAN_PAGES_READING_MAX, SMALL_REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{
+    COMPRESSED_PAYLOAD_BYTES_MAX, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGES_READING_MAX, SMALL_REQUEST_BYTES_MAX,
+    VALUE_BYTES_MAX,
+};
 use crate::rt::memory_pool::MemoryPool;
 
-/// The worst-case memory for reading one page: a block with a long value from each of several tables.
-const PAGE_BYTES_WORST: usize = 4 * VALUE_BYTES_MAX;
+/// A page that is being read holds a block or blob from about this many tables.
+const ITEMS_PER_PAGE: usize = 4;
 
 /// The bytes that requests hold on one core, by kind of holder. The core's tasks share it.
 pub(crate) struct MemoryUsage {
@@ -68,9 +71,10 @@ impl MemoryUsage {
         SCAN_BYTES_PER_CORE_MAX.min(self.pool.size() as usize)
     }
 
-    /// The number of pages that a core reads from disk at once.
-    pub(crate) fn pages_reading_max(&self) -> usize {
-        let fit = self.pool.size() as usize / PAGE_BYTES_WORST;
+    /// The number of pages that a core reads from disk at once, if no block or blob is longer than `item_bytes` there.
+    pub(crate) fn pages_reading_max(&self, item_bytes: usize) -> usize {
+        let decoded_bytes = item_bytes.clamp(COMPRESSED_PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX);
+        let fit = self.pool.size() as usize / (ITEMS_PER_PAGE * decoded_bytes);
         fit.clamp(1, SCAN_PAGES_READING_MAX)
     }
 

@@ -35,7 +35,8 @@ use crate::base::changefeed::WatchedKeys;
 use crate::base::changefeed::durable::ChangesResponse;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
-    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, WATCHES_PER_CORE_MAX,
+    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
+    WATCHES_PER_CORE_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
@@ -262,7 +263,7 @@ impl Watches {
 
     fn may_request_page(&self, shards: &Shards) -> bool {
         let memory = &shards.memory;
-        self.large_requests < memory.pages_reading_max() && !memory.is_full()
+        self.large_requests < memory.pages_reading_max(VALUE_BYTES_MAX) && !memory.is_full()
     }
 
     /// Sends the next request of a cursor, if it has one.

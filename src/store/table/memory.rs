@@ -35,6 +35,8 @@ pub(crate) struct TableMemory {
     used: Rc<Cell<u64>>,
     /// The memory that was lacking at the last `fit` to pin everything.
     shortfall: Cell<u64>,
+    /// An upper bound for the length on disk of a block or blob, in all tables since the start.
+    pub(crate) longest_item_bytes: Cell<u64>,
     /// What fits but has yet to be read.
     to_pin: RefCell<VecDeque<(Weak<Table>, Pin)>>,
     has_pin_task: Cell<bool>,
@@ -49,6 +51,7 @@ impl TableMemory {
             limit: Cell::new(u64::MAX),
             used: Rc::default(),
             shortfall: Cell::new(0),
+            longest_item_bytes: Cell::new(0),
             to_pin: RefCell::default(),
             has_pin_task: Cell::new(false),
         })
@@ -57,6 +60,7 @@ impl TableMemory {
     /// Counts a table that has just been opened, and unpins it if the tables exceed the limit.
     pub(crate) fn admit(&self, table: &Table) {
         table.count_memory_in(&self.used);
+        self.longest_item_bytes.update(|bytes| bytes.max(table.longest_item_bytes));
         for pin in Pin::ALL.into_iter().rev() {
             if self.used.get() > self.limit.get() {
                 table.unpin(pin);

@@ -70,6 +70,8 @@ pub(crate) struct Table {
     footer: Footer,
     /// The number of data blocks.
     blocks: u64,
+    /// An upper bound for the length on disk of a data block or blob.
+    longest_item_bytes: u64,
     pinned: Pinned,
     index_partitions: IndexPartitions,
     filter_partitions: FilterPartitions,
@@ -185,7 +187,10 @@ impl Table {
         let bytes = meta.bytes + blob_files.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let own_bytes = OPEN_TABLE_BYTES + 2 * (meta.smallest.len() + meta.largest.len()) + size_of_val(&*blob_files);
         let base_bytes = own_bytes as u64 + index_partitions.memory_bytes() + filter_partitions.memory_bytes();
+        let block_lengths = (0..).map_while(|number| index.handle(number)).map(|block| u64::from(block.bytes));
+        let longest_item_bytes = block_lengths.chain(blob_files.iter().map(|(_, bytes)| *bytes)).max().unwrap_or(0);
         Ok(Rc::new(Table {
+            longest_item_bytes,
             meta_with_blobs: file_list.map(|_| Box::new(TableMeta { bytes, ..meta.clone() })),
             blob_files,
             rt: rt.clone(),
