@@ -8,8 +8,10 @@ pub(crate) fn without_local_replica(reply: &Reply) -> Option<Reply> {
     let Reply::Answer { status: 400 | 503, body, .. } = reply else {
         return None;
     };
-    match String::from_utf8_lossy(body).find("local_quorum needs a replica")? {
-        0 => Some(Reply::Unasked),
-        _ => Some(Reply::Lost),
-    }
+    let text = String::from_utf8_lossy(body);
+    let lacks_replica = match reply.error_code() {
+        Some(code) => code == "bad_consistency" || code == "joining",
+        None => text.contains("local_quorum needs a replica"),
+    };
+    lacks_replica.then(|| if text.contains("items failed") { Reply::Lost } else { Reply::Unasked })
 }

@@ -50,6 +50,14 @@ impl From<&Answer<'_>> for Reply {
 }
 
 impl Reply {
+    /// Returns the code of an error, which only its JSON form has.
+    pub(crate) fn error_code(&self) -> Option<String> {
+        match self {
+            Reply::Answer { status: 400.., body, .. } => error_code_in(body),
+            _ => None,
+        }
+    }
+
     /// Formats the reply for messages.
     #[must_use]
     pub fn show(&self) -> String {
@@ -60,6 +68,11 @@ impl Reply {
             other => format!("{other:?}"),
         }
     }
+}
+
+fn error_code_in(body: &[u8]) -> Option<String> {
+    let error: serde_json::Value = serde_json::from_slice(body).ok()?;
+    error["error"].as_str().map(str::to_owned)
 }
 
 /// Returns the operation that a reply implies for each key. Fails if no correct server can give this reply.
@@ -165,7 +178,7 @@ pub fn write_outcome(success: &str, status: u16, version: Option<Version>, body:
 pub fn value_got(status: u16, body: &[u8], value_bytes_max: usize) -> Result<Option<Option<u64>>, String> {
     match status {
         200 => Ok(Some(Some(value_in(body, value_bytes_max)?))),
-        404 if body == b"Not Found\n" => Ok(Some(None)),
+        404 if body == b"Not Found\n" || error_code_in(body).as_deref() == Some("not_found") => Ok(Some(None)),
         404 => Err("an unknown 404".to_owned()),
         500.. => Ok(None),
         _ => Err("an answer that no read gets".to_owned()),

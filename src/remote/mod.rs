@@ -90,6 +90,11 @@ impl Request {
         self
     }
 
+    /// Asks for errors in JSON, in which they have a code.
+    pub(crate) fn with_json_errors(self) -> Request {
+        self.with("Accept", Some("application/json"))
+    }
+
     /// Encodes the request for the server `host`.
     #[must_use]
     pub fn bytes(&self, host: &str) -> Vec<u8> {

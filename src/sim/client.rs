@@ -133,7 +133,7 @@ impl Client {
 
     /// Sends a burst and records the results. Returns true if every request succeeded.
     pub(super) async fn execute(&mut self, node: u16, burst: &[ClientRequest]) -> bool {
-        let encode = |op: &ClientRequest| op.request(&self.encoding).bytes("node");
+        let encode = |op: &ClientRequest| op.request(&self.encoding).with_json_errors().bytes("node");
         let requests: Vec<Vec<u8>> = burst.iter().map(encode).collect();
         let invoke = self.rt.now();
         // The timeout is longer than the node's own, so that its response is not missed.

@@ -93,7 +93,7 @@ impl CounterClient {
     /// Sends and records one request; see [`ConditionalClient::execute`].
     async fn execute(&mut self, node: u16, op: &CounterRequest, must_succeed: bool) -> bool {
         let CounterClient { client, workload } = self;
-        let request = (op, workload.request(op).bytes("node"));
+        let request = (op, workload.request(op).with_json_errors().bytes("node"));
         let (is_done, call) =
             client.execute(node, request, must_succeed, |span, reply| workload.record_reply(op, span, reply)).await;
         if let Some(call) = call {

@@ -9,10 +9,6 @@ use super::report::Report;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 
-/// The texts with which a node that joins or leaves refuses a request.
-const REFUSALS: [&str; 4] =
-    ["waits to be taken in", "is being added to the cluster", "is leaving the cluster", "is no member in epoch"];
-
 /// The reason why a request may fail without faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Excuse {
@@ -73,13 +69,13 @@ impl Excuses {
     /// Excuses a request that began at `invoke`, if `node` was joining or leaving and has not accepted it.
     pub(super) fn for_refusal(&self, node: u16, invoke: Instant, reply: &Reply) -> Option<Excuse> {
         let is_unsettled = self.unsettled_until.borrow().get(&node) > Some(&invoke);
-        let is_refused = REFUSALS.iter().any(|text| reply.show().contains(text));
+        let is_refused = reply.error_code().as_deref() == Some("not_member");
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
     pub(super) fn for_preemption(&self, plan: &Plan, invoke: Instant, reply: &Reply) -> Option<Excuse> {
-        if !reply.show().contains("interrupted consensus") {
+        if reply.error_code().as_deref() != Some("unknown") {
             None
         } else if invoke < self.changing_until.get() {
             Some(Excuse::MembershipChange)
@@ -107,15 +103,13 @@ mod tests {
     fn a_node_may_refuse_clients_as_a_non_member_only_while_it_joins_or_leaves() {
         let excuses = Excuses::default();
         excuses.unsettled_until.borrow_mut().insert(2, Instant(10));
-        let is_excused = |node, at, text: &str| {
-            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
+        let is_excused = |node, at, code: &str| {
+            let reply = Reply::Answer { status: 503, version: None, body: format!(r#"{{"error":"{code}"}}"#).into() };
             excuses.for_refusal(node, Instant(at), &reply).is_some()
         };
-        for text in REFUSALS {
-            assert!(is_excused(2, 9, text));
-            assert!(!is_excused(2, 10, text) && !is_excused(1, 9, text));
-        }
-        assert!(!is_excused(2, 9, "too few replicas can be read"));
+        assert!(is_excused(2, 9, "not_member"));
+        assert!(!is_excused(2, 10, "not_member") && !is_excused(1, 9, "not_member"));
+        assert!(!is_excused(2, 9, "unavailable"));
     }
 
     #[test]

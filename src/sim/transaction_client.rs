@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::SCRUB_WAIT;
 use super::cluster::SimCluster;
 use super::conditional_client::ConditionalClient;
+use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::base::limits::CLOCK_SKEW_MAX;
@@ -23,6 +24,7 @@ use crate::checker::transactions::Versions;
 use crate::checker::transactions::call::{Action, Call, CallResult, Operation};
 use crate::checker::transactions::expiry::Clocks;
 use crate::checker::transactions::workload::Workload;
+use crate::http::request::Method;
 use crate::rt::sim::wall_ms_at;
 
 /// The id of the client that audits. The other clients have the following ids.
@@ -171,7 +173,7 @@ impl TransactionClient {
 
     /// Returns the body of a successful response.
     async fn get(&mut self, node: u16, target: &str, must_succeed: bool) -> Option<String> {
-        let request = format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes();
+        let request = json_request(Method::Get, target, None);
         let body = |_, reply: &Reply| match reply {
             Reply::Answer { status: 200, body, .. } => Ok(String::from_utf8(body.clone()).ok()),
             _ => Ok(None),

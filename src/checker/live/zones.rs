@@ -84,9 +84,7 @@ impl Zones {
 /// Returns the zone of a node and its epoch, or why it cannot take `local_quorum` requests for all keys.
 fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u64), String> {
     let get = |path: &str| {
-        let request = Request::new(Method::Get, path)
-            .with("Accept", Some("application/json"))
-            .with("Authorization", authorization);
+        let request = Request::new(Method::Get, path).with_json_errors().with("Authorization", authorization);
         let mut connection = Connection::new(Clock::start()).map_err(|error| error.to_string())?;
         let response = connection.send_within_rate(node, &request, REQUEST_TIMEOUT, Duration::MAX);
         response.map_err(|failure| failure.error.to_string())

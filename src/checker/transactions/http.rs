@@ -23,7 +23,7 @@ impl Operation {
                 }
             }
         };
-        request.with("Accept", Some("application/json"))
+        request.with_json_errors()
     }
 
     /// Returns the result that a reply gives, or `None` if the request has failed without any effect. Fails if no
