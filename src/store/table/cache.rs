@@ -29,6 +29,7 @@ use self::shared_reads::SharedReads;
 use self::sizing::Sizing;
 use super::index_range::IndexRange;
 use crate::base::hash::FixedState;
+use crate::base::limits::DECODED_CACHE_BYTES_MAX;
 use crate::store::format::block::Block;
 
 /// Identifies a block: tables are numbered per shard, blocks by their offset in the file.
@@ -124,7 +125,7 @@ impl Cache {
     /// Creates a cache that takes at most `capacity` bytes of memory.
     pub(crate) fn new(capacity: u64) -> Cache {
         let bytes = Sizing { base: capacity, own: capacity, ..Sizing::default() }.decoded_capacity();
-        let items = bytes.div_ceil(BLOCK_BYTES_TYPICAL) as usize;
+        let items = bytes.min(DECODED_CACHE_BYTES_MAX).div_ceil(BLOCK_BYTES_TYPICAL) as usize;
         let decoded = unsync::Cache::with(items, bytes, ByteWeighter, FixedState, DefaultLifecycle::default());
         let cache = Cache {
             raw: RefCell::new(RawCache::new(capacity)),
