@@ -36,6 +36,11 @@ impl Instant {
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns the time that lies `span` before this one, but not before the start.
+    pub(crate) fn earlier_by(self, span: Duration) -> Instant {
+        Instant(self.0.saturating_sub(nanos(span)))
+    }
 }
 
 impl Add<Duration> for Instant {

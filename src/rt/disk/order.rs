@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::IoClass;
-use crate::base::time::{Instant, nanos};
+use crate::base::time::Instant;
 
 /// Unused time is kept for this long, which makes up for late timers.
 const CREDIT_MAX: Duration = Duration::from_millis(2);
@@ -55,7 +55,7 @@ pub(super) struct DiskOrder {
 impl DiskOrder {
     /// Records that the disk has work for this much more time.
     pub(super) fn charge(&mut self, now: Instant, cost: Duration) {
-        self.busy_until = (self.busy_until.max(before(now, CREDIT_MAX)) + cost).min(now + DEBT_MAX);
+        self.busy_until = (self.busy_until.max(now.earlier_by(CREDIT_MAX)) + cost).min(now + DEBT_MAX);
     }
 
     pub(super) fn enqueue(&mut self, now: Instant, priority: Priority, cost: Duration) -> Turn {
@@ -67,20 +67,16 @@ impl DiskOrder {
 
     /// Returns how long to wait before asking again, or `None` if the transfer begins now.
     pub(super) fn poll(&mut self, now: Instant, turn: &Turn) -> Option<Duration> {
-        let due = before(self.busy_until, turn.priority.lead).min(turn.deadline);
+        let due = self.busy_until.earlier_by(turn.priority.lead).min(turn.deadline);
         if now < due {
             return Some(due - now);
         }
         if now < turn.deadline {
             // The transfer has not needed its part of the guaranteed share.
             let last = &mut self.deadlines[turn.priority.class as usize];
-            *last = before(*last, turn.cost.div_f64(turn.priority.share));
+            *last = last.earlier_by(turn.cost.div_f64(turn.priority.share));
         }
         self.charge(now, turn.cost);
         None
     }
-}
-
-fn before(time: Instant, by: Duration) -> Instant {
-    Instant(time.0.saturating_sub(nanos(by)))
 }

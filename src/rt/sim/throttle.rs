@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::{Instant, nanos};
+use crate::base::time::Instant;
 
 /// Unused budget is saved up for this long.
 const BURST: Duration = Duration::from_millis(50);
@@ -27,7 +27,7 @@ impl Throttle {
         let Some(limits) = self.limits else {
             return Duration::ZERO;
         };
-        let earliest = Instant(now.0.saturating_sub(nanos(BURST)));
+        let earliest = now.earlier_by(BURST);
         let time_for = |amount: u64, per_second| Duration::from_nanos(amount * 1_000_000_000 / per_second);
         self.operations_until = self.operations_until.max(earliest) + time_for(1, limits.operations_per_second);
         self.bytes_until = self.bytes_until.max(earliest) + time_for(bytes as u64, limits.bytes_per_second);

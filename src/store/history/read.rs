@@ -24,7 +24,7 @@ use crate::base::version::Version;
 use crate::store::error::FileError;
 use crate::store::format::history::{HistoryKey, put_record_subject, put_subject, put_times};
 use crate::store::memtable::{Memtable, MemtableCursor};
-use crate::store::merge::blobs::{read_if_any, resolved};
+use crate::store::merge::blobs::{read_for_request, resolved};
 use crate::store::merge::{Merge, Source, TableFilter};
 use crate::store::table::cursor::CacheUse;
 use crate::store::{ReadError, Store};
@@ -208,7 +208,7 @@ impl Reader<'_> {
                 rows.push_size(Row { key, entry }, Some(blob.value_bytes()))
             }
             (Some((entry, blob @ Some(_))), Projection::Values) => {
-                let value = Box::pin(read_if_any(blob)).await?;
+                let value = Box::pin(read_for_request(blob)).await?;
                 rows.push(Row { key, entry: resolved(entry, value.as_ref()) });
             }
             (Some((entry, _)), projection) => rows.push_projected(Row { key, entry }, projection),
@@ -348,7 +348,7 @@ async fn add_record(rows: &mut Rows, merge: &Merge, key: &[u8], attempt: u32) ->
     let mut entries: Vec<_> = merge.entries().collect();
     entries.sort_by_key(|(entry, _)| entry.version);
     while let Some((entry, blob)) = entries.pop() {
-        let value = read_if_any(blob).await?;
+        let value = read_for_request(blob).await?;
         let entry = resolved(entry, value.as_ref());
         if Record::of_row(entry).is_some_and(|record| record.id.attempt == attempt) {
             rows.push(Row { key, entry });

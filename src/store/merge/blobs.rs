@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 
 use super::{Merge, Source};
 use crate::base::record::Entry;
+use crate::rt::disk::IoClass;
 use crate::store::error::FileError;
 use crate::store::format::blob::{fingerprint, with_value};
 use crate::store::table::blobs::{Blob, BlobValue};
@@ -40,6 +41,14 @@ impl Source {
 pub(crate) async fn read_if_any(blob: Option<Blob>) -> Result<Option<BlobValue>, FileError> {
     match blob {
         Some(blob) => blob.read(None).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Like [`read_if_any`], but ahead of background work, because a client waits.
+pub(crate) async fn read_for_request(blob: Option<Blob>) -> Result<Option<BlobValue>, FileError> {
+    match blob {
+        Some(blob) => blob.read_as(IoClass::Read).await.map(Some),
         None => Ok(None),
     }
 }

@@ -76,7 +76,13 @@ impl Blob {
         {
             return Ok(value);
         }
-        Ok(Rc::new(self.unpack(self.read_raw().await?)?))
+        self.read_as(IoClass::Background).await
+    }
+
+    /// Reads the value without the cache.
+    pub(crate) async fn read_as(&self, class: IoClass) -> Result<BlobValue, FileError> {
+        let bytes = self.read_file(class, self.reference.blob_bytes as usize).await?;
+        Ok(Rc::new(self.unpack(bytes)?))
     }
 
     async fn read_into(&self, cache: &Cache) -> Result<Cached, FileError> {
