@@ -13,7 +13,8 @@
 //! delivery changes nothing.
 //!
 //! A core compares one page at a time, and then pauses for [`PAUSE_PER_WORK`] times as long as the page took. That time
-//! includes the other member's work and the waits in both queues, so a busy cluster is compared more slowly.
+//! includes the other member's work and its wait for the disk, so a busy cluster is compared more slowly. It leaves out
+//! the round trip of a ping.
 //!
 //! A core has one schedule for its routine passes, and one for its full passes. What outlasts a pass or a restart is in
 //! `store::repair_state`.
@@ -134,6 +135,12 @@ impl AntiEntropy {
     /// Counts the duration of the page in flight from now, because the time so far was no work and needs no pause.
     pub(crate) fn begin_work(&mut self, now: Instant) {
         self.began = self.began.map(|_| now);
+    }
+
+    /// Takes a round trip off the duration of the page in flight. The pause would otherwise multiply it by twenty,
+    /// although waiting for the network costs neither member any work.
+    pub(crate) fn discount(&mut self, round_trip: Duration) {
+        self.began = self.began.map(|began| began + round_trip);
     }
 
     /// Handles a `Busy` reply to the current page by scheduling a retry. Returns false if the caller must report

@@ -123,6 +123,11 @@ impl Estimate {
         }
     }
 
+    /// The newest window's shortest response time, but no more than the estimate.
+    pub(super) fn shortest(&self) -> Duration {
+        Duration::from_nanos(self.shortest_ns).min(self.typical.unwrap_or_default())
+    }
+
     /// The estimated response time, or `None` if there are too few recent samples.
     pub(super) fn typical(&self) -> Option<Duration> {
         self.typical

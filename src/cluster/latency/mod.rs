@@ -189,6 +189,12 @@ impl Latencies {
         self.peers[node.index()].is_in_other_zone
     }
 
+    /// Returns the shortest recent time that a peer took for a request that needs no disk, or zero if there is none.
+    pub(crate) fn shortest_round_trip(&self, node: NodeId) -> Duration {
+        let [round_trip, ..] = &self.peers[usize::from(node.0)].estimates;
+        round_trip.shortest()
+    }
+
     /// Returns the report on each node, in the order of [`NodeId`].
     pub(crate) fn reports(&self) -> Vec<LatencyReport> {
         let report = |peer: &PeerLatency| {

@@ -116,7 +116,9 @@ impl AntiEntropyTask {
                 passes.routine.check_pass(core.shards, core.members);
                 passes.routine.on_filter(&mut filter, core.repair.purging.state().is_by_age());
             }
-            send_checksum(core, job, &rows, range, filter)
+            let sent = send_checksum(core, job, &rows, range, filter)?;
+            passes.schedule(kind).discount(core.members.peers.latencies.shortest_round_trip(job.node));
+            Some(sent)
         });
         let Some((page, response)) = sent.await else {
             return Ok(resume);
