@@ -245,7 +245,7 @@ pub const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;
 pub const MEMORY_BYTES_MIN: u64 = 96 << 20;
 /// Without `CACHE_SIZE`, a core's block cache exceeds this size only while the machine has memory to spare.
 pub const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
-/// The most that a core's block cache holds in decoded form.
+/// The most that a core's block cache holds in decoded form, unless `CACHE_SIZE` is much larger than the data.
 pub(crate) const DECODED_CACHE_BYTES_MAX: u64 = 256 << 20;
 /// The minimum size of a core's block cache, however much memory table indexes and filters take.
 pub const CACHE_BYTES_MIN: u64 = 2 << 20;
@@ -266,6 +266,13 @@ pub const SCAN_BUFFER_BYTES: usize = 1 << 20;
 pub const SCAN_PAGE_ROWS: usize = 256;
 /// The byte limit of one scan page. A page always has at least one row.
 pub const SCAN_PAGE_BYTES: usize = 64 << 10;
+/// A peer that asks for more rows gets up to this many pages in one response. More would delay the small requests that
+/// share its link.
+pub(crate) const JOINED_PAGES_MAX: usize = 4;
+/// No further page is joined to a response that has taken this long, so that a busy replica still answers in time.
+pub(crate) const JOINED_PAGES_TIME_MAX: Duration = Duration::from_millis(20);
+/// The number of scans on one core that may ask for joined pages.
+pub(crate) const SCANS_WITH_JOINED_PAGES_MAX: usize = 4;
 /// The maximum bytes of rows that all scans of a core hold together. It is needed because a page has at least one row,
 /// and a row may have 8 MiB. A scan that exceeds it gets 503, or its connection is closed if part of its response has
 /// been sent.

@@ -9,7 +9,9 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::durable::ChangesRequest;
 use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
+use crate::base::limits::{
+    FRAME_BODY_BYTES_MAX, JOINED_PAGES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
+};
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
@@ -168,7 +170,8 @@ impl LinkContext<'_> {
             since: 0,
             past: options.past,
         };
-        let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
+        let pages_max = if self.shards.memory.is_full() { 1 } else { JOINED_PAGES_MAX };
+        let rows_max = (scan.rows_max as usize).min(pages_max * SCAN_PAGE_ROWS);
         self.shards.scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
         Ok(())
     }
@@ -353,5 +356,7 @@ impl From<Failure> for RefusalReason {
 }
 
 /// A page always fits into a frame, because it ends with the row that fills it.
-const _: () =
-    assert!(SCAN_PAGE_BYTES + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS <= FRAME_BODY_BYTES_MAX);
+const _: () = assert!(
+    JOINED_PAGES_MAX * (SCAN_PAGE_BYTES + 64 * SCAN_PAGE_ROWS) + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX
+        <= FRAME_BODY_BYTES_MAX
+);

@@ -6,10 +6,14 @@ use std::rc::Rc;
 
 use super::Shards;
 use super::history::past_failure;
-use crate::base::limits::SHORT_PAGE_ROWS_MAX;
+use crate::base::limits::{JOINED_PAGES_TIME_MAX, SCAN_PAGE_ROWS, SHORT_PAGE_ROWS_MAX};
 use crate::base::scan::{Page, ScanRange};
+use crate::base::time::Instant;
+use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
+use crate::rt::Rt;
+use crate::store::Store;
 use crate::store::history::read::past_page;
 
 /// The kinds of pages that are queued separately, so that a scan of a few rows does not wait for long scans.
@@ -31,8 +35,18 @@ struct PageRequest {
     shard: u16,
     range: ScanRange,
     rows_max: usize,
+    /// If more rows are requested than a page has, the time until which further pages are joined to the first.
+    join_until: Option<Instant>,
     reply_to: ReplyTo,
     generation: Rc<()>,
+}
+
+/// What the task that reads a page needs.
+struct PageReader {
+    rt: Rt,
+    store: Rc<Store>,
+    logger: Logger,
+    page_bytes: usize,
 }
 
 impl Shards {
@@ -49,6 +63,7 @@ impl Shards {
             shard,
             range,
             rows_max,
+            join_until: (rows_max > SCAN_PAGE_ROWS).then(|| self.rt.now() + JOINED_PAGES_TIME_MAX),
             reply_to,
             generation: Rc::clone(&self.generation),
         });
@@ -87,25 +102,57 @@ impl Shards {
             return;
         };
         let mailbox = Rc::clone(&self.mailbox);
-        let logger = self.logger.clone();
+        let page_bytes = self.shared.tunables.scan_page_bytes;
+        let reader = PageReader { rt: self.rt.clone(), store, logger: self.logger.clone(), page_bytes };
         let reading = Rc::clone(&self.pages.reading);
         reading.update(|count| count + 1);
-        let bytes_max = self.shared.tunables.scan_page_bytes;
         self.rt.start(async move {
             let _held = request.generation;
-            let range = &request.range;
-            let unreadable = |error| logger.unreadable(&error);
-            let reply = Reply::Page(match (request.rows_max, range.past) {
-                // A request for no rows only checks that the whole shard is readable.
-                (0, _) => store.ensure_intact().map(|()| Page::default()).map_err(unreadable),
-                (rows_max, None) => store.scan_page(range, rows_max, bytes_max).await.map_err(unreadable),
-                (rows_max, Some(view)) => {
-                    let page = Box::pin(past_page(&store, range, view, rows_max, bytes_max)).await;
-                    page.map_err(|error| past_failure(&logger, &error))
-                }
+            let reply = Reply::Page(match request.join_until {
+                Some(until) => Box::pin(reader.read_joined(request.range, request.rows_max, until)).await,
+                None => reader.read(&request.range, request.rows_max, reader.page_bytes).await,
             });
             reading.update(|count| count - 1);
             mailbox.push((reply_to, reply));
         });
+    }
+}
+
+impl PageReader {
+    async fn read(&self, range: &ScanRange, rows_max: usize, bytes_max: usize) -> Result<Page, Failure> {
+        let unreadable = |error| self.logger.unreadable(&error);
+        match (rows_max, range.past) {
+            // A request for no rows only checks that the whole shard is readable.
+            (0, _) => self.store.ensure_intact().map(|()| Page::default()).map_err(unreadable),
+            (_, None) => self.store.scan_page(range, rows_max, bytes_max).await.map_err(unreadable),
+            (_, Some(view)) => {
+                let page = Box::pin(past_page(&self.store, range, view, rows_max, bytes_max)).await;
+                page.map_err(|error| past_failure(&self.logger, &error))
+            }
+        }
+    }
+
+    /// Reads consecutive pages as one, which saves a peer round trips. Other requests run between the pages.
+    async fn read_joined(&self, mut range: ScanRange, rows_max: usize, until: Instant) -> Result<Page, Failure> {
+        let pages = rows_max.div_ceil(SCAN_PAGE_ROWS);
+        let mut joined = self.read(&range, SCAN_PAGE_ROWS, self.page_bytes).await?;
+        for _ in 1..pages {
+            let rows_left = rows_max - joined.rows.len();
+            let bytes_left = (pages * self.page_bytes).saturating_sub(joined.rows.byte_len());
+            if joined.resume.is_none() || bytes_left == 0 || self.rt.now() >= until {
+                break;
+            }
+            self.rt.yield_now().await;
+            range.after.clone_from(&joined.resume);
+            let Ok(page) = self.read(&range, rows_left.min(SCAN_PAGE_ROWS), bytes_left.min(self.page_bytes)).await
+            else {
+                // The peer gets the failure if it asks for these rows again.
+                break;
+            };
+            page.rows.iter().for_each(|row| joined.rows.push(row));
+            joined.resume = page.resume;
+            joined.omits_dead_rows |= page.omits_dead_rows;
+        }
+        Ok(joined)
     }
 }

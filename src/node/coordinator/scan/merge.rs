@@ -14,7 +14,9 @@ pub(crate) mod listing;
 use self::listing::Listing;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::{PastView, Selection};
-use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
+use crate::base::limits::{
+    JOINED_PAGES_MAX, LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
+};
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
@@ -105,6 +107,8 @@ pub(crate) struct ScanMerge {
     probes_due: Vec<usize>,
     rows_left: u64,
     rows_written: u64,
+    /// The bytes of rows that are worth fetching in one round trip. Each source of a peer is asked for its share.
+    pub(super) wanted_bytes: usize,
     /// The key of the last row written, recorded only where a limit ends the response.
     last_key: Vec<u8>,
     /// The key at which the scan continues if a limit has ended the response.
@@ -178,6 +182,7 @@ impl ScanMerge {
             probes_due: Vec::new(),
             rows_left: query.rows_max.unwrap_or(u64::MAX),
             rows_written: 0,
+            wanted_bytes: 0,
             last_key: Vec::new(),
             next_key: None,
             is_done: false,
@@ -227,12 +232,11 @@ impl ScanMerge {
                 (wanted.stream, wanted.after, wanted.with_tombstones)
             }
         };
-        let rows_max = self.page_rows();
+        let rows_max = self.page_rows(&self.streams[at]);
         let past = self.at().map(|at| PastView { at, selection: Selection::State });
         let stream = &mut self.streams[at];
         let query = &self.query;
         let source = stream.source.clone();
-        let rows_max = rows_max.min(stream.rows_max);
         if let Some(target) = query.seek_from(after.as_deref()) {
             after = Some(target);
             stream.search = None;
@@ -247,7 +251,7 @@ impl ScanMerge {
         let ([from, to], after, rows_max) = match &stream.search {
             Some(search) => {
                 let bounds = search.probe().map(|key| (!key.is_empty()).then(|| key.into()));
-                (bounds, None, rows_max.max(PROBE_ROWS_MIN))
+                (bounds, None, rows_max.clamp(PROBE_ROWS_MIN, SCAN_PAGE_ROWS))
             }
             None => ([query.from.clone(), query.to.clone()], after, rows_max),
         };
@@ -335,7 +339,7 @@ impl ScanMerge {
         self.merge.extend(sources.len(), after);
         let rows_max = match self.query.listing {
             Some(_) => LISTING_ROWS_PER_ENTRY,
-            None => SCAN_PAGE_ROWS,
+            None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
         };
         self.streams.extend(sources.into_iter().map(|source| Stream {
             source,
@@ -350,12 +354,19 @@ impl ScanMerge {
     /// with probability R / S. Requesting three standard deviations more than that share makes a second page rare, and
     /// a short scan over many shards does not read 256 rows from each. One additional row shows whether any follow the
     /// last. Pages that contain tombstones grow with the number of dead keys so far.
-    fn page_rows(&self) -> usize {
+    fn page_rows(&self, stream: &Stream) -> usize {
         let source_count = self.streams.len() as f64;
         let probability = (f64::from(self.replicas_per_key) / source_count).min(1.0);
         let share = self.rows_left.saturating_add(self.merge.dead_keys()) as f64 * probability;
         let guess = share + 3.0 * (share * (1.0 - probability)).sqrt() + 1.0;
-        (guess.ceil() as usize).clamp(1, SCAN_PAGE_ROWS)
+        let bytes = if stream.source.node.is_some() { self.wanted_bytes as f64 * probability } else { 0.0 };
+        let pages = (bytes as usize).div_ceil(SCAN_PAGE_BYTES).clamp(1, JOINED_PAGES_MAX);
+        (guess.ceil() as usize).clamp(1, stream.rows_max.min(pages * SCAN_PAGE_ROWS))
+    }
+
+    /// The bytes that arrive if each source sends as many joined pages as it may.
+    pub(super) fn joined_bytes_max(&self) -> usize {
+        self.streams.len() * JOINED_PAGES_MAX * SCAN_PAGE_BYTES
     }
 
     /// Adds a page that was requested. Fails if its rows are out of order or out of range, so that its source cannot be

@@ -18,7 +18,10 @@ use self::pending::PendingScan;
 use self::replicas::ScanReplicas;
 use super::ClusterState;
 use super::transaction::Transactions;
-use crate::base::limits::{RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX};
+use crate::base::limits::{
+    RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX,
+    SCANS_WITH_JOINED_PAGES_MAX,
+};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
@@ -126,8 +129,10 @@ impl Scans {
         let time_ms = isolation.at().map_or(core.shards.now_ms(), |at| at.wall_ms());
         let mut merge = ScanMerge::new(partitioner, query, sources, time_ms);
         merge.set_isolation(isolation);
+        let may_join_pages = self.open.len() < SCANS_WITH_JOINED_PAGES_MAX;
         let ticket = self.open.reserve();
         let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));
+        scan.may_join_pages = may_join_pages;
         scan.advance(core, SCAN_BUFFER_BYTES);
         self.open.put_back(ticket, scan);
         self.quota.acquire(tenant);

@@ -15,11 +15,15 @@ use crate::node::coordinator::context::Timer;
 use crate::node::coordinator::past::read::PastReader;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::memory::MemoryUsage;
 use crate::node::shared::mesh::Failure;
 use crate::node::shared::quota::Tenant;
 use crate::node::sources::page_request;
 use crate::rt::net::Token;
 use crate::wire::protocol::RefusalReason;
+
+/// Pages are joined only while scans hold less than their memory divided by this, so that no scan is refused for them.
+const JOINED_PAGES_DIVISOR: usize = 16;
 
 /// A scan in progress for one client.
 pub(super) struct PendingScan {
@@ -38,6 +42,8 @@ pub(super) struct PendingScan {
     /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
     pub accounted_bytes: usize,
     replicas: ScanReplicas,
+    /// True if the scan may ask a peer for several pages at once.
+    pub may_join_pages: bool,
 }
 
 impl PendingScan {
@@ -60,6 +66,7 @@ impl PendingScan {
             failure: None,
             accounted_bytes: 0,
             replicas,
+            may_join_pages: false,
         }
     }
 
@@ -107,11 +114,25 @@ impl PendingScan {
                 None => registers.retry(async || registers.read(&key).await).await,
             });
         }
+        self.merge.wanted_bytes = self.wanted_bytes(&core.shards.memory);
         // A page request that fails replaces its source, which can make further pages necessary.
         while self.failure.is_none()
             && let Some(request) = self.merge.next_page_request(|node, first| core.has_protocol_version(node, first))
         {
             self.request_page(core, request);
+        }
+    }
+
+    /// Returns the bytes that are worth fetching from peers in one round trip, or 0 if memory allows only single pages.
+    fn wanted_bytes(&self, memory: &MemoryUsage) -> usize {
+        let fits = memory.scans.get() + self.merge.joined_bytes_max() <= memory.scan_bytes_max() / JOINED_PAGES_DIVISOR;
+        if !self.may_join_pages || !fits || memory.is_full() {
+            0
+        } else if self.is_streaming {
+            usize::MAX
+        } else {
+            // A scan with a limit ends when its buffer is full, and discards the rest of its pages.
+            SCAN_BUFFER_BYTES.saturating_sub(self.body.len())
         }
     }
 

@@ -204,3 +204,21 @@ fn a_token_with_few_scans_is_admitted_while_another_has_reached_the_limit() {
         }
     });
 }
+
+/// Seed 4629327: with little memory, pages were read one at a time, although no value was long.
+#[test]
+fn pages_of_short_rows_are_read_side_by_side_with_little_memory() {
+    const READ_TIME: Duration = Duration::from_millis(200);
+    let scan_time = |request_bytes| {
+        let mut cluster = TestCluster::new(0);
+        cluster.on_disk = true;
+        super::watch::boot_standalone(&cluster, request_bytes);
+        fill(&cluster, A, "w=1", 200);
+        cluster.world.run_for(SETTLE_TIME);
+        cluster.world.disk(ip_of(A)).slow_down(READ_TIME);
+        let began = cluster.world.now();
+        assert_eq!(cluster.request(A, &get("/scan")).matches("\"vv").count(), 200);
+        cluster.world.now() - began
+    };
+    assert!(scan_time(8 << 20) < scan_time(1 << 30) + READ_TIME);
+}
