@@ -28,7 +28,11 @@ pub(crate) struct CurrentRow<'a> {
 
 impl<'a> CurrentRow<'a> {
     pub(crate) fn of(row: Option<&'a OwnedEntry>, now_ms: u64) -> CurrentRow<'a> {
-        let stored = row.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
+        CurrentRow::of_entry(row.map(OwnedEntry::as_entry), now_ms)
+    }
+
+    pub(crate) fn of_entry(row: Option<Entry<'a>>, now_ms: u64) -> CurrentRow<'a> {
+        let stored = row.unwrap_or(NEVER_WRITTEN);
         let (meta, _) = stored.metadata();
         let first = stored.version;
         let base = stored.version;

@@ -1,7 +1,7 @@
 //! Pure. The state machine that takes the requests of one key through the phases of Paxos.
 //!
 //! In a cluster, an attempt is a majority read, prepare and accept, repeated for the requests that remain. It skips the
-//! read if that could not decide anything. A preempted round waits for a random backoff and starts again.
+//! read if that is unlikely to decide anything. A preempted round waits for a random backoff and starts again.
 //!
 //! A standalone node needs no Paxos. It waits until earlier writes in the log are durable, reads the key and logs the
 //! new row.
@@ -15,9 +15,10 @@
 
 use std::time::Duration;
 
+use super::current_row::CurrentRow;
 use super::queue::{CasQueue, CasResult, ProposedRow};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
-use crate::base::record::OwnedEntry;
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -43,6 +44,18 @@ pub(crate) struct Proposer<A, F> {
     lost_rounds: u32,
     /// When the latest prepare phase began.
     prepared_at: Instant,
+    guess: Guess,
+}
+
+/// Whether the local replica's row may stand in for the read before a round. It only decides to begin the round: all
+/// answers come from the rows of a majority.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Guess {
+    Allowed,
+    /// The prepare phase in progress has had no read.
+    Made,
+    /// A round has been refused, so the local row is not trusted until a majority has answered.
+    Suspended,
 }
 
 /// The action in progress, to which the next event belongs.
@@ -78,6 +91,8 @@ pub(crate) enum Event<F> {
     Done,
     /// A read or a prepare phase has succeeded, and this is the newest row.
     Found(Option<OwnedEntry>),
+    /// The read was skipped, because the requests would write over the local row, which has this version.
+    ReadSkipped(Version),
     /// This is the highest of the reserved versions.
     Reserved(Version),
     /// A replica has a promise or a row with this higher version.
@@ -120,6 +135,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             seen: Version::ZERO,
             lost_rounds: 0,
             prepared_at: Instant::default(),
+            guess: Guess::Allowed,
         }
     }
 
@@ -198,6 +214,19 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         matches!(self.phase, Phase::DrainLog | Phase::Read)
     }
 
+    /// True if it is worth showing the local row to [`Proposer::skip_read`] before an [`Action::Read`].
+    pub(crate) fn may_skip_read(&self) -> bool {
+        self.guess == Guess::Allowed && !self.queue.has_blocked() && self.queue.has_only_conditional_writes()
+    }
+
+    /// Returns the event that replaces the read, if the row of a complete local replica suggests that all requests will
+    /// write. A false condition or an intent there leaves the decision to the read, which costs no sync.
+    pub(crate) fn skip_read(&self, local: Option<Entry<'_>>, now: Now) -> Option<Event<F>> {
+        debug_assert!(self.uses_paxos && self.phase == Phase::Read && self.may_skip_read());
+        let local = CurrentRow::of_entry(local, now.wall_ms);
+        self.queue.would_write_over(&local).then_some(Event::ReadSkipped(local.stored.version))
+    }
+
     /// Handles the result of the last action, and returns the next action.
     pub(crate) fn on(&mut self, event: Event<F>, now: Now) -> Action<'_> {
         let row = self.row.take();
@@ -211,6 +240,11 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             }
             (Event::Done, _) => self.begin_attempt(self.queue.is_in_doubt(), now),
             (Event::Found(state), _) => self.on_found(state, now),
+            (Event::ReadSkipped(version), _) => {
+                self.guess = Guess::Made;
+                self.seen = self.seen.max(version);
+                self.reserve_versions()
+            }
             (Event::Reserved(version), _) if self.uses_paxos => self.prepare(version.with_meta(true), now),
             // A standalone node has no competing proposer, and so needs no promise.
             (Event::Reserved(version), _) => self.accept(row.as_ref(), version, now),
@@ -229,6 +263,12 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
                 self.queue.on_refused(ballot, why);
                 self.begin_attempt(false, now)
             }
+            (Event::Refused(why) | Event::Failed(why), _) if self.guess == Guess::Made => {
+                // Replicas that cannot promise, such as those with a full disk, can still show a condition to be false.
+                self.guess = Guess::Suspended;
+                self.queue.fail_expired(now.instant, why);
+                self.begin_attempt(false, now)
+            }
             (Event::Refused(why) | Event::Failed(why), _) => {
                 self.queue.on_failed(why);
                 self.begin_attempt(false, now)
@@ -237,6 +277,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
     }
 
     fn on_found(&mut self, state: Option<OwnedEntry>, now: Now) -> Action<'_> {
+        self.guess = Guess::Allowed;
         if let Some(row) = &state {
             self.seen = self.seen.max(row.version);
         }
@@ -306,6 +347,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
     }
 
     fn back_off(&mut self, doubles_next: bool) -> Action<'static> {
+        self.guess = Guess::Suspended;
         let max = self.backoff();
         self.lost_rounds += u32::from(doubles_next);
         self.enter(Phase::Backoff, Action::Backoff { max })

@@ -162,6 +162,17 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         can_lock || commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Unlock, _)))
     }
 
+    /// True if all requests of this step are conditional writes of clients.
+    pub(crate) fn has_only_conditional_writes(&self) -> bool {
+        let mut writes = self.active.iter().map(Request::as_write);
+        writes.all(|write| write.is_some_and(|write| !matches!(write.condition, Condition::Missed(_))))
+    }
+
+    /// True if each request of this step would write if `row` were the current row.
+    pub(crate) fn would_write_over(&self, row: &CurrentRow<'_>) -> bool {
+        self.active.iter().all(|request| request.evaluate(row) == Evaluation::Write)
+    }
+
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
     /// needed.
     pub(crate) fn is_in_doubt(&self) -> bool {
@@ -309,6 +320,11 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// end as unknown.
     pub(crate) fn on_failed(&mut self, why: F) {
         self.give_up(|_| true, &CasResult::Failed(why));
+    }
+
+    /// Like [`CasQueue::on_failed`], but keeps the requests that have time for another attempt.
+    pub(crate) fn fail_expired(&mut self, now: Instant, why: F) {
+        self.give_up(|request| request.deadline <= now, &CasResult::Failed(why));
     }
 
     /// Ends the matching requests of the current step with the given result, or as unknown if they have a proposal in

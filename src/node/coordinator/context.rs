@@ -34,6 +34,8 @@ pub(super) enum Timer {
 pub(super) enum Purpose {
     /// An ordinary request. If a promise or an intent is in its way, it is passed to the key's proposer.
     Plain,
+    /// A read that returns an intent instead of waiting for it. Only a promise passes it to the key's proposer.
+    Peek,
     /// A phase of that proposer, which handles promises and intents itself.
     Paxos,
 }

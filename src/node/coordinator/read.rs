@@ -270,14 +270,10 @@ impl Coordinator {
             return true;
         };
         let members = &cluster.members;
-        let slice = hash.slice();
-        let me = members.config.me;
         let shard = hash.shard(self.shards.owners.shards());
         matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
-            && members.placement.is_replica_in_each(slice, me) == [true; 2]
-            && !members.is_incomplete(slice, me)
-            && self.shards.has_rows(shard)
+            && Replicas { members: Some(members) }.is_complete_replica(&self.shards, hash)
             // With N = 1, the only replica is a majority, so the read must respect promises.
             && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
             && cluster.rng.u32(..CHECK_ONE_IN) > 0
@@ -502,6 +498,7 @@ impl Coordinator {
         match pending.purpose {
             _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
             Purpose::Paxos => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
+            Purpose::Peek => self.start_cas(client, CasRequest::peek(pending.key[..].into())),
             Purpose::Plain => {
                 self.start_cas(client, CasRequest::read(pending.key[..].into(), self.replicas().replication_factor()))
             }

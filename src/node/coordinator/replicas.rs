@@ -60,6 +60,18 @@ impl Replicas<'_> {
         self.me() == Some(node)
     }
 
+    /// True if this node is a replica of one of this core's keys, and is not waiting for rows that may include it.
+    #[inline]
+    pub(super) fn is_complete_replica(self, shards: &Shards, hash: PlacementHash) -> bool {
+        let Some(members) = self.members else {
+            return true;
+        };
+        let me = members.config.me;
+        members.placement.is_replica_in_each(hash.slice(), me) == [true; 2]
+            && !members.is_incomplete(hash.slice(), me)
+            && shards.has_rows(hash.shard(shards.owners.shards()))
+    }
+
     pub(super) fn epoch(self) -> u64 {
         self.members.map_or(0, |members| members.placement.number)
     }

@@ -42,6 +42,7 @@ impl Coordinator {
                 epoch,
             )),
             CoreRequest::Cas(cas) => self.start_cas(reply_to, *cas),
+            CoreRequest::DirectRead(read) => self.read_directly(reply_to, *read),
             CoreRequest::Local(request) => self.shards.serve(reply_to, request),
             CoreRequest::Backup(backup) => {
                 self.with_admin(|admin, core| admin.backups.execute(core, reply_to, *backup))

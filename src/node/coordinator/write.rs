@@ -369,7 +369,7 @@ impl Coordinator {
             {
                 match pending.purpose {
                     Purpose::Paxos => Err(Failure::Preempted(pending.promised)),
-                    Purpose::Plain => {
+                    Purpose::Plain | Purpose::Peek => {
                         let request = pending.request.clone();
                         return self.resolve_preempted_write(request);
                     }

@@ -1,5 +1,5 @@
-//! What the local replica alone says about a key of this core. It may be stale, so it only guides how a transaction
-//! does its work.
+//! What the local replica alone says about a key of this core. It may be stale, so it only guides how a proposer or a
+//! transaction does its work.
 
 use std::rc::Rc;
 
@@ -9,7 +9,6 @@ use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::record::{Entry, OwnedEntry};
-use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Reply;
@@ -17,11 +16,16 @@ use crate::store::read::Loaded;
 use crate::store::{Lookup, ReadError, Store};
 
 impl Shards {
-    /// Returns the intent of a key if its row is in memory, as that of a recent lock is.
-    pub(crate) fn intent_in_memory(&self, key: &[u8], hash: PlacementHash) -> Option<TransactionId> {
+    /// Passes the row of a key to `inspect` if no disk read is needed for that, as after a recent lock.
+    pub(crate) fn inspect_in_memory<T>(
+        &self,
+        key: &[u8],
+        hash: PlacementHash,
+        inspect: impl FnOnce(Option<Entry<'_>>) -> Option<T>,
+    ) -> Option<T> {
         let store = self.local(hash.shard(self.owners.shards()))?;
-        match store.get(key, hash.whole_key(), |entry| entry?.intent()) {
-            Ok(Lookup::Answer(intent)) => intent,
+        match store.get(key, hash.whole_key(), inspect) {
+            Ok(Lookup::Answer(result)) => result,
             _ => None,
         }
     }

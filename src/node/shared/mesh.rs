@@ -97,6 +97,8 @@ pub(crate) enum CoreRequest {
     },
     /// Execute a compare-and-set.
     Cas(Box<CasRequest>),
+    /// Read a key from a majority, and pass the request to its proposer only if that is necessary.
+    DirectRead(Box<CasRequest>),
     /// Read or write only the local replica.
     Local(LocalRequest),
     /// Return the counters of the receiving core and its shards.
@@ -161,6 +163,11 @@ impl CasRequest {
     pub(crate) fn read(key: Box<[u8]>, replication_factor: u16) -> CasRequest {
         let needed = Needed::AtLeast(majority(replication_factor));
         CasRequest::new(key, Proposal { command: Command::Read, needed })
+    }
+
+    /// Like [`CasRequest::read`], but the request returns an intent instead of waiting for it.
+    pub(crate) fn peek(key: Box<[u8]>) -> CasRequest {
+        CasRequest::new(key, Proposal { command: Command::Peek, needed: Needed::Majority })
     }
 }
 

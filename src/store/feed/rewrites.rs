@@ -1,4 +1,4 @@
-//! Recognises the rows that only add or remove an intent, so that watchers get no event for them.
+//! Recognises the rows that store a value again or only change its intent, so that watchers get no event for them.
 //!
 //! The row alone does not show that: a replica that has missed a write may first receive its value in a locked row.
 
@@ -9,7 +9,7 @@ use crate::store::{Lookup, Store};
 /// Returns true if inserting `row` certainly changes nothing for clients. The stored row is normally in memory, because
 /// the Paxos round has just read it. If it is not, watchers get the key's state once more.
 pub(super) fn is_invisible(store: &Store, row: Row<'_>, now_ms: u64) -> bool {
-    if !store.has_transactions() || row.entry.visible_version() == row.entry.version {
+    if row.entry.visible_version() == row.entry.version {
         return false;
     }
     let compare = |stored: Option<Entry<'_>>| changes_nothing(stored, row.entry, now_ms);

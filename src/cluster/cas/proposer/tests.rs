@@ -234,3 +234,43 @@ fn a_proposer_that_loses_again_waits_in_proportion_to_its_round() {
     driver.now.instant = driver.now.instant + Duration::from_millis(25);
     driver.expect(Preempted(ballot(13)), "wait 64ms");
 }
+
+/// Returns a proposer that has skipped its read because of the local version 5, and waits for promises of ballot 10.
+fn guessing() -> Driver {
+    let mut driver = Driver::new(true, put_if(Condition::Is(plain(5))));
+    driver.expect(Done, "Read");
+    assert!(driver.proposer.skip_read(Some(row(4).as_entry()), driver.now).is_none());
+    let skipped = driver.proposer.skip_read(Some(row(5).as_entry()), driver.now).unwrap();
+    driver.expect(skipped, "reserve 1 above 5");
+    driver.expect(Reserved(plain(10)), "prepare 10");
+    driver
+}
+
+#[test]
+fn a_wrong_guess_stores_the_current_value_again() {
+    let mut driver = guessing();
+    driver.expect(Found(Some(row(7))), "accept 10 on a majority");
+    assert_eq!(driver.proposed.as_ref().unwrap().as_entry().visible_version(), plain(7));
+    assert_eq!(driver.finish(Done), CasResult::Decided(Verdict::rejected(Rejection::ConditionFalse, plain(7))));
+}
+
+#[test]
+fn a_guess_whose_prepare_is_refused_is_followed_by_a_read() {
+    let mut preempted = guessing();
+    preempted.expect(Preempted(plain(12)), "wait 1ms");
+    preempted.expect(Done, "Read");
+    let mut refused = guessing();
+    refused.expect(Refused("full"), "Read");
+    for driver in [preempted, refused] {
+        assert!(!driver.proposer.may_skip_read());
+        let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(12));
+        assert_eq!(driver.finish(Found(Some(row(12)))), CasResult::Decided(verdict));
+    }
+}
+
+#[test]
+fn a_guess_whose_prepare_times_out_fails_with_that_cause() {
+    let mut driver = guessing();
+    driver.now.instant = DEADLINE;
+    assert_eq!(driver.finish(Refused("timeout")), CasResult::Failed("timeout"));
+}

@@ -26,13 +26,14 @@ use self::rounds::{ReplicaRequest, Round, Step};
 use super::Coordinator;
 use super::context::{Purpose, RequestContext};
 use super::write::WriteRequest;
+use crate::base::condition::proposal::Command;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::Successors;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
 
 /// The compare-and-set requests of one core.
 pub(super) struct Cas {
@@ -120,6 +121,26 @@ impl Coordinator {
     /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
     pub(crate) fn start_cas(&mut self, reply_to: ReplyTo, request: CasRequest) {
         self.with_cas(|cas, core| cas.start(core, reply_to, request));
+    }
+
+    /// Like [`Coordinator::start_cas`] for a read or a peek, but this node asks a majority itself, which saves the round
+    /// trip to the proposer. The request goes there only if it meets an open promise, or must wait for an intent.
+    pub(super) fn read_directly(&mut self, reply_to: ReplyTo, request: CasRequest) {
+        debug_assert!(matches!(request.proposal.command, Command::Read | Command::Peek));
+        if !self.replicas().has_others() {
+            // The only replica is the proposer.
+            return self.start_cas(reply_to, request);
+        }
+        let hash = self.shards.partitioner().hash(&request.key);
+        let shard = hash.shard(self.shards.owners.shards());
+        if self.shards.owns(shard) {
+            let purpose = if request.proposal.command == Command::Peek { Purpose::Peek } else { Purpose::Plain };
+            return self.read_majority(reply_to, &request.key, hash, purpose);
+        }
+        match self.shards.remote_owner(shard) {
+            Ok(owner) => self.shards.send_request(owner, reply_to, CoreRequest::DirectRead(Box::new(request))),
+            Err(failure) => self.reply(reply_to, Reply::Got(Err(failure))),
+        }
     }
 
     /// Like [`Coordinator::start_cas`], but the write also succeeds if the key has one of `versions`.

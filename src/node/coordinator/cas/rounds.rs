@@ -67,6 +67,14 @@ impl Round {
         ReplyTo::Cas(self.ticket)
     }
 
+    /// See [`Proposer::skip_read`].
+    fn skip_read(&self, core: &RequestContext<'_>, now: Now) -> Option<Event<Failure>> {
+        if !self.proposer.may_skip_read() || !core.replicas().is_complete_replica(core.shards, self.hash) {
+            return None;
+        }
+        core.shards.inspect_in_memory(&self.key, self.hash, |row| self.proposer.skip_read(row, now))
+    }
+
     /// The nodes that have the connections of the clients whose row is proposed, or else this node.
     pub(super) fn client_nodes(&self, me: Option<NodeId>) -> impl Iterator<Item = NodeId> {
         let mut writers = self.proposer.writers().peekable();
@@ -113,7 +121,7 @@ impl Cas {
         debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");
         self.by_key.insert(round.key.clone(), round.ticket);
         if let Command::Step(TransactionStep::Lock { .. }, _) = cas.proposal.command
-            && let Some(id) = core.shards.intent_in_memory(&round.key, round.hash)
+            && let Some(id) = core.shards.inspect_in_memory(&round.key, round.hash, |row| row?.intent())
         {
             round.proposer.expect_intent(id);
         }
@@ -202,7 +210,10 @@ impl Cas {
                     let got = shards.fetch(key, hash, PromiseCheck::Ignore, reply_to)?;
                     event_of(Reply::Got(got))
                 }
-                Action::Read => return Some(ReplicaRequest::Read),
+                Action::Read => match round.skip_read(core, now) {
+                    Some(skipped) => skipped,
+                    None => return Some(ReplicaRequest::Read),
+                },
                 Action::ReserveVersions { above, count } => {
                     if is_standalone {
                         // Plain writes go by this clock alone, so it must follow a commit version of another core.

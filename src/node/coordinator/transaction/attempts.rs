@@ -12,7 +12,7 @@ use super::registers::Registers;
 use super::retries::Transaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::{Needed, Rejection};
+use crate::base::condition::proposal::{Command, Needed, Rejection};
 use crate::base::condition::record::{Record, RecordState};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_READ_BYTES_MAX};
@@ -109,7 +109,7 @@ impl<'a> Attempt<'a> {
         if let [item @ Item { write: None, .. }] = &self.transaction.items[..] {
             // One read is a snapshot by itself.
             let from_ms = self.transaction.now_ms(registers);
-            let row = registers.read(&item.key).await?;
+            let row = registers.read_directly(&item.key, Command::Read).await?;
             let moment = self.moment_since(from_ms);
             let row = CurrentRow::of(row.as_ref(), moment.to_ms);
             return Ok(vec![evaluate_at(0, item, &row, moment)?.result]);
@@ -171,7 +171,7 @@ impl<'a> Attempt<'a> {
         let from_ms = self.transaction.now_ms(registers);
         let mut expiries = Vec::new();
         let mut read_bytes = 0;
-        for wave in registers.waves(&unlocked, |at| registers.read(&items[*at].key)) {
+        for wave in registers.waves(&unlocked, |at| registers.read_directly(&items[*at].key, Command::Read)) {
             for (&at, read) in wave {
                 let item = &items[at];
                 let row = read.await?;
@@ -237,7 +237,7 @@ impl<'a> Attempt<'a> {
         let from_ms = self.transaction.now_ms(registers);
         let mut moment = Moment { from_ms, to_ms: from_ms };
         let others: Vec<usize> = (0..items.len()).filter(|at| read_once != Some(*at)).collect();
-        let peek = |at: &usize| registers.peek(&items[*at].key);
+        let peek = |at: &usize| registers.read_directly(&items[*at].key, Command::Peek);
         let later_waves = registers.sized_waves(&others, |at| sizes.of(&items[*at].key), peek);
         let mut evaluated: Vec<Option<Evaluated>> = items.iter().map(|_| None).collect();
         let mut read_bytes = 0;

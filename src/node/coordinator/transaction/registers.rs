@@ -88,14 +88,20 @@ impl Registers {
         self.held_until.get().is_some_and(|until| self.rt.now() < until)
     }
 
-    /// Reads a key once it has no intent.
+    /// Reads a key through its proposer, once it has no intent.
     pub(in crate::node::coordinator) fn read(&self, key: &[u8]) -> Operation<'_> {
         self.propose(key, Command::Read, Needed::Majority)
     }
 
-    /// Reads a key with any intent that it has.
+    /// Reads a key through its proposer, with any intent that it has.
     pub(in crate::node::coordinator) fn peek(&self, key: &[u8]) -> Operation<'_> {
         self.propose(key, Command::Peek, Needed::Majority)
+    }
+
+    /// Like [`Registers::read`] or [`Registers::peek`], as `command` says, but quicker if no round is under way.
+    pub(super) fn read_directly(&self, key: &[u8], command: Command) -> Operation<'_> {
+        let request = CasRequest::new(key.into(), Proposal { command, needed: Needed::Majority });
+        self.start(true, |coordinator, reply_to| coordinator.read_directly(reply_to, request))
     }
 
     /// Reads one of this core's keys from a majority that includes the local replica, for the sake of the read repair.

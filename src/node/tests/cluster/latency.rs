@@ -1,5 +1,7 @@
 //! Tests of how replicas and proposers are chosen when one member is distant or overloaded. All times are virtual.
 
+mod round_trips;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
