@@ -11,13 +11,9 @@ and then their ratios to the healthy cluster.
 """
 
 import argparse
-import asyncio
-import collections
 import contextlib
 import http.client
 import itertools
-import json
-import multiprocessing
 import os
 import signal
 import sys
@@ -25,16 +21,14 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from multiprocessing.sharedctypes import Synchronized
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from processes import START_TIMEOUT_S, Failed, Process, free_ports, running, wait_until_listening
+from processes import Failed
+from relay import HOST, NOBODY, Cluster, kvstore_cluster
 
-HOST = "127.0.0.1"
 MEMBERS = "ABC"
-NOBODY = -1
 KEYS = 100
 SAMPLES_MIN = 20
 # The times for which a throttled member is stopped, and then runs.
@@ -48,90 +42,20 @@ REQUESTS: dict[str, Callable[[int], tuple[str, str, bytes | None]]] = {
 rounds = itertools.count()
 
 
-@dataclass
-class Cluster:
-    """Three running nodes, their ports for clients, and the member whose links the relay delays."""
-
-    nodes: list[Process]
-    ports: list[int]
-    distant: "Synchronized[int]"
-
-
-async def relay(relays: list[int], ports: list[int], distant: "Synchronized[int]", one_way_s: float) -> None:
-    """Forwards each port of `relays` to the node on the same position of `ports`."""
-    loop = asyncio.get_running_loop()
-
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends: set[int]) -> None:
-        delayed: collections.deque[bytes] = collections.deque()
-        with contextlib.suppress(ConnectionError), contextlib.closing(writer):
-            while data := await reader.read(1 << 16):
-                if distant.value in ends:
-                    delayed.append(data)
-                    loop.call_later(one_way_s, lambda: writer.write(delayed.popleft()))
-                elif delayed:
-                    # The delay has ended, but these bytes must not overtake the earlier ones.
-                    delayed[-1] += data
-                else:
-                    writer.write(data)
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        target = relays.index(writer.get_extra_info("sockname")[1])
-        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError), contextlib.closing(writer):
-            # The handshake names both members.
-            head = await reader.readuntil(b"\r\n\r\n")
-            fields = [line for line in head.lower().split(b"\r\n") if line.startswith(b"x-kv-from:")]
-            ends = {target} | {at for at, port in enumerate(relays) for it in fields if it.endswith(b":%d" % port)}
-            node_reader, node_writer = await asyncio.open_connection(HOST, ports[target])
-            node_writer.write(head)
-            await asyncio.gather(copy(reader, node_writer, ends), copy(node_reader, writer, ends))
-
-    servers = [await asyncio.start_server(serve, HOST, port) for port in relays]
-    await asyncio.gather(*(server.serve_forever() for server in servers))
-
-
-def run_relay(relays: list[int], ports: list[int], distant: "Synchronized[int]", one_way_s: float) -> None:
-    asyncio.run(relay(relays, ports, distant, one_way_s))
-
-
-def wait_until_healthy(port: int) -> None:
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with contextlib.closing(http.client.HTTPConnection(HOST, port)) as connection:
-            connection.request("GET", "/health")
-            if json.load(connection.getresponse())["status"] == "ok":
-                return
-        time.sleep(0.1)
-    raise Failed(f"the node on port {port} does not reach its peers")
-
-
 @contextlib.contextmanager
-def start_cluster(program: str, directory: str | None, one_way_s: float) -> Iterator[Cluster]:
-    """Runs three nodes and their relay."""
-    free = free_ports(6)
-    relays = sorted(free[3:])
-    cluster = Cluster([], free[:3], multiprocessing.Value("i", NOBODY))
-    env = dict(os.environ) | {"CLUSTER_WRITE_QUORUM": "2", "CLUSTER_READ_QUORUM": "2"}
-    with contextlib.ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-        relay_process = multiprocessing.Process(target=run_relay, args=(relays, cluster.ports, cluster.distant, one_way_s))
-        relay_process.start()
-        stack.callback(relay_process.kill)
-        peers = ",".join(f"{HOST}:{port}" for port in relays)
-        for port, name in zip(cluster.ports, relays):
-            flags = f"-port {port} -listen {HOST} -advertise {HOST}:{name} -peers {peers} -dir {port} -cores 1"
-            log = home / f"{port}.log"
-            cluster.nodes.append(stack.enter_context(running([program, *flags.split()], log, env)))
-            wait_until_listening(cluster.nodes[-1], port, log)
-        for port in cluster.ports:
-            wait_until_healthy(port)
+def start_cluster(program: str, directory: str | None) -> Iterator[Cluster]:
+    with (
+        tempfile.TemporaryDirectory(dir=directory) as home,
+        kvstore_cluster(program, [Path(home)] * len(MEMBERS)) as cluster,
+    ):
         yield cluster
 
 
 @contextlib.contextmanager
-def made_distant(cluster: Cluster, member: int) -> Iterator[None]:
-    cluster.distant.value = member
+def made_distant(round_trip_ms: float, cluster: Cluster, member: int) -> Iterator[None]:
+    cluster.relay.delay(round_trip_ms, member)
     yield
-    cluster.distant.value = NOBODY
+    cluster.relay.delay(0, NOBODY)
 
 
 @contextlib.contextmanager
@@ -201,10 +125,13 @@ def main() -> None:
     parser.add_argument("--dir", help="where the data directories are created")
     options = parser.parse_args()
     durations = options.settle_seconds, options.seconds
-    faults = {f"{options.round_trip_ms:g} ms away": made_distant, "throttled": throttled}
+    faults: dict[str, Callable[[Cluster, int], contextlib.AbstractContextManager[None]]] = {
+        f"{options.round_trip_ms:g} ms away": partial(made_distant, options.round_trip_ms),
+        "throttled": throttled,
+    }
     for program in options.programs:
         print(f"\n| {program}: p50, p90 in ms (ratios) | {' | '.join(REQUESTS)} |\n|---|---|---|---|")
-        setup = os.path.abspath(program), options.dir, options.round_trip_ms / 2e3
+        setup = os.path.abspath(program), options.dir
         with start_cluster(*setup) as cluster, start_cluster(*setup) as healthy:
             print_row("all healthy", cluster.ports, healthy.ports, *durations)
             for (label, fault), (member, name) in itertools.product(faults.items(), enumerate(MEMBERS)):

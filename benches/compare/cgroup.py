@@ -7,13 +7,15 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from processes import Failed, Skipped, output_of
+from processes import Failed, Process, Skipped, output_of
+
+V1_GROUP = re.compile(r"^\d+:memory:(.*)$", re.MULTILINE)
 
 
 @contextlib.contextmanager
 def memory_limit(mib: int) -> Iterator[list[str]]:
     """Yields the words that run a command in a control group of its own. The command must end within the block."""
-    own_v1_group = re.search(r"^\d+:memory:(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
+    own_v1_group = V1_GROUP.search(Path("/proc/self/cgroup").read_text())
     if not own_v1_group:
         yield systemd_scope(mib)
         return
@@ -42,3 +44,13 @@ def systemd_scope(mib: int) -> list[str]:
     if limit != str(mib << 20):
         raise Skipped("systemd-run has not applied the memory limit")
     return launcher
+
+
+def peak_mib(process: Process) -> float:
+    """Returns the most memory that the group of a process has used. With cgroup v2, this needs Linux 5.19."""
+    groups = Path(f"/proc/{process.pid}/cgroup").read_text()
+    if v1_group := V1_GROUP.search(groups):
+        file = f"/sys/fs/cgroup/memory{v1_group[1]}/memory.max_usage_in_bytes"
+    else:
+        file = f"/sys/fs/cgroup{groups.partition('0::')[2].strip()}/memory.peak"
+    return int(Path(file).read_text()) / (1 << 20)

@@ -50,7 +50,7 @@ class Bench:
             launcher = ["env", f"TLS_CA_FILE={pem}", *launcher]
         path = self.path.replace(ROUND_START, str(current.began_ms))
         words += [f"{'https' if self.tls else 'http'}://127.0.0.1:{port}{path}" for port in server.ports]
-        return kvstore_nodes.bench(settings, launcher, words, self.failed_percent_max)
+        return kvstore_nodes.bench([*launcher, settings.bin], settings.timeout, words, self.failed_percent_max)
 
 
 @dataclass(frozen=True)

@@ -6,19 +6,15 @@ benches/README.md describes the rows, and -help lists the flags. The exit code i
 
 import contextlib
 import os
-import signal
 import sys
 import time
 
 from cloud_rows import ROWS
-from cloud_servers import on_volumes
+from cloud_servers import PEAK_RSS, on_volumes
 from cloud_settings import Settings, parse
-from main import EXIT_INTERRUPTED
 from processes import Failed, peak_memory_mib
-from results import Results, print_table, say
+from results import Results, at_most, exit_code, print_table, say
 from volume import Volume, mounted
-
-PEAK_MEMORY = "peak RSS, MiB"
 
 
 def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
@@ -31,12 +27,15 @@ def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
         began = time.monotonic()
         with results.measuring(system, [name]), on_volumes(settings, system, row.setup, volumes, name) as store:
             figures = row.measure(store)
-            figures[PEAK_MEMORY] = max(peak_memory_mib(server.process) for server in store.servers)
+            figures.setdefault(PEAK_RSS, max(peak_memory_mib(server.process) for server in store.servers))
             results.add_all(system, list(figures), list(figures.values()))
         say(f"done in {time.monotonic() - began:.0f} s")
     if targets := {figure: "" for _, figure in [*results.samples, *results.failed]}:
+        for figure, bound in row.bounds.items():
+            targets[figure] = at_most("kvstore", results.median("kvstore", figure), bound)
         print_table(name, results, systems, list(targets.items()))
-    return not results.failed
+    is_within_bounds = all((results.median("kvstore", figure) or 0) <= bound for figure, bound in row.bounds.items())
+    return is_within_bounds and not results.failed
 
 
 def measure(settings: Settings) -> bool:
@@ -55,17 +54,5 @@ def measure(settings: Settings) -> bool:
     return succeeded
 
 
-def main() -> int:
-    # SIGTERM unwinds the stack as SIGINT does, which stops the servers and unmounts the volumes.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        return 0 if measure(parse(list(ROWS))) else 1
-    except KeyboardInterrupt:
-        return EXIT_INTERRUPTED
-    except (Failed, OSError) as error:
-        say(f"error: {error}")
-        return 1
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(exit_code(lambda: measure(parse(list(ROWS)))))

@@ -10,7 +10,7 @@ from processes import CLIENT_CORE, Failed
 
 TIMEOUT_S = 120
 # The length of a run that something else ends.
-UNBOUNDED_S = 3600
+UNBOUNDED_S = 1_000_000
 # Each run has a new seed, or it would find the keys of the last one in the cache.
 SEEDS = itertools.count(1)
 

@@ -2,9 +2,10 @@
 
 import math
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 
+import cloud_soak
 from cloud_client import TIMEOUT_S, Report
 from cloud_servers import Setup, Store
 from kvstore_nodes import wait_for_all_replicas
@@ -147,17 +148,10 @@ def rolling(store: Store) -> Figures:
         # The client connects to all members first.
         time.sleep(1)
         for server in store.servers:
-            began = time.monotonic()
-            server.stop()
-            server.start()
-            store.wait_until_healthy()
-            say(f"restarted a member in {time.monotonic() - began:.1f} s")
+            store.restart(server)
         time.sleep(store.settings.seconds)
 
-    # The directory of a member holds the addresses of its cluster, so no data set can be reused.
-    store.client.load()
-    for volume in store.volumes:
-        volume.wait_until_idle()
+    store.load_cluster()
     warm_up(store)
     options = uniform_at(store, 8000)
     before = store.client.run(95, options, BASELINE_S)
@@ -234,6 +228,8 @@ class Row:
     measure: Callable[[Store], Figures]
     setup: Setup
     has_kvrocks: bool = False
+    # The row fails if one of these figures of kvstore is higher.
+    bounds: Mapping[str, float] = field(default_factory=dict)
 
 
 LARGE_CACHE = Setup(500, env=("CACHE_SIZE=2GB",))
@@ -251,4 +247,5 @@ ROWS = {
     "load": Row(load, Setup(1500, memory_mb=512, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "load4g": Row(load, Setup(1500, memory_mb=4096, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "burst": Row(burst, Setup(0, starts_empty=True, starts_limited=True)),
+    "soak": Row(cloud_soak.measure, cloud_soak.SETUP, bounds=cloud_soak.BOUNDS),
 }

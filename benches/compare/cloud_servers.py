@@ -32,11 +32,13 @@ from ycsb import QUIET_S, VALUE_BYTES, client_program
 
 # A worker blocks while it waits for the disk, so a slow disk needs more of them.
 KVROCKS_SETTINGS = ["workers=32", "rocksdb.write_buffer_size=64"]
+PEAK_RSS = "peak RSS, MiB"
 
 
 @dataclass(frozen=True)
 class Setup:
     data_mb: int
+    # The limit of each member.
     memory_mb: int | None = None
     cores: int = 1
     members: int = 1
@@ -58,6 +60,8 @@ class Server:
         self.start()
 
     def start(self) -> None:
+        if self.log.exists():
+            self.log.replace(self.log.with_suffix(".previous.log"))
         self.process = self.stack.enter_context(running(self.command, self.log))
         wait_until_listening(self.process, self.port, self.log)
 
@@ -80,7 +84,7 @@ class Store:
     program: str
     servers: list[Server]
     client: Client
-    # The words that run a command within the system's memory limit.
+    # The words that run a command within the memory limit of the last server.
     launcher: list[str]
     volumes: Sequence[Volume] = ()
 
@@ -88,10 +92,25 @@ class Store:
     def is_kvrocks(self) -> bool:
         return self.program == "kvrocks"
 
+    def command_line(self, words: str) -> list[str]:
+        """Returns a command of kvstore with the addresses of all nodes."""
+        return [self.program, *words.split(), *(f"http://127.0.0.1:{server.port}" for server in self.servers)]
+
     def command(self, words: str) -> str:
-        """Runs a command of kvstore with the addresses of all nodes."""
-        urls = [f"http://127.0.0.1:{server.port}" for server in self.servers]
-        return output_of([self.program, *words.split(), *urls])
+        return output_of(self.command_line(words))
+
+    def load_cluster(self) -> None:
+        """The directory of a member holds the addresses of its cluster, so no data set can be reused."""
+        self.client.load()
+        for volume in self.volumes:
+            volume.wait_until_idle()
+
+    def restart(self, server: Server) -> None:
+        began = time.monotonic()
+        server.stop()
+        server.start()
+        self.wait_until_healthy()
+        say(f"restarted a member in {time.monotonic() - began:.1f} s")
 
     def apply_limits(self) -> None:
         for volume in self.volumes:
@@ -126,9 +145,9 @@ def started(settings: Settings, system: str, setup: Setup, folders: list[Path], 
     peers = ["-peers", ",".join(f"127.0.0.1:{port}" for port in ports)] if len(ports) > 1 else []
     affinity = SERVER_CORE if setup.cores == 1 else ["env", "KVSTORE_SHARED_CPUS=true"]
     with contextlib.ExitStack() as stack:
-        launcher = stack.enter_context(cgroup.memory_limit(setup.memory_mb)) if setup.memory_mb else []
         servers = []
         for number, (port, folder) in enumerate(zip(ports, folders), start=1):
+            launcher = stack.enter_context(cgroup.memory_limit(setup.memory_mb)) if setup.memory_mb else []
             log = settings.dir / f"logs/{label}-{system}-{number}.log"
             if system == "kvrocks":
                 assert setup.memory_mb, "the rows with Kvrocks limit its memory"

@@ -4,8 +4,8 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
-from settings import positive, program
-from volume import Limits
+from settings import positive, program, selected
+from volume import COMMON, Limits
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ def parse(rows: list[str]) -> Settings:
     parser = argparse.ArgumentParser(usage="%(prog)s [flags]; -help lists them", add_help=False)
     add = parser.add_argument
     add("-help", "--help", "-h", action="help", help=argparse.SUPPRESS)
-    add("-only", metavar="ROW,..", help=f"any of {', '.join(rows)}; all by default")
+    add("-only", metavar="ROW,..", help=f"any of {', '.join(rows)}; all but soak by default")
     add("-systems", metavar="NAME,..", help="any of kvstore, old and kvrocks; all by default")
     add("-bin", metavar="PATH", type=program, default="target/release/kvstore", help="the kvstore to measure")
     add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
@@ -56,20 +56,13 @@ def parse(rows: list[str]) -> Settings:
     add("-seconds", metavar="10", type=positive, default=10, help="length of one measurement")
     add("-percent", metavar="100", type=positive, default=100, help="scales data and fixed rates, for a smoke test")
     add("-volume-mb", metavar="5120", type=positive, default=5120, help="MiB of the volume; further members get half")
-    add("-iops", metavar="3000", type=positive, default=3000, help="the volume's operations a second")
-    add("-mb-per-s", metavar="125", type=positive, default=125, help="the volume's MB a second")
-    add("-read-ms", metavar="0.6", type=float, default=0.6, help="the latency of a read")
-    add("-write-ms", metavar="1", type=float, default=1, help="the latency of a write")
+    add("-iops", metavar="3000", type=positive, default=COMMON.iops, help="the volume's operations a second")
+    add("-mb-per-s", metavar="125", type=positive, default=COMMON.mb_per_s, help="the volume's MB a second")
+    add("-read-ms", metavar="0.6", type=float, default=COMMON.read_ms, help="the latency of a read")
+    add("-write-ms", metavar="1", type=float, default=COMMON.write_ms, help="the latency of a write")
     flags = parser.parse_args()
-
-    def selected(flag: str, text: str | None, known: list[str]) -> list[str]:
-        names = text.split(",") if text else known
-        if not set(names) <= set(known):
-            parser.error(f"{flag} takes any of {', '.join(known)}")
-        return names
-
     systems = ["kvstore", "old", "kvrocks"] if flags.old else ["kvstore", "kvrocks"]
-    flags.systems = selected("-systems", flags.systems, systems)
-    flags.only = selected("-only", flags.only, rows)
+    flags.systems = selected(parser, "-systems", flags.systems, systems)
+    flags.only = selected(parser, "-only", flags.only, rows) if flags.only else [row for row in rows if row != "soak"]
     flags.dir = flags.dir.resolve()
     return Settings(**vars(flags))

@@ -10,6 +10,9 @@ from pathlib import Path
 from processes import SERVER_CORE, Failed, Process, free_ports, require, running, wait_until_listening
 from settings import Settings
 
+# A value of max-io-mb that one core does not reach.
+AMPLE_IO_MB = 500
+
 
 def configuration(port: int, data: Path, memory_mb: int, overrides: Sequence[str]) -> str:
     """Returns the settings that were fastest in short trials, which benches/README.md lists, and the overrides."""
@@ -30,6 +33,9 @@ def configuration(port: int, data: Path, memory_mb: int, overrides: Sequence[str
         "rocksdb.block_cache_size": memory_mb // 10,
         "rocksdb.write_buffer_size": memory_mb // 8,
         "rocksdb.max_write_buffer_number": 2,
+        # A limit that CONFIG SET adds has no effect unless the server has started with one. It must not tune itself.
+        "max-io-mb": AMPLE_IO_MB,
+        "rocksdb.rate_limiter_auto_tuned": "no",
         # Old logs are kept only for replicas.
         "rocksdb.wal_ttl_seconds": 0,
         "rocksdb.wal_size_limit_mb": 0,
@@ -46,13 +52,27 @@ class Server:
     process: Process
     port: int
 
-    def command(self, name: str) -> None:
-        """Sends a command whose reply is a status."""
-        with socket.create_connection(("127.0.0.1", self.port), self.settings.timeout) as connection:
-            connection.sendall(f"{name}\r\n".encode())
-            reply = connection.recv(200)
-        if not reply.startswith(b"+"):
-            raise Failed(f"{name}: {reply!r}")
+    def command(self, words: str) -> str:
+        """Sends a command whose reply is a status or a string."""
+        address = ("127.0.0.1", self.port)
+        with socket.create_connection(address, self.settings.timeout) as connection, connection.makefile("rb") as reply:
+            connection.sendall(f"{words}\r\n".encode())
+            head = reply.readline().decode()
+            if head.startswith("$"):
+                return reply.read(int(head[1:])).decode()
+        if not head.startswith("+"):
+            raise Failed(f"{words}: {head!r}")
+        return head[1:].strip()
+
+    def statistic(self, name: str) -> str:
+        for line in self.command("INFO rocksdb").splitlines():
+            if line.startswith(f"{name}:"):
+                return line.partition(":")[2]
+        raise Failed(f"INFO has no field {name}")
+
+    def is_compacting(self) -> bool:
+        """Returns whether a COMPACT is still running."""
+        return self.statistic("is_compacting") == "yes"
 
 
 @contextlib.contextmanager

@@ -27,9 +27,9 @@ from settings import Settings
 EXIT_FAILED = 3
 
 
-def bench(settings: Settings, launcher: Sequence[str], words: Sequence[str], failed_percent_max: int = 0) -> Run:
+def bench(program: Sequence[str], timeout_s: int, words: Sequence[str], failed_percent_max: int = 0) -> Run:
     """Runs `kvstore bench`. The run fails if requests have failed, or if more than 1 % were due but not sent."""
-    command = [*launcher, settings.bin, "bench", "-quiet", "-o", "json", "-t", str(settings.timeout), *words]
+    command = [*program, "bench", "-quiet", "-o", "json", "-t", str(timeout_s), *words]
     report = json.loads(output_of(command, (0, EXIT_FAILED)))
     totals = report["totals"]
     if 100 * totals["failed"] > failed_percent_max * totals["requests"] or totals["requests"] == 0:
@@ -61,7 +61,7 @@ class Cluster:
 
     def bench(self, flags: str, path: str = "/", launcher: Sequence[str] = ()) -> Run:
         words = ["-cpus", "1", *flags.split(), f"http://127.0.0.1:{self.port}{path}"]
-        return bench(self.settings, [*launcher, *CLIENT_CORE], words)
+        return bench([*launcher, *CLIENT_CORE, self.settings.bin], self.settings.timeout, words)
 
 
 @contextlib.contextmanager

@@ -8,7 +8,6 @@ docs/performance.md describes the method, and -publish writes its figures.
 import os
 import shlex
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -27,10 +26,9 @@ import rows
 import scans
 import ycsb
 from processes import Failed, output_of
-from results import Results, say
+from results import Results, exit_code, say
 from settings import GROUPS, Settings, parse
 
-EXIT_INTERRUPTED = 130
 NEEDED_TO_PUBLISH = ["valkey-server", "valkey-cli", "valkey-benchmark", "etcd", "db_bench"]
 
 
@@ -58,7 +56,8 @@ def measure(settings: Settings) -> bool:
     """Runs the selected rows. Returns whether all measurements have succeeded."""
     if len(os.sched_getaffinity(0)) < 2:
         raise Failed("needs a core for the server and one for the client")
-    if settings.publish and (missing := [name for name in NEEDED_TO_PUBLISH if not shutil.which(name)]):
+    needed = ["kvrocks"] if settings.has_only_ycsb else NEEDED_TO_PUBLISH
+    if settings.publish and (missing := [name for name in needed if not shutil.which(name)]):
         raise Failed(f"-publish needs {', '.join(missing)}")
     if not settings.bin:
         output_of(["cargo", "build", "--release", "--quiet"])
@@ -79,27 +78,19 @@ def measure(settings: Settings) -> bool:
     return succeeded
 
 
-def main() -> int:
-    # SIGTERM unwinds the stack as SIGINT does, which stops the servers.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+def main() -> bool:
     # The data lies on the disk of the sources, because /tmp may be memory and durable writes are what is measured.
     target = Path("target").resolve()
     target.mkdir(exist_ok=True)
-    try:
-        with tempfile.TemporaryDirectory(prefix="compare.", dir=target) as folder:
-            settings = parse(Path(folder), [row for part in PARTS for row in part.rows], publish.ROWS)
-            succeeded = measure(settings) if settings.rows else True
-        if settings.publish:
-            saved = journal.read(settings.results)
-            publish.write(saved, settings.publish)
-            succeeded = not saved.results.failed
-    except KeyboardInterrupt:
-        return EXIT_INTERRUPTED
-    except (Failed, OSError) as error:
-        say(f"error: {error}")
-        return 1
-    return 0 if succeeded else 1
+    with tempfile.TemporaryDirectory(prefix="compare.", dir=target) as folder:
+        settings = parse(Path(folder), [row for part in PARTS for row in part.rows], publish.ROWS)
+        succeeded = measure(settings) if settings.rows else True
+    if settings.publish:
+        saved = journal.read(settings.results)
+        publish.write(saved, settings.publish)
+        succeeded = not saved.results.failed
+    return succeeded
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(exit_code(main))

@@ -28,15 +28,20 @@ def version_of(program: str) -> str:
     return found[0] if found else "of unknown version"
 
 
-def describe(settings: Settings) -> Origin:
+def machine(disk: str) -> str:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    machine = [
+    parts = [
         model[1] if model else platform.machine(),
         f"{len(os.sched_getaffinity(0))} cores",
         f"Linux {platform.release()}",
-        output_of(["df", "--output=fstype", str(settings.dir)]).split()[-1],
+        disk,
         time.strftime("%Y-%m-%d", time.gmtime()),
     ]
-    programs = {"kvstore": settings.bin} | OTHER_PROGRAMS
+    return ", ".join(parts)
+
+
+def describe(settings: Settings) -> Origin:
+    file_system = output_of(["df", "--output=fstype", str(settings.dir)]).split()[-1]
+    programs = {"kvstore": settings.bin} | ({"Kvrocks": "kvrocks"} if settings.has_only_ycsb else OTHER_PROGRAMS)
     versions = [f"{name} {version_of(program)}" for name, program in programs.items() if shutil.which(program)]
-    return Origin(", ".join(machine), ", ".join(versions), settings.flags())
+    return Origin(machine(file_system), ", ".join(versions), settings.flags())

@@ -66,14 +66,19 @@ def wait_until_listening(process: Process, port: int, log: Path) -> None:
 def http_request(port: int, method: str, path: str, body: bytes | None, timeout_s: int) -> bytes:
     """Returns the body of a response with the status 200."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)) as connection:
-        try:
-            connection.request(method, path, body)
-            response = connection.getresponse()
-            content = response.read()
-        except TimeoutError as error:
-            raise Failed(f"{path}: no response within {timeout_s} s") from error
-        except http.client.HTTPException as error:
-            raise Failed(f"{path}: {error!r}") from error
+        return exchange(connection, method, path, body)
+
+
+def exchange(connection: http.client.HTTPConnection, method: str, path: str, body: bytes | None) -> bytes:
+    """Does the same as `http_request` on a connection that stays open."""
+    try:
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        content = response.read()
+    except TimeoutError as error:
+        raise Failed(f"{path}: no response within {connection.timeout} s") from error
+    except http.client.HTTPException as error:
+        raise Failed(f"{path}: {error!r}") from error
     if response.status != 200:
         raise Failed(f"{path}: status {response.status}: {content[:200].decode(errors='replace').strip()}")
     return content

@@ -1,5 +1,9 @@
-"""Writes the results of `benches/compare.sh -publish` into the README, the performance page and its chart."""
+"""Writes the results of `benches/compare.sh -publish` into the README, the performance page and its chart.
 
+The README's claim and the chart are made from the tables of the page, so they agree with it if only one table is new.
+"""
+
+import re
 import textwrap
 from collections import Counter
 from collections.abc import Mapping
@@ -11,12 +15,12 @@ import mixed
 import scans
 import ycsb
 from journal import Saved
-from origin import Origin
 from processes import Failed
-from results import Results, rounded
+from results import Results, markdown_table, rounded
 from settings import expanded
 
 BEGIN, END = "<!-- Written by benches/compare.sh -publish. -->\n", "<!-- End of the written part. -->\n"
+COMMAND = "benches/compare.sh -publish ."
 # The names of the servers in the results, and on the page.
 SERVERS = {
     "kvstore": "kvstore",
@@ -57,30 +61,30 @@ PREFIXES = {
     "prefixbatch": "batch of 100, one prefix",
     "prefixesbatch": "batch of 100, ten prefixes",
 }
-ROWS = [*REQUESTS, *PREFIXES, *expanded(["ycsb", "large32k", "queue1", "newest1", "mixed"])]
+YCSB_ROWS = expanded(["ycsb"])
+OTHER_ROWS = [*REQUESTS, *PREFIXES, *expanded(["large32k", "queue1", "newest1", "mixed"])]
+ROWS = YCSB_ROWS + OTHER_ROWS
+# The titles of the tables from which the claim and the chart take their figures.
+BEYOND_MEMORY, RATES, LARGE_VALUES = "More data than memory", "Requests per second", "Large values"
 YCSB_RATES = {row: workload.figures()[0] for row, workload in ycsb.WORKLOADS.items()}
 PANELS = {
-    "Beyond memory: reads per second (YCSB C)": YCSB_RATES["ycsbc"],
-    "Beyond memory: MB loaded and compacted per second": ycsb.LOAD_RATE,
-    "Beyond memory: requests per second, 5 % writes (B)": YCSB_RATES["ycsbb"],
-    "Beyond memory: requests per second, 50 % writes (A)": YCSB_RATES["ycsba"],
-    "Reads from memory per second": "get64 rate",
-    "Durable writes per second": "put64 rate",
-    "Three nodes: quorum reads per second": "get3 rate",
-    "Three nodes: quorum writes per second": "put3 rate",
-    "Pipelined reads per second": "get16x rate",
-    "Durable writes of 32 KB, MB per second": large.LOADS["large32k"].figures()[0],
+    "Beyond memory: reads per second (YCSB C)": (BEYOND_MEMORY, YCSB_RATES["ycsbc"]),
+    "Beyond memory: MB loaded and compacted per second": (BEYOND_MEMORY, ycsb.LOAD_RATE),
+    "Beyond memory: requests per second, 5 % writes (B)": (BEYOND_MEMORY, YCSB_RATES["ycsbb"]),
+    "Beyond memory: requests per second, 50 % writes (A)": (BEYOND_MEMORY, YCSB_RATES["ycsba"]),
+    "Reads from memory per second": (RATES, REQUESTS["get64"]),
+    "Durable writes per second": (RATES, REQUESTS["put64"]),
+    "Three nodes: quorum reads per second": (RATES, REQUESTS["get3"]),
+    "Three nodes: quorum writes per second": (RATES, REQUESTS["put3"]),
+    "Pipelined reads per second": (RATES, REQUESTS["get16x"]),
+    "Durable writes of 32 KB, MB per second": (LARGE_VALUES, large.LOADS["large32k"].figures()[0]),
 }
 
 
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:
     """Returns a line for each figure, which is given by its label, and a column for each server that has any."""
     columns = {name: [results.cell(server, it, rounded) for it in figures.values()] for server, name in SERVERS.items()}
-    columns = {name: cells for name, cells in columns.items() if any(cells)}
-    lines = [f"| {' | '.join(cells)} |" for cells in zip(figures, *columns.values(), strict=True) if any(cells[1:])]
-    if not lines:
-        return ""
-    return "\n".join([f"| {' | '.join([title, *columns])} |", "|---|" + "---:|" * len(columns), *lines])
+    return markdown_table(title, list(figures), columns)
 
 
 def prefix_table(results: Results) -> str:
@@ -91,7 +95,7 @@ def prefix_table(results: Results) -> str:
     return "\n".join(lines)
 
 
-def tables(results: Results) -> list[str]:
+def other_tables(results: Results) -> list[str]:
     latencies = {
         f"{REQUESTS[row]}: {percentile}": f"{row} {percentile}"
         for row in ("get64", "put64", "put1", "get3", "put3", "txn3one")
@@ -99,73 +103,107 @@ def tables(results: Results) -> list[str]:
     }
     queue = [scans.BEFORE, scans.AT_ONCE, scans.LATER, scans.FORWARD, scans.REVERSE]
     traffic = mixed.ALONE + [figure for bulk in mixed.BULK.values() for figure in mixed.figures(bulk)]
-    beyond_memory = [ycsb.DATA, ycsb.MEMORY] + [figure for figures in ycsb.FIGURES.values() for figure in figures]
     return [
-        table(results, "More data than memory", {figure: figure for figure in beyond_memory}),
-        table(results, "Requests per second", {label: f"{row} rate" for row, label in REQUESTS.items()}),
+        table(results, RATES, {label: f"{row} rate" for row, label in REQUESTS.items()}),
         table(results, "CPU time per request, µs", {label: f"{row} cpu" for row, label in REQUESTS.items()}),
         table(results, "Latency, µs", latencies),
         prefix_table(results),
-        table(results, "Large values", {figure: figure for load in large.LOADS.values() for figure in load.figures()}),
+        table(results, LARGE_VALUES, {figure: figure for load in large.LOADS.values() for figure in load.figures()}),
         table(results, "Queue, p50 in ms", {figure: scans.named(figure, 1) for figure in queue}),
         table(results, "Mixed traffic", {figure: figure for figure in [*traffic, mixed.LONGEST]}),
     ]
 
 
-def panel(results: Results, title: str, figure: str) -> chart.Panel:
-    medians = {name: results.median(server, figure) for server, name in SERVERS.items()}
-    return chart.Panel(title, {name: value for name, value in medians.items() if value})
+def provenance(saved: Saved, rows: list[str], command: str) -> list[str]:
+    """Returns a paragraph for each run that has measured some of the rows."""
+    paragraphs: list[str] = []
+    for origin, _ in Counter(saved.origins[row] for row in rows).most_common():
+        names = ", ".join(row for row in rows if saved.origins[row] == origin)
+        subject = f"Some rows ({names}) were measured" if paragraphs else "Measured"
+        text = f"{subject} on {origin.machine}, with {origin.versions}. The command was `{command} {origin.flags}`."
+        paragraphs.append(textwrap.fill(text, 120, break_on_hyphens=False))
+    return paragraphs
 
 
-def ycsb_sizes(results: Results) -> str:
-    data_mb, memory_mib = results.median("kvstore", ycsb.DATA), results.median("kvstore", ycsb.MEMORY)
+def new_tables(saved: Saved, published: str) -> str:
+    """Returns the written part of the page. If only the YCSB rows were measured, the other tables stay as published."""
+    has_others = any(row in saved.origins for row in OTHER_ROWS)
+    if missing := [row for row in (ROWS if has_others else YCSB_ROWS) if row not in saved.origins]:
+        raise Failed(f"nothing was published, because rows have not run to their end: -only {','.join(missing)}")
+    figures = [ycsb.DATA, ycsb.MEMORY] + [figure for figures in ycsb.FIGURES.values() for figure in figures]
+    paragraphs = []
+    if beyond_memory := table(saved.results, BEYOND_MEMORY, {figure: figure for figure in figures}):
+        paragraphs += [beyond_memory, *provenance(saved, YCSB_ROWS, f"{COMMAND} -only ycsb")]
+    if has_others:
+        paragraphs += [*filter(None, other_tables(saved.results)), *provenance(saved, OTHER_ROWS, COMMAND)]
+    elif beyond_memory:
+        _, head, rest = published.partition(f"| {RATES} |")
+        paragraphs.append(head + rest.rstrip())
+    else:
+        raise Failed("nothing was published, because the YCSB rows were skipped")
+    return "\n\n".join(paragraphs) + "\n"
+
+
+def line_of(tables: str, title: str, label: str) -> dict[str, float]:
+    """Reads the figures of one line from tables in Markdown, by the names of their columns."""
+    for paragraph in tables.split("\n\n"):
+        head, *lines = ([cell.strip() for cell in line.split("|")[1:-1]] for line in paragraph.split("\n"))
+        for cells in lines:
+            if head[:1] == [title] and cells[:1] == [label]:
+                columns = zip(head[1:], cells[1:])
+                return {name: float(cell.replace(",", "")) for name, cell in columns if cell[:1].isdigit()}
+    return {}
+
+
+def ycsb_sizes(tables: str) -> str:
+    data_mb, memory_mib = (line_of(tables, BEYOND_MEMORY, label).get("kvstore") for label in (ycsb.DATA, ycsb.MEMORY))
     return f"{data_mb / 1000:g} GB of data in {memory_mib:g} MiB of memory" if data_mb and memory_mib else ""
 
 
-def claim(results: Results) -> str:
-    reads, writes = (results.median("kvstore", f"{row} rate") for row in ("get64", "put64"))
+def claim(tables: str) -> str:
+    reads, writes = (line_of(tables, RATES, REQUESTS[row]).get("kvstore") for row in ("get64", "put64"))
     if reads is None or writes is None:
         raise Failed("nothing was published, because GET or PUT has no figure")
-    rates = f"{rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes"
-    one_core = f"One core serves about {rates} per second."
-    ratios = [results.ratio(("kvstore", rate), ("kvrocks", rate)) for rate in YCSB_RATES.values()]
-    measured = [ratio for ratio in ratios if ratio is not None]
-    if len(measured) < len(ratios):
-        return f"**{one_core}**"
-    speed = f"{min(measured):.1f} to {max(measured):.1f} times the rate of Kvrocks"
-    return f"**With {ycsb_sizes(results)}, kvstore runs YCSB A, B and C at {speed}.** {one_core}"
+    conditions = "On one core, with every write synced to a local disk"
+    rates = f"about {rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes per second"
+    lines = [line_of(tables, BEYOND_MEMORY, label) for label in YCSB_RATES.values()]
+    if not all("kvstore" in line and "Kvrocks" in line for line in lines):
+        return f"**{conditions}, kvstore serves {rates}.**"
+    ratios = [line["kvstore"] / line["Kvrocks"] for line in lines]
+    speed = f"YCSB A, B and C at {min(ratios):.1f} to {max(ratios):.1f} times the rate of Kvrocks"
+    return f"**{conditions} and {ycsb_sizes(tables)}, kvstore runs {speed}.** One core serves {rates}."
 
 
-def provenance(subject: str, origin: Origin) -> str:
-    text = f"{subject} on {origin.machine}, with {origin.versions}."
-    text += f" The command was `benches/compare.sh -publish . {origin.flags}`."
-    return textwrap.fill(text, 120, break_on_hyphens=False)
+def image(tables: str) -> str:
+    panels = [chart.Panel(title, line_of(tables, *line)) for title, line in PANELS.items()]
+    caption = "Longer is better. etcd uses its HTTP gateway. The bare server stores nothing."
+    if sizes := ycsb_sizes(tables):
+        caption += f" Beyond memory means {sizes}."
+    machines = re.findall(r"Measured on (.*?), with ", tables.replace("\n", " "))
+    first, last = machines[0], machines[-1]
+    caption += f"\n{first}." if first == last else f"\nBeyond memory: {first}.\nThe others: {last}."
+    return chart.draw([panel for panel in panels if panel.values], caption)
+
+
+def split_marked(page: Path) -> tuple[str, str, str]:
+    """Returns the text before the written part of a page, that part, and the text after it."""
+    before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
+    written, end, after = rest.partition(END)
+    if not end:
+        raise Failed(f"{page} lacks the lines {BEGIN.strip()} and {END.strip()}")
+    return before, written, after
 
 
 def replace_marked(page: Path, text: str) -> None:
-    before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not end:
-        raise Failed(f"{page} lacks the lines {BEGIN.strip()} and {END.strip()}")
+    before, _, after = split_marked(page)
     page.write_text(f"{before}{BEGIN}{text}\n{END}{after}", encoding="utf-8")
 
 
 def write(saved: Saved, root: Path) -> None:
     """Rewrites the pages below `root`, the folder with README.md and docs."""
-    if missing := [row for row in ROWS if row not in saved.origins]:
-        raise Failed(f"nothing was published, because rows have not run to their end: -only {','.join(missing)}")
-    results = saved.results
-    main_origin, *other_origins = (origin for origin, _ in Counter(saved.origins[row] for row in ROWS).most_common())
-    paragraphs = [*filter(None, tables(results)), provenance("Measured", main_origin)]
-    for origin in other_origins:
-        rows = ", ".join(row for row in ROWS if saved.origins[row] == origin)
-        paragraphs.append(provenance(f"Some rows ({rows}) were measured", origin))
-    replace_marked(root / "README.md", claim(results))
-    replace_marked(root / "docs/performance.md", "\n\n".join(paragraphs) + "\n")
-
-    panels = [panel(results, title, figure) for title, figure in PANELS.items()]
-    caption = "Longer is better. etcd uses its HTTP gateway. The bare server stores nothing."
-    if sizes := ycsb_sizes(results):
-        caption += f" Beyond memory means {sizes}."
-    image = chart.draw([each for each in panels if each.values], f"{caption}\n{main_origin.machine}.")
-    (root / "docs/images/performance.svg").write_text(image, encoding="utf-8")
+    page = root / "docs/performance.md"
+    _, published, _ = split_marked(page)
+    tables = new_tables(saved, published)
+    replace_marked(root / "README.md", claim(tables))
+    replace_marked(page, tables)
+    (root / "docs/images/performance.svg").write_text(image(tables), encoding="utf-8")

@@ -2,12 +2,15 @@
 
 import contextlib
 import functools
+import signal
 import statistics
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from processes import Failed, Skipped
+
+EXIT_INTERRUPTED = 130
 
 
 @dataclass(frozen=True)
@@ -29,6 +32,19 @@ def say(message: str) -> None:
 @functools.cache
 def say_once(message: str) -> None:
     say(message)
+
+
+def exit_code(run: Callable[[], bool]) -> int:
+    """Runs a whole benchmark, which returns whether it has succeeded."""
+    # SIGTERM unwinds the stack as SIGINT does, which stops the servers and unmounts the volumes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        return 0 if run() else 1
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
+    except (Failed, OSError) as error:
+        say(f"error: {error}")
+        return 1
 
 
 def shown(value: float | None) -> str:
@@ -109,6 +125,15 @@ def at_most(name: str, value: float | None, bound: float) -> str:
 
 def at_least(name: str, value: float | None, bound: float) -> str:
     return "" if value is None else f"{name} ≥ {bound}: {shown(value)}, {'met' if value >= bound else 'not met'}"
+
+
+def markdown_table(title: str, labels: Sequence[str], columns: Mapping[str, Sequence[str]]) -> str:
+    """Returns a table without its empty lines and columns, or nothing if all are empty."""
+    columns = {name: cells for name, cells in columns.items() if any(cells)}
+    lines = [f"| {' | '.join(cells)} |" for cells in zip(labels, *columns.values(), strict=True) if any(cells[1:])]
+    if not lines:
+        return ""
+    return "\n".join([f"| {' | '.join([title, *columns])} |", "|---|" + "---:|" * len(columns), *lines])
 
 
 def print_table(title: str, results: Results, servers: Sequence[str], lines: Sequence[tuple[str, str]]) -> None:

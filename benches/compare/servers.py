@@ -135,6 +135,32 @@ class Valkey:
 
 
 @dataclass(frozen=True)
+class EtcdMember:
+    home: Path
+    port: int
+    peer_port: int
+    # The port to which the other members connect.
+    advertised_port: int
+
+
+def start_etcd(members: list[EtcdMember], stack: ExitStack) -> list[Process]:
+    url = "http://127.0.0.1"
+    cluster = ",".join(f"{it.port}={url}:{it.advertised_port}" for it in members)
+    launcher = SERVER_CORE if len(members) == 1 else []
+    processes = []
+    for it in members:
+        command = (
+            f"etcd --name {it.port} --data-dir {it.port} --logger zap --log-level error --initial-cluster {cluster}"
+            f" --listen-client-urls {url}:{it.port} --advertise-client-urls {url}:{it.port}"
+            f" --listen-peer-urls {url}:{it.peer_port} --initial-advertise-peer-urls {url}:{it.advertised_port}"
+        )
+        processes.append(stack.enter_context(running([*launcher, *command.split()], it.home / f"{it.port}.log")))
+    for process, it in zip(processes, members):
+        wait_until_listening(process, it.port, it.home / f"{it.port}.log")
+    return processes
+
+
+@dataclass(frozen=True)
 class Etcd:
     """A single member runs on the servers' core. The members of a cluster may use all cores."""
 
@@ -143,26 +169,15 @@ class Etcd:
     def start(self, settings: Settings, stack: ExitStack) -> Started:
         require("etcd")
         home = new_folder(settings, stack)
-        ports = free_ports(2 * self.members)
-        peer_urls = {port: f"http://127.0.0.1:{peer}" for port, peer in zip(ports[::2], ports[1::2])}
-        members = ",".join(f"{port}={url}" for port, url in peer_urls.items())
-        launcher = SERVER_CORE if self.members == 1 else []
-        processes = []
-        for port, peer_url in peer_urls.items():
-            command = (
-                f"etcd --name {port} --data-dir {port} --logger zap --log-level error --initial-cluster {members}"
-                f" --listen-client-urls http://127.0.0.1:{port} --advertise-client-urls http://127.0.0.1:{port}"
-                f" --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url}"
-            )
-            processes.append(stack.enter_context(running([*launcher, *command.split()], home / f"{port}.log")))
-        for process, port in zip(processes, peer_urls):
-            wait_until_listening(process, port, home / f"{port}.log")
+        free = free_ports(2 * self.members)
+        ports = free[::2]
+        processes = start_etcd([EtcdMember(home, port, peer, peer) for port, peer in zip(ports, free[1::2])], stack)
         # A member holds the first request back until the cluster has a leader.
         for first in range(0, KEYS, ETCD_PUTS_PER_TXN):
             numbers = range(first, first + ETCD_PUTS_PER_TXN)
             puts = [{"requestPut": {"key": f"{number:08}", "value": ETCD_VALUE}} for number in numbers]
             http_request(ports[0], "POST", "/v3/kv/txn", json.dumps({"success": puts}).encode(), settings.timeout)
-        return Started(processes, list(peer_urls), ETCD_KEY_FORMAT)
+        return Started(processes, ports, ETCD_KEY_FORMAT)
 
 
 @dataclass(frozen=True)

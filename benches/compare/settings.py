@@ -40,7 +40,9 @@ SIZES = {
     "large-rounds": (1, "large: repetitions, in place of -rounds"),
     "ycsb-mb": (3000, "ycsb: MB of values that each store is given"),
     "memory-mb": (512, "ycsb: MiB of memory for each store, including the page cache"),
-    "ycsb-seconds": (10, "ycsb: length of one measurement, in place of -seconds"),
+    "ycsb-seconds": (10, "ycsb: length of one turn, in place of -seconds"),
+    "ycsb-write-mb": (900, "ycsb: A and B take turns until they have written this many MB, for several compactions"),
+    "ycsb-max-seconds": (1800, "ycsb: A and B end early for a store that has had this much time"),
     "timeout": (60, "seconds after which a request has failed"),
 }
 
@@ -67,7 +69,13 @@ class Settings:
     ycsb_mb: int
     memory_mb: int
     ycsb_seconds: int
+    ycsb_write_mb: int
+    ycsb_max_seconds: int
     timeout: int
+
+    @property
+    def has_only_ycsb(self) -> bool:
+        return set(self.rows) <= set(GROUPS["ycsb"])
 
     def builds(self) -> dict[str, str]:
         """Returns the path of each kvstore program by its name in the tables."""
@@ -75,7 +83,10 @@ class Settings:
 
     def flags(self) -> str:
         """Returns the flags on which the figures depend."""
-        sizes = [f"-{name} {getattr(self, name.replace('-', '_'))}" for name in SIZES if name != "timeout"]
+        names = [name for name in SIZES if name != "timeout"]
+        if self.has_only_ycsb:
+            names = [name for name in names if name == "rounds" or SIZES[name][1].startswith("ycsb:")]
+        sizes = [f"-{name} {getattr(self, name.replace('-', '_'))}" for name in names]
         return " ".join(sizes + [f"-kvrocks {setting}" for setting in self.kvrocks])
 
 
@@ -91,6 +102,14 @@ def existing(text: str) -> Path:
 
 def program(text: str) -> str:
     return str(existing(text)) if text else ""
+
+
+def selected(parser: argparse.ArgumentParser, flag: str, text: str | None, known: list[str]) -> list[str]:
+    """Returns the names that a flag lists, or all known names without the flag."""
+    names = text.split(",") if text else known
+    if not set(names) <= set(known):
+        parser.error(f"{flag} takes any of {', '.join(known)}")
+    return names
 
 
 def expanded(names: Sequence[str]) -> list[str]:
@@ -132,7 +151,7 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
         parser.exit(EXIT_USAGE, parser.format_help())
     if flags.jobs < JOBS_MIN:
         parser.error(f"-jobs must be at least {JOBS_MIN}")
-    if flags.publish and flags.only is not None and not flags.results:
+    if flags.publish and flags.only not in (None, "ycsb") and not flags.results:
         parser.error("-publish with -only needs -results, a file with the samples of the other rows")
     if flags.publish and not os.access(flags.publish / "docs/performance.md", os.W_OK):
         parser.error(f"cannot write {flags.publish}/docs/performance.md")

@@ -30,6 +30,7 @@ class Limits:
 
 
 UNLIMITED = Limits(math.inf, math.inf, 0, 0)
+COMMON = Limits(iops=3000, mb_per_s=125, read_ms=0.6, write_ms=1)
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,264 @@
+#!/usr/bin/env python3
+"""Measures what a request costs in a cluster of three, and the limits of one key, beside etcd.
+
+benches/README.md describes the method. The exit code is 1 if a measurement has failed.
+"""
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import statistics
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import kvstore_nodes
+from origin import machine, version_of
+from processes import Failed, exchange, free_ports, output_of, require
+from relay import HOST, Cluster, Relay, kvstore_cluster, measured_round_trip_ms
+from results import Results, Run, exit_code, markdown_table, rounded, say
+from servers import ETCD_VALUE, VALUE, EtcdMember, start_etcd
+from settings import positive, program, selected
+from volume import COMMON, mounted
+
+MEMBERS, VOLUME_MIB, TIMEOUT_S = 3, 1024, 60
+LINK_MS = 1
+# The slope is taken between these delays. Both exceed a sync, so that no round trip hides behind one.
+SHORT_MS, LONG_MS = 4, 12
+KEYS = 16
+CLIENTS = 16
+GETS_PER_S = 500
+EXPORT_VALUE_BYTES = 1000
+# Stands for four digits, so that each key below is valid base64, as etcd needs it.
+NUMBER = "####"
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    target: str
+    body: str = ""
+
+    def numbered(self, number: int) -> "Request":
+        return Request(self.method, *(text.replace(NUMBER, f"{number:04}") for text in (self.target, self.body)))
+
+
+def post(target: str, **fields: object) -> Request:
+    return Request("POST", target, json.dumps(fields))
+
+
+def etcd_puts(keys: Sequence[str]) -> list[object]:
+    return [{"requestPut": {"key": key, "value": ETCD_VALUE}} for key in keys]
+
+
+KEY, PAIR = f"item{NUMBER}", [f"from{NUMBER}", f"into{NUMBER}"]
+GET, PUT, CONDITIONAL, INCREMENT = "quorum GET", "quorum PUT", "conditional PUT", "`/incr`"
+READ_TWO, WRITE_TWO = "transaction that reads two keys", "transaction that writes two keys"
+KVSTORE = {
+    GET: Request("GET", f"/kv/{KEY}?consistency=quorum"),
+    PUT: Request("PUT", f"/kv/{KEY}?consistency=quorum", VALUE),
+    CONDITIONAL: Request("PUT", f"/kv/{KEY}?if=present", VALUE),
+    INCREMENT: Request("POST", f"/incr?key=hits{NUMBER}"),
+    "`/expire`": Request("POST", f"/expire?key={KEY}&ttl=1h"),
+    READ_TWO: post("/txn", items=[{"key": key} for key in PAIR]),
+    WRITE_TWO: post("/txn", items=[{"key": key, "value": VALUE} for key in PAIR]),
+}
+IS_PRESENT = {"key": KEY, "target": "VERSION", "result": "GREATER", "version": 0}
+ETCD = {
+    GET: post("/v3/kv/range", key=KEY),
+    PUT: post("/v3/kv/put", key=KEY, value=ETCD_VALUE),
+    CONDITIONAL: post("/v3/kv/txn", compare=[IS_PRESENT], success=etcd_puts([KEY])),
+    READ_TWO: post("/v3/kv/txn", success=[{"requestRange": {"key": key}} for key in PAIR]),
+    WRITE_TWO: post("/v3/kv/txn", success=etcd_puts(PAIR)),
+}
+CONTENDED = [INCREMENT, CONDITIONAL, WRITE_TWO]
+ALONE, BESIDE_EXPORT = "alone", "beside an export"
+ROUND_TRIPS, TIME, RATE, P50, P99 = "Round trips", "Time, ms", "Per second", "p50, ms", "p99, ms"
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The fields are the flags of the same names."""
+
+    systems: list[str]
+    bin: str
+    old: str
+    seconds: int
+    export_mb: int
+
+    @property
+    def programs(self) -> dict[str, str]:
+        return {"kvstore": self.bin, "old": self.old, "etcd": "etcd"}
+
+    @property
+    def export_row(self) -> str:
+        return f"export of {self.export_mb} MB at quorum"
+
+
+def elapsed_ms(action: Callable[[], object]) -> float:
+    began = time.perf_counter()
+    action()
+    return 1e3 * (time.perf_counter() - began)
+
+
+def times_by_key(port: int, request: Request) -> list[float]:
+    with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=TIMEOUT_S)) as connection:
+        connection.connect()
+        requests = [request.numbered(number) for number in range(KEYS)]
+        return [elapsed_ms(partial(exchange, connection, it.method, it.target, it.body.encode())) for it in requests]
+
+
+@dataclass(frozen=True)
+class System:
+    name: str
+    settings: Settings
+    cluster: Cluster
+    results: Results
+    # The delay with which a round trip through the relay takes LINK_MS.
+    link_delay_ms: float
+
+    def add(self, row: str, unit: str, value: float) -> None:
+        self.results.add(self.name, f"{row}: {unit}", value)
+
+    def request_ms(self, request: Request) -> float:
+        """Returns the mean through all members, without the two slowest and the two fastest keys."""
+        by_member = [times_by_key(port, request) for port in self.cluster.ports]
+        return statistics.fmean(sorted(map(statistics.fmean, zip(*by_member)))[2:-2])
+
+    def export_ms(self) -> float:
+        command = [self.settings.programs[self.name], "export", "-prefix", "bench:", "-consistency", "quorum"]
+        exports = [partial(output_of, [*command, f"{HOST}:{port}"]) for port in self.cluster.ports]
+        return statistics.mean(map(elapsed_ms, exports))
+
+    def bench(self, flags: Sequence[str], target: str, failed_percent_max: int = 0) -> Run:
+        words = ["-cpus", "1", "-c", str(CLIENTS), *flags]
+        urls = [f"http://{HOST}:{port}{target}" for port in self.cluster.ports]
+        return kvstore_nodes.bench([self.settings.bin], TIMEOUT_S, words + urls, failed_percent_max)
+
+    def repeat(self, request: Request, *flags: str, failed_percent_max: int = 0) -> Run:
+        same = request.numbered(0)
+        words = ["-z", f"{self.settings.seconds}s", "-m", same.method, *(["-d", same.body] if same.body else [])]
+        return self.bench([*words, *flags], same.target, failed_percent_max)
+
+    def measure_cost(self, row: str, mean_ms: Callable[[], float]) -> None:
+        """Ends with a round trip of LINK_MS, which the other measurements need."""
+        times = []
+        for delay_ms in (LONG_MS, SHORT_MS, self.link_delay_ms):
+            self.cluster.relay.delay(delay_ms)
+            times.append(mean_ms())
+        long, short, on_link = times
+        self.add(row, ROUND_TRIPS, round((long - short) / (LONG_MS - SHORT_MS), 1))
+        self.add(row, TIME, on_link)
+
+    def measure_requests(self, requests: Mapping[str, Request]) -> None:
+        # These create the keys, and let the members adapt to the delay.
+        self.cluster.relay.delay(LONG_MS)
+        times_by_key(self.cluster.ports[0], requests[WRITE_TWO])
+        self.request_ms(requests[PUT])
+        for row, request in requests.items():
+            self.measure_cost(row, partial(self.request_ms, request))
+        for row in CONTENDED:
+            if row in requests:
+                with self.results.measuring(self.name, [f"{row}: {RATE}"]):
+                    # A request may end as contended.
+                    self.add(row, RATE, self.repeat(requests[row], failed_percent_max=1).requests_per_s)
+
+    def measure_gets(self, row: str) -> None:
+        run = self.repeat(KVSTORE[GET], "-rate", str(GETS_PER_S))
+        self.add(row, P50, run.p50_ms)
+        self.add(row, P99, run.p99_ms)
+
+    def measure_export(self) -> None:
+        keys = self.settings.export_mb * 1_000_000 // EXPORT_VALUE_BYTES
+        load = f"-workload get -load -n 1 -consistency all -keys {keys} -value-size {EXPORT_VALUE_BYTES}"
+        self.bench(load.split(), "/")
+        # The first exports fill the caches.
+        self.export_ms()
+        self.measure_cost(self.settings.export_row, self.export_ms)
+        self.measure_gets(ALONE)
+        with ThreadPoolExecutor() as pool:
+            gets = pool.submit(self.measure_gets, BESIDE_EXPORT)
+            while not gets.done():
+                self.export_ms()
+            gets.result()
+
+
+@contextlib.contextmanager
+def etcd_cluster(folders: Sequence[Path]) -> Iterator[Cluster]:
+    free = free_ports(3 * len(folders))
+    ports, peer_ports, advertised = free[::3], free[1::3], free[2::3]
+    with Relay(peer_ports, advertised).running() as relay, contextlib.ExitStack() as stack:
+        members = list(map(EtcdMember, folders, ports, peer_ports, advertised))
+        yield Cluster(start_etcd(members, stack), ports, relay)
+
+
+def measure_system(settings: Settings, name: str, results: Results, link_delay_ms: float) -> None:
+    require(settings.programs[name])
+    say(f"measuring {name}")
+    with contextlib.ExitStack() as stack:
+        volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(MEMBERS)]
+        for volume in volumes:
+            volume.limit(COMMON)
+        folders = [volume.path for volume in volumes]
+        cluster = etcd_cluster(folders) if name == "etcd" else kvstore_cluster(settings.programs[name], folders)
+        system = System(name, settings, stack.enter_context(cluster), results, link_delay_ms)
+        if name == "etcd":
+            system.measure_requests(ETCD)
+        else:
+            system.measure_requests(KVSTORE)
+            system.measure_export()
+
+
+def print_table(results: Results, systems: list[str], title: str, rows: list[str], units: list[str]) -> None:
+    """Prints a column for each unit and each system that has figures."""
+    columns = {
+        f"{unit}: {system}": [results.cell(system, f"{row}: {unit}", rounded) for row in rows]
+        for unit in units
+        for system in systems
+    }
+    print(markdown_table(title, rows, columns), end="\n\n")
+
+
+def measure(settings: Settings) -> bool:
+    if os.geteuid() != 0:
+        raise Failed("mounting the volumes needs root")
+    overhead_ms = measured_round_trip_ms(LINK_MS) - LINK_MS
+    link_delay_ms = max(0, LINK_MS - overhead_ms)
+    link_ms = measured_round_trip_ms(link_delay_ms)
+    results, versions = Results(), []
+    for name in settings.systems:
+        with results.measuring(name, ["round trips"]):
+            measure_system(settings, name, results, link_delay_ms)
+            versions.append(f"{name} {version_of(settings.programs[name])}")
+    table = partial(print_table, results, settings.systems)
+    table("Request", [*KVSTORE, settings.export_row], [ROUND_TRIPS, TIME])
+    table(f"{CLIENTS} clients on the same keys", CONTENDED, [RATE])
+    table(f"{GETS_PER_S} quorum GETs a second", [ALONE, BESIDE_EXPORT], [P50, P99])
+    print(f"Measured on {machine('modelled volumes')}, with {', '.join(versions)}.")
+    print(f"A round trip between members took {link_ms:.2f} ms.")
+    return not results.failed
+
+
+def parse() -> Settings:
+    parser = argparse.ArgumentParser(usage="%(prog)s [flags]; -help lists them", add_help=False)
+    add = parser.add_argument
+    add("-help", "--help", "-h", action="help", help=argparse.SUPPRESS)
+    add("-systems", metavar="NAME,..", help="any of kvstore, old and etcd; all by default")
+    add("-bin", metavar="PATH", type=program, default="target/release/kvstore", help="the kvstore to measure")
+    add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
+    add("-seconds", metavar="3", type=positive, default=3, help="length of a measurement with several clients")
+    add("-export-mb", metavar="16", type=positive, default=16, help="MB of values in the export")
+    flags = parser.parse_args()
+    systems = ["kvstore", "old", "etcd"] if flags.old else ["kvstore", "etcd"]
+    flags.systems = selected(parser, "-systems", flags.systems, systems)
+    return Settings(**vars(flags))
+
+
+if __name__ == "__main__":
+    sys.exit(exit_code(lambda: measure(parse())))
