@@ -25,6 +25,8 @@ use crate::base::time::Instant;
 
 /// A transfer costs one unit, or one for each of this many bytes. That is the ratio of common cloud volumes.
 const UNIT_BYTES: usize = 40_000;
+/// On a disk with a limit, a long sequential transfer is cut into pieces of this size, between which others can pass.
+const PIECE_BYTES: usize = 128 << 10;
 const REPORT_INTERVAL: Duration = Duration::from_millis(4);
 /// The length of the sleep by which a core measures its own delay.
 const TIMER: Duration = Duration::from_micros(250);
@@ -148,6 +150,11 @@ impl DiskScheduler {
     /// Returns true if the disk has a limit or is remote, so that writing less is worth CPU time.
     pub(crate) fn is_slow(&self) -> bool {
         self.state().limit.is_slow()
+    }
+
+    /// Returns the length for the next piece of a sequential transfer, whose pieces have `usual` bytes without a limit.
+    pub(crate) fn piece_bytes(&self, usual: usize) -> usize {
+        if self.rate.get().is_some() { usual.min(PIECE_BYTES) } else { usual }
     }
 
     /// Returns how long a log with several writers should wait, if its last sync began at `synced_at`.
