@@ -3,15 +3,13 @@
 
 use std::cell::RefCell;
 
-use super::fixture::NETWORK_TIMEOUT;
 use super::repair::damage_tables;
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::test_size::seeds;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
+use crate::node::tests::boot::{start, until_announced};
 
 const ALL: [u16; NODES as usize] = [A, B, C];
 
@@ -423,19 +421,23 @@ fn anti_entropy_continues_past_a_corrupt_block() {
     }
 }
 
-/// With large values and a slow disk, every write that a node acknowledges must be readable through that node, unless
-/// its disk has outlasted the timeout (docs/guarantees.md).
+/// With a full log queue and a slow disk, every write that a node acknowledges must be readable through that node. The
+/// manual exempts a write that outlasts the timeout, so the timeout is too long here for any write to be exempt.
 #[test]
-#[ignore = "long run"]
 fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
-    // Every run is checked. Whether it also fills the node's queues depends on how the uploads overlap.
-    assert!((0..16).any(|seed| refusals_of_a_slow_coordinator(seed) > 0), "the node was never busy");
-}
-
-/// Writes large values at once, and checks that the acknowledged ones are readable. Returns the number of refusals.
-fn refusals_of_a_slow_coordinator(seed: u64) -> usize {
-    let cluster = TestCluster::running(seed);
-    let value = "v".repeat(VALUE_BYTES_MAX);
+    let mut cluster = TestCluster::new(0);
+    cluster.adjust = Box::new(|config| config.cluster.as_mut().unwrap().timeout = Duration::from_secs(600));
+    let cluster = cluster.started();
+    // The log queues keep the size that the memory for requests had at the start.
+    cluster.stop(A);
+    let cores = cluster.world.boot(ip_of(A), 1);
+    let pool = cores[0].memory_pool().clone();
+    pool.resize(100_000);
+    let setup = cluster.setup(A);
+    until_announced(&cluster.world, &start(cores, || cluster.config(A), &setup.log, &setup.core_results));
+    pool.resize(1 << 30);
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    let value = "v".repeat(30_000);
     let disk = cluster.world.disk(ip_of(A));
     disk.slow_down(Duration::from_millis(100));
     let results = Rc::new(RefCell::new(Vec::new()));
@@ -445,12 +447,9 @@ fn refusals_of_a_slow_coordinator(seed: u64) -> usize {
         let request = put(&format!("k{n}"), &value);
         cluster.client.spawn(async move {
             let mut client = Client::connect(&rt, address(A), n);
-            client.send(request.as_bytes()).await;
-            let sent_at = rt.now();
-            let written = client.read_response(Method::Post).await;
-            let has_timed_out = rt.now().since(sent_at) >= NETWORK_TIMEOUT;
+            let written = client.request(&request).await;
             let read = client.request(&get(&format!("/get?r=1&key=k{n}"))).await;
-            results.borrow_mut().push((written, read.len(), has_timed_out));
+            results.borrow_mut().push((written, read.len()));
         });
     }
     while results.borrow().len() < 20 {
@@ -458,16 +457,10 @@ fn refusals_of_a_slow_coordinator(seed: u64) -> usize {
     }
     let results = results.take();
     let refused = results.iter().filter(|(written, ..)| written.starts_with("503 ")).count();
-    let acknowledged = results.iter().filter(|(written, ..)| written.starts_with("200 "));
-    let (readable, exempt): (Vec<_>, Vec<_>) = acknowledged.partition(|(_, read, _)| *read == 4 + value.len());
-    assert!(exempt.len() <= 9 * readable.len(), "{exempt:?} of {results:?}");
-    for (written, read, has_timed_out) in results {
-        assert!(
-            written.starts_with("503 ") || has_timed_out || read == 4 + value.len(),
-            "{written}, then {read} bytes"
-        );
+    assert!((1..results.len()).contains(&refused), "{results:?}");
+    for (written, read) in results {
+        assert!(written.starts_with("503 ") || read == 4 + value.len(), "{written}, then {read} bytes");
     }
-    refused
 }
 
 /// Many concurrent scans read rows from disk. Only some of their pages are read at a time, and no scan starves.
