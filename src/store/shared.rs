@@ -193,6 +193,7 @@ impl Shared {
 
     /// Records that rows of this length have entered a memtable.
     pub(super) fn on_rows_written(&self, bytes: usize) {
+        self.table_memory.longest_item_bytes.update(|longest| longest.max(bytes as u64));
         self.unmeasured_bytes.update(|sum| sum + bytes);
         if self.unmeasured_bytes.get() >= self.tunables.memtable_growth_step {
             self.measure_memtables();

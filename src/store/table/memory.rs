@@ -35,7 +35,7 @@ pub(crate) struct TableMemory {
     used: Rc<Cell<u64>>,
     /// The memory that was lacking at the last `fit` to pin everything.
     shortfall: Cell<u64>,
-    /// An upper bound for the length on disk of a block or blob, in all tables since the start.
+    /// An upper bound for the length of all blocks, blobs and written rows since the start.
     pub(crate) longest_item_bytes: Cell<u64>,
     /// What fits but has yet to be read.
     to_pin: RefCell<VecDeque<(Weak<Table>, Pin)>>,

@@ -181,3 +181,22 @@ fn the_cache_gives_borrowed_memory_back_to_a_growing_memtable() {
         assert!(shard.shared.cache_bytes() <= 2 << 20);
     });
 }
+
+/// Tables with blobs are also parsed for their references, so only this one depends on the check of each block.
+#[test]
+fn filling_verifies_the_blocks_of_a_table_without_blobs() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, AMPLE, 0).await;
+        for number in (1..KEYS).step_by(2) {
+            shard.write(&[(&key(number), Some(&value(number)))]).await;
+        }
+        shard.store.flush().await;
+        shard.store.close().await;
+        damage(&world, "sst");
+        let shard = open(&rt, AMPLE, 0).await;
+        warm(&rt, &shard).await;
+        assert_eq!(shard.store.stats().gaps, 1);
+    });
+}
