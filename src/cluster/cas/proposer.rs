@@ -264,7 +264,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
                 self.begin_attempt(false, now)
             }
             (Event::Refused(why) | Event::Failed(why), _) if self.guess == Guess::Made => {
-                // Replicas that cannot promise, such as those with a full disk, can still show a condition to be false.
+                // If no replica can promise, as when all disks are full, a read can still find the condition false.
                 self.guess = Guess::Suspended;
                 self.queue.fail_expired(now.instant, why);
                 self.begin_attempt(false, now)

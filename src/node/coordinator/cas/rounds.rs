@@ -69,7 +69,10 @@ impl Round {
 
     /// See [`Proposer::skip_read`].
     fn skip_read(&self, core: &RequestContext<'_>, now: Now) -> Option<Event<Failure>> {
-        if !self.proposer.may_skip_read() || !core.replicas().is_complete_replica(core.shards, self.hash) {
+        let replicas = core.replicas();
+        // Just after a start, the others may refuse as incomplete. A read waits for them, but a prepare would fail.
+        let is_ready = || !replicas.has_just_started() && replicas.is_complete_replica(core.shards, self.hash);
+        if !self.proposer.may_skip_read() || !is_ready() {
             return None;
         }
         core.shards.inspect_in_memory(&self.key, self.hash, |row| self.proposer.skip_read(row, now))

@@ -90,3 +90,41 @@ fn repair_does_not_pause_for_the_time_that_it_waits_for_the_network() {
     cluster.world.run_for(3 * SETTLE_TIME);
     assert!(cluster.metric(A, "repair_passes") >= before + 3);
 }
+
+/// When the read begins, all replicas have promised, but most do not have the new value yet.
+#[test]
+fn the_read_of_a_transaction_waits_for_an_open_promise() {
+    let cluster = distant_cluster(1, |_| {});
+    let read = post("/txn", &json!({"items": [{"key": "a"}]}).to_string());
+    for writer in [A, B, C] {
+        for reader in [A, B, C] {
+            let value = format!("from {writer} to {reader}");
+            let response = with_client(&cluster.world, &cluster.client, address(writer), async |client| {
+                client.send(put_with("if=any", "a", &value).as_bytes()).await;
+                client.rt.sleep(ROUND_TRIP * 6 / 5).await;
+                Client::connect(&client.rt, address(reader), 0).request(&read).await
+            });
+            assert!(response.contains(&value), "{value}: {response}");
+            cluster.world.run_for(3 * ROUND_TRIP);
+        }
+    }
+}
+
+/// B proposes for some of the keys, before the write through A has reached it.
+#[test]
+fn a_wrong_guess_neither_decides_the_answer_nor_reaches_a_watcher() {
+    let cluster = distant_cluster(1, |_| {});
+    cluster.stop(C);
+    let events = with_client(&cluster.world, &cluster.client, address(A), async |watcher| {
+        watcher.send(get("/watch?prefix=k").as_bytes()).await;
+        watcher.receive_for(10 * ROUND_TRIP).await;
+        let [mut first, mut second] = [A, B].map(|node| Client::connect(&watcher.rt, address(node), 0));
+        for key in (0..8).map(|number| format!("k{number}")) {
+            assert_eq!(first.request(&put_with("w=1", &key, "first")).await, "200 OK");
+            let response = second.request(&put_with("if=absent", &key, "second")).await;
+            assert!(response.starts_with("412 "), "{response}");
+        }
+        String::from_utf8(watcher.receive_for(10 * ROUND_TRIP).await).unwrap()
+    });
+    assert_eq!(events.matches("\"key\"").count(), 8, "{events}");
+}
