@@ -103,7 +103,8 @@ class Store:
         """The directory of a member holds the addresses of its cluster, so no data set can be reused."""
         self.client.load()
         for volume in self.volumes:
-            volume.wait_until_idle()
+            # A repair may go on reading for many minutes.
+            volume.wait_until_idle(counts_reads=False)
 
     def restart(self, server: Server) -> None:
         began = time.monotonic()

@@ -68,7 +68,7 @@ class Volume:
         reads, _, sectors_read, _, writes, _, sectors_written = map(int, fields[:7])
         return Traffic(reads, writes, sectors_read * SECTOR_BYTES / 1e6, sectors_written * SECTOR_BYTES / 1e6)
 
-    def wait_until_idle(self) -> float:
+    def wait_until_idle(self, counts_reads: bool = True) -> float:
         """Returns the monotonic time at which the volume became idle."""
         active_at, traffic = time.monotonic(), self.traffic()
         deadline = active_at + IDLE_TIMEOUT_S
@@ -76,7 +76,8 @@ class Volume:
             if active_at > deadline:
                 raise Failed(f"the volume is still busy after {IDLE_TIMEOUT_S} s")
             time.sleep(0.1)
-            if (self.traffic() - traffic).total_mb >= QUIET_MB:
+            added = self.traffic() - traffic
+            if (added.total_mb if counts_reads else added.written_mb) >= QUIET_MB:
                 active_at, traffic = time.monotonic(), self.traffic()
         return active_at
 
