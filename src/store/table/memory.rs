@@ -29,6 +29,8 @@ pub(crate) struct TableMemory {
     rt: Rt,
     pub(crate) cache: Rc<Cache>,
     sizing: Cell<Sizing>,
+    /// The number of the node's cores, or 0 outside a node.
+    cores: Cell<u64>,
     /// The limit for the cache and all tables together.
     pub(crate) limit: Cell<u64>,
     /// The memory of all open tables, including those that are not yet or no longer in a tree.
@@ -48,6 +50,7 @@ impl TableMemory {
             rt: rt.clone(),
             cache: Rc::new(Cache::new(cache_bytes)),
             sizing: Cell::new(Sizing { base: cache_bytes, own: cache_bytes, ..Sizing::default() }),
+            cores: Cell::new(0),
             limit: Cell::new(u64::MAX),
             used: Rc::default(),
             shortfall: Cell::new(0),
@@ -113,17 +116,20 @@ impl TableMemory {
     /// Lets the cache grow while the machine has memory to spare, and lets background jobs use it. The node has this
     /// many `cores`.
     pub(crate) async fn let_cache_grow(self: &Rc<Self>, growth: CacheGrowth, cores: usize) {
+        self.cores.set(cores as u64);
         self.resize_cache(|sizing| sizing.growth = growth);
-        self.measure_spare_memory(cores).await;
-        self.rt.spawn(Rc::clone(self).follow_spare_memory(cores));
+        self.measure_spare_memory().await;
+        self.rt.spawn(Rc::clone(self).follow_spare_memory());
     }
 
-    async fn follow_spare_memory(self: Rc<Self>, cores: usize) {
+    async fn follow_spare_memory(self: Rc<Self>) {
         loop {
             self.rt.sleep(MEASURE_INTERVAL).await;
             // The result does not matter to a cache that is far from its base size.
             if self.cache.bytes() > self.sizing.get().base / 4 {
-                self.measure_spare_memory(cores).await;
+                self.measure_spare_memory().await;
+            } else {
+                self.update_sizing(|_| {});
             }
             self.cache.release_some_unused();
             while !self.cache.shrink(SHRINK_STEP_BYTES) {
@@ -132,8 +138,8 @@ impl TableMemory {
         }
     }
 
-    async fn measure_spare_memory(&self, cores: usize) {
-        let spare = self.rt.spare_memory().await.map(|bytes| bytes / cores as i64);
+    async fn measure_spare_memory(&self) {
+        let spare = self.rt.spare_memory().await.map(|bytes| bytes / self.cores.get() as i64);
         self.update_sizing(|sizing| sizing.on_spare_memory(spare, self.cache.bytes()));
     }
 
@@ -149,9 +155,11 @@ impl TableMemory {
         self.cache.shrink(before.saturating_sub(self.sizing.get().capacity()) + SHRINK_STEP_BYTES);
     }
 
+    /// Applies a change, and the memory that requests hold now.
     fn update_sizing(&self, change: impl FnOnce(&mut Sizing)) {
         let mut sizing = self.sizing.get();
         change(&mut sizing);
+        sizing.requests = self.rt.memory_pool().held().checked_div(self.cores.get()).unwrap_or(0);
         self.sizing.set(sizing);
         if sizing.decoded_capacity() < self.cache.decoded_bytes() {
             self.rt.trim_heap();

@@ -30,13 +30,16 @@ pub(crate) struct Sizing {
     pub data: u64,
     /// The memory of all memtables.
     pub memtables: u64,
+    /// This core's part of the memory that requests hold.
+    pub requests: u64,
     /// What the machine can spare for the cache and the memtables together.
     pub allowance: u64,
 }
 
 impl Sizing {
     pub(crate) fn capacity(&self) -> u64 {
-        let own = self.own.max(CACHE_BYTES_MIN);
+        // Requests have about as much again in buffers of logs, hints and links, which no share of the limit covers.
+        let own = self.own.saturating_sub(self.requests).max(self.own / 4).max(CACHE_BYTES_MIN);
         let borrowed = (self.shards * self.growth.lent_bytes_per_shard).saturating_sub(self.memtables);
         let spared = self.allowance.saturating_sub(self.memtables);
         let grown = own.saturating_add(borrowed).min(self.growth.bytes_max).min(spared);
@@ -72,7 +75,7 @@ mod tests {
 
     fn sizing() -> Sizing {
         let growth = CacheGrowth { bytes_max: u64::MAX, lent_bytes_per_shard: 600 * MIB };
-        Sizing { base: 256 * MIB, growth, shards: 2, own: 900 * MIB, data: 0, memtables: 0, allowance: u64::MAX }
+        Sizing { base: 256 * MIB, growth, shards: 2, own: 900 * MIB, allowance: u64::MAX, ..Sizing::default() }
     }
 
     #[test]
@@ -84,6 +87,14 @@ mod tests {
         }
         sizing.growth.bytes_max = 300 * MIB;
         assert_eq!(sizing.capacity(), 300 * MIB);
+    }
+
+    #[test]
+    fn large_requests_take_up_to_three_quarters_of_the_caches_own_share() {
+        for (requests, capacity) in [(300, 600), (900, 225)] {
+            let sizing = Sizing { requests: requests * MIB, memtables: 1200 * MIB, ..sizing() };
+            assert_eq!(sizing.capacity(), capacity * MIB);
+        }
     }
 
     #[test]
