@@ -34,8 +34,12 @@ impl Successor {
     /// Returns the last millisecond for which a read may need a row that this one displaces, if there is any.
     pub(super) fn until_ms(self, displaced: Row<'_>) -> Option<u64> {
         if is_reserved_key(displaced.key) {
-            // A record is replaced only after all its intents are.
-            return Some(self.version.wall_ms() + CLOCK_MARGIN_MS);
+            // A record is replaced only after all its intents are. If a slow clock has dated that, the versions of the
+            // writes still show when the intents existed.
+            let locks = Record::of_row(displaced.entry).into_iter().flat_map(|record| record.locks);
+            let written = locks.filter_map(|lock| lock.new_row).map(|row| row.visible_version());
+            let latest = written.filter(|version| !version.is_marked_ahead()).fold(self.version, Version::max);
+            return Some(latest.wall_ms() + CLOCK_MARGIN_MS);
         }
         (self.begin > displaced.entry.chosen_from()).then_some(self.begin.wall_ms())
     }
@@ -128,4 +132,25 @@ fn insert_undominated(kept: &mut Memtable, stored_key: &[u8], entry: Entry<'_>) 
         nearest = kept.last_before(&dominated);
     }
     kept.insert(stored_key, entry, false, 0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::condition::record::{Lock, RecordState, record_key};
+    use crate::base::record::State;
+    use crate::base::row_meta::{Lineage, Metadata, TransactionId};
+
+    /// Seed 14002733: the record was dropped at once, and a read of the past showed half of its transaction.
+    #[test]
+    fn a_record_that_a_slow_clock_has_replaced_is_kept_for_the_time_of_its_writes() {
+        let lineage = Some(Lineage { first: Version::at_ms(900_000).with_meta(true), base: Version::ZERO });
+        let new_row = Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::text("v"));
+        let id = TransactionId { started_ms: 1000, record: 7, attempt: 1 };
+        let locks = vec![Lock { key: b"k", new_row: Some(new_row.as_entry()) }];
+        let record = Record { id, state: RecordState::Committed, locks }.to_row();
+        let release = Successor::of(Entry { version: Version::at_ms(1100), state: State::Deleted });
+        let until_ms = release.until_ms(Row { key: &record_key(id.record), entry: record.as_entry() });
+        assert_eq!(until_ms, Some(900_000 + CLOCK_MARGIN_MS));
+    }
 }

@@ -123,8 +123,8 @@ impl Coordinator {
         self.with_cas(|cas, core| cas.start(core, reply_to, request));
     }
 
-    /// Like [`Coordinator::start_cas`] for a read or a peek, but this node asks a majority itself, which saves the round
-    /// trip to the proposer. The request goes there only if it meets an open promise, or must wait for an intent.
+    /// Like [`Coordinator::start_cas`] for a read or a peek, but this node asks a majority itself, which saves the
+    /// round trip to the proposer. The request goes there only if it meets an open promise, or must wait for an intent.
     pub(super) fn read_directly(&mut self, reply_to: ReplyTo, request: CasRequest) {
         debug_assert!(matches!(request.proposal.command, Command::Read | Command::Peek));
         if !self.replicas().has_others() {
