@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::paths::Names;
 use crate::rules::{check_documents, check_evidence, check_numbered_rows, evidence};
 use crate::source::Source;
+use crate::{NAMES, SOURCES};
 
 /// The most lines of the front page.
 const README_LINES_MAX: usize = 100;
@@ -297,9 +297,8 @@ fn every_setting_has_a_row() {
 
 #[test]
 fn every_error_code_has_a_row() {
-    let (_, sources) = crate::repository();
-    let numbers = sources.iter().find(|source| source.path == "src/http/server/status.rs");
-    let codes = codes_in(&sources, &numbers.expect("the statuses").text);
+    let numbers = SOURCES.iter().find(|source| source.path == "src/http/server/status.rs");
+    let codes = codes_in(&SOURCES, &numbers.expect("the statuses").text);
     let complaints = check_codes(named(&pages(), ERRORS), &codes);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
@@ -325,9 +324,7 @@ fn pages_name_real_tests() {
 
 #[test]
 fn pages_quote_real_rust_paths() {
-    let (_, sources) = crate::repository();
-    let names = Names::of(&sources);
-    let check = |page: &Page| names.check_quoted(&page.path, page.prose());
+    let check = |page: &Page| NAMES.check_quoted(&page.path, page.prose());
     let complaints: Vec<String> = pages().iter().flat_map(check).collect();
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

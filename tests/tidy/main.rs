@@ -17,6 +17,7 @@ mod source;
 mod vocabulary;
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use layout::{check_comment_width, check_folder_sizes, check_test_layout};
 use modules::{check_import_cycles, check_methods, check_node_modules};
@@ -44,7 +45,8 @@ fn read_sources(folder: &Path, name: &str, into: &mut Vec<Source>) {
     }
 }
 
-fn repository() -> (Vec<Layer>, Vec<Source>) {
+/// All Rust files. They are read only once, because that takes seconds without optimisation.
+static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut sources = Vec::new();
     for folder in ["src", "tests", "benches"] {
@@ -52,25 +54,27 @@ fn repository() -> (Vec<Layer>, Vec<Source>) {
             read_sources(&root.join(folder), folder, &mut sources);
         }
     }
-    let lib = std::fs::read_to_string(root.join("src/lib.rs")).expect("src/lib.rs is readable");
-    (layer_table(&lib), sources)
-}
+    sources
+});
+
+static NAMES: LazyLock<Names<'static>> = LazyLock::new(|| Names::of(&SOURCES));
 
 #[test]
 fn the_repository_is_tidy() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (table, sources) = repository();
+    let sources = &SOURCES[..];
+    let lib = std::fs::read_to_string(root.join("src/lib.rs")).expect("src/lib.rs is readable");
+    let table = layer_table(&lib);
     assert!(table.len() >= 6 && sources.len() > 20, "the repository was not found");
-    let mut complaints = check_table(&table, &sources);
-    complaints.extend(check_dead_files(&sources));
+    let mut complaints = check_table(&table, sources);
+    complaints.extend(check_dead_files(sources));
     let node = std::fs::read_to_string(root.join("src/node/mod.rs")).expect("the node is there");
-    complaints.extend(check_node_modules(&layer_table(&node), &sources));
-    complaints.extend(check_import_cycles(&sources));
-    complaints.extend(check_methods(&sources));
-    complaints.extend(check_folder_sizes(&sources));
-    complaints.extend(check_released_aliases(&sources));
-    let names = Names::of(&sources);
-    for source in &sources {
+    complaints.extend(check_node_modules(&layer_table(&node), sources));
+    complaints.extend(check_import_cycles(sources));
+    complaints.extend(check_methods(sources));
+    complaints.extend(check_folder_sizes(sources));
+    complaints.extend(check_released_aliases(sources));
+    for source in sources {
         // These files are generated, with one line for each released item.
         if source.path.starts_with("tests/compat/api/v") {
             continue;
@@ -87,7 +91,7 @@ fn the_repository_is_tidy() {
         complaints.extend(check_test_layout(source));
         complaints.extend(check_comment_width(source));
         complaints.extend(check_vocabulary(source));
-        complaints.extend(names.check_quoted(&source.path, source.comment_lines()));
+        complaints.extend(NAMES.check_quoted(&source.path, source.comment_lines()));
         complaints.extend(check_words(source));
         complaints.extend(check_reasons(source));
         complaints.extend(check_unsafe(source));

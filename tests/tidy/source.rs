@@ -9,6 +9,8 @@ pub(crate) struct Source {
     pub(crate) code: String,
     /// The number of lines before the inline test module: all lines if there is none, and 0 in a file of tests.
     pub(crate) tests_from: usize,
+    /// The offsets of the line feeds.
+    line_ends: Vec<usize>,
 }
 
 impl Source {
@@ -29,7 +31,8 @@ impl Source {
                 })
                 .unwrap_or(lines.len())
         };
-        Source { path: path.to_string(), text: text.to_string(), code, tests_from }
+        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+        Source { path: path.to_string(), text: text.to_string(), code, tests_from, line_ends }
     }
 
     /// Returns the layer of the file: `store` for `src/store/mod.rs`, and an empty string for lib.rs and main.rs.
@@ -66,7 +69,7 @@ impl Source {
     }
 
     pub(crate) fn line_of(&self, offset: usize) -> usize {
-        self.text[..offset].matches('\n').count() + 1
+        self.line_ends.partition_point(|end| *end < offset) + 1
     }
 
     pub(crate) fn complain(&self, line: usize, what: impl std::fmt::Display) -> String {
@@ -108,6 +111,9 @@ pub(crate) fn blank(text: &str) -> String {
 
 /// Returns the end of the comment or literal that starts at `at`, or `at` itself if none starts there.
 pub(crate) fn literal_end(bytes: &[u8], at: usize) -> usize {
+    if !matches!(bytes[at], b'/' | b'r' | b'b' | b'"' | b'\'') {
+        return at;
+    }
     let rest = &bytes[at..];
     let find = |needle: &[u8], from: usize| {
         (from..bytes.len()).find(|&i| bytes[i..].starts_with(needle)).map_or(bytes.len(), |i| i + needle.len())
