@@ -1,13 +1,17 @@
 //! Tests hosts with too few resources: low ulimits, tmpfs instead of a disk, and a disk that rejects writes.
 
 use std::fs::{DirEntry, File};
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use crate::client::Connection;
+use socket2::{SockFilter, SockRef};
+
+use crate::client::{Connection, request};
 use crate::node::start::refused;
-use crate::process::{Node, command, free_port, output, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, command, free_port, output, scratch};
 use crate::seccomp;
 
 /// Returns the program, to be started by a shell that first runs `before` (`ulimit`, say).
@@ -216,4 +220,35 @@ fn refuse_a_write(is_buffered: bool) {
         log.read_to_end(&mut bytes).expect("the disk still reads");
         assert_eq!(memchr::memmem::find(&bytes, LOST.as_bytes()), None);
     }
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_watch_of_a_vanished_client_ends_and_that_of_a_silent_one_stays() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let [mut silent, vanished] = [(); 2].map(|()| {
+        let mut socket = TcpStream::connect(("127.0.0.1", node.port)).expect("the node listens");
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a valid timeout");
+        socket.write_all(&request("GET /watch?prefix=k", "", "")).expect("the node reads");
+        socket.read_exact(&mut [0]).expect("the stream begins");
+        socket
+    });
+    let drop_all = SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
+    SockRef::from(&vanished).attach_filter(&[drop_all]).expect("a valid filter");
+    let has_watches = |count: u64| {
+        let metrics = node.connect().get("/metrics").expect("an answer").text();
+        serde_json::from_str::<serde_json::Value>(&metrics).expect("JSON")["watches"] == count
+    };
+    // The node needs about a minute. The kernel alone would need a quarter of an hour.
+    for count in [2, 1] {
+        let is_reached = (0..300).any(|_| {
+            std::thread::sleep(Duration::from_secs(1));
+            has_watches(count)
+        });
+        assert!(is_reached, "the node never had {count} watches");
+    }
+    assert_eq!(node.connect().put("k", "still watched").expect("an answer").status, 200);
+    let mut lines = BufReader::new(&mut silent).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("still watched")));
 }

@@ -275,7 +275,7 @@ impl Cache {
     }
 
     /// Returns how much of a table or blob file the raw tier has.
-    pub(super) fn bytes_of(&self, shard: u16, file: u64) -> u64 {
+    pub(in crate::store) fn bytes_of(&self, shard: u16, file: u64) -> u64 {
         self.raw.borrow().bytes_of((shard, file))
     }
 

@@ -9,9 +9,9 @@ use crate::base::hash::KeyHash;
 use crate::base::test_size::seeds;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Fault, Op};
-use crate::store::Store;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
+use crate::store::{CacheGrowth, Store};
 
 const KEYS: usize = 100;
 
@@ -140,4 +140,26 @@ fn a_failed_replay_leaves_no_job_running() {
         world.run_for(Duration::from_secs(1));
         assert_eq!(tables(), before, "operation {op}");
     }
+}
+
+/// The next attempt to open the shard may give the ids of this attempt's tables to others.
+#[test]
+fn a_failed_replay_leaves_no_cached_block() {
+    let mut failures = 0;
+    for op in operations_of_replay(Op::Write).into_iter().take(16) {
+        let world = with_long_log(1);
+        let rt = world.boot(1, 1).remove(0);
+        world.disk(1).fail_from(op, Fault::Io);
+        let shared = Shared::new(&rt, 8 << 20, Rc::new(|_: &str| {}));
+        shared.divide_disk(1);
+        shared.limit_table_memory(8 << 20);
+        let growth = CacheGrowth { bytes_max: 8 << 20, lent_bytes_per_shard: 0 };
+        world.run(&rt, shared.table_memory.let_cache_grow(growth, 1));
+        if world.run(&rt, Store::open(&rt, options(), &shared)).is_err() {
+            failures += 1;
+            let cached: u64 = (0..100).map(|file| shared.cache().bytes_of(0, file)).sum();
+            assert_eq!(cached, 0, "operation {op}");
+        }
+    }
+    assert!(failures > 0);
 }

@@ -101,6 +101,31 @@ fn small_writes_succeed_with_space_for_tables_but_not_for_more_log() {
 }
 
 #[test]
+fn the_warning_of_a_full_disk_names_tombstones_if_they_are_most_rows() {
+    for (deleted, is_named) in [(2, false), (8, true)] {
+        let world = world(1);
+        let rt = world.boot(1, 1).remove(0);
+        let disk = world.disk(1);
+        let logged = Rc::new(RefCell::new(String::new()));
+        let log = Rc::clone(&logged);
+        world.run(&rt, async {
+            let shared = Shared::new(&rt, 0, Rc::new(move |text: &str| log.borrow_mut().push_str(text)));
+            shared.divide_disk(1);
+            let mut shard = TestShard::open_on(&shared, &rt, options(), rt.wall_ms() << 16).await;
+            for n in 0..10 {
+                shard.write(&[(&n.to_string(), (n >= deleted).then_some("v"))]).await;
+            }
+            shard.store.flush().await;
+            disk.set_capacity(0);
+            rt.sleep(LONG_WAIT).await;
+        });
+        let logged = logged.take();
+        assert!(logged.contains("full"), "{logged}");
+        assert_eq!(logged.contains("are tombstones") && logged.contains("GC_GRACE"), is_named, "{logged}");
+    }
+}
+
+#[test]
 fn flushes_that_read_back_corrupt_reject_writes_and_are_logged_once() {
     let world = world(15);
     let rt = world.boot(1, 1).remove(0);
