@@ -1,7 +1,7 @@
 //! Pure. Finds the rate that a disk sustains without a queue, from the latency of small transfers.
 //!
-//! There is no limit at first. If even the fastest small transfer of a window is late, the disk has a queue, and the
-//! limit becomes a little less than what it has delivered. While the limit holds transfers back and none is late, it
+//! There is no limit at first. If even the fastest small transfer of a window is late, the disk has a queue. If that
+//! lasts, the limit becomes a little less than what the disk has delivered. While the limit holds transfers back, it
 //! rises, ever faster, until there is a queue again or it is lifted.
 
 use std::time::Duration;
@@ -15,6 +15,8 @@ const WINDOW_UNITS_MIN: f64 = 40.0;
 const WINDOW_MAX: Duration = Duration::from_millis(200);
 /// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
+/// A queue at a new rate counts once it has lasted for this many windows. A shorter one may be a neighbour's.
+const QUEUE_WINDOWS_MIN: u32 = 5;
 /// The lowest limit, in units per second.
 const RATE_MIN: f64 = 200.0;
 /// A disk that delivers more than this empties its queue quickly, and gets no limit.
@@ -116,6 +118,8 @@ pub(super) struct DiskLimit {
     capacity: f64,
     /// True if the previous window was late.
     was_late: bool,
+    /// The number of windows in a row that have shown a queue.
+    queue_windows: u32,
     /// The number of decreases since a window was on time.
     decreases: u32,
     /// The time at which the queue that caused the last decrease is gone.
@@ -179,8 +183,13 @@ impl DiskLimit {
         if start < self.drained_at {
             return None;
         }
-        // One late window may be chance, unless the limit was being tested.
-        let is_credible = std::mem::replace(&mut self.was_late, lateness.is_some()) || window.is_held;
+        // Behind a long queue, a window may pass without the end of a small transfer. That does not end the queue.
+        if !is_steady || window.fastest.iter().any(Option::is_some) {
+            self.was_late = lateness.is_some();
+            self.queue_windows = if queue.is_some() { self.queue_windows + 1 } else { 0 };
+        }
+        // If every short queue lowered the limit, a disk of varying speed would be held to its worst moments.
+        let is_credible = (is_at_capacity && window.is_held) || self.queue_windows >= QUEUE_WINDOWS_MIN;
         if let Some(queue) = queue.filter(|_| is_credible) {
             self.decrease(delivered.max(self.delivered), &window);
             self.drained_at = now + queue.min(WINDOW_MAX) + LATE_MARGIN;
@@ -257,12 +266,12 @@ fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
 mod tests {
     use super::*;
 
-    /// Returns the limit after five reports that are on time and fifteen with this latency. They come at this interval,
+    /// Returns the limit after five reports that are on time and thirty with this latency. They come at this interval,
     /// each with these units and this delay of a timer.
     fn limit_after(interval_ms: u64, units: f64, latency_ms: u64, delay_ms: u64) -> Option<f64> {
         let mut limit = DiskLimit::default();
         let mut now = Instant(0);
-        for report in 0..20 {
+        for report in 0..35 {
             let latency = Duration::from_millis(if report < 5 { 1 } else { latency_ms });
             let timer_delay = Duration::from_millis(delay_ms);
             let in_flight = latency.mul_f64(units);
@@ -282,5 +291,34 @@ mod tests {
         assert_eq!(limit_after(80, 64.0, 80, 0), None, "the disk or the process stalls");
         assert_eq!(limit_after(30, 9.0, 3, 0), None, "one transfer runs at a time");
         assert_eq!(limit_after(4, 400.0, 10, 0), None, "the disk is fast");
+    }
+
+    /// Offers a disk 15,000 reads a second for 20 s. While `is_slow` at that millisecond, it delivers at most 5,000,
+    /// and all are late. Returns the share of the time in which the limit has held reads back.
+    fn share_held(is_slow: impl Fn(u64) -> bool) -> f64 {
+        const REPORTS: u32 = 5000;
+        let mut limit = DiskLimit::default();
+        let mut held = 0;
+        for ms in (1..=REPORTS).map(|report| u64::from(report) * 4) {
+            let allowed = limit.rate().unwrap_or(f64::MAX).min(15_000.0);
+            let is_held = allowed < 15_000.0;
+            let (rate, latency_ms) = if is_slow(ms) { (allowed.min(5000.0), 8) } else { (allowed, 1) };
+            let latency = Duration::from_millis(latency_ms);
+            let units = rate * 0.004;
+            let in_flight = latency.mul_f64(units);
+            let mut observations = Observations { units, in_flight, is_held, timers: 1, ..Observations::default() };
+            observations.add_sample(Sample::Read, latency);
+            limit.observe(Instant(0) + Duration::from_millis(ms), observations);
+            held += u32::from(is_held);
+        }
+        f64::from(held) / f64::from(REPORTS)
+    }
+
+    #[test]
+    fn short_slowdowns_neither_set_a_limit_nor_keep_one() {
+        let is_briefly_slow = |ms| ms % 700 > 630;
+        assert_eq!(share_held(is_briefly_slow), 0.0);
+        let after_a_longer_one = share_held(|ms| is_briefly_slow(ms) || (200..330).contains(&ms));
+        assert!((0.01..0.4).contains(&after_a_longer_one), "{after_a_longer_one}");
     }
 }
