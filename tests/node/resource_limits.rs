@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::{SockFilter, SockRef};
 
@@ -249,6 +249,8 @@ fn the_watch_of_a_vanished_client_ends_and_that_of_a_silent_one_stays() {
         assert!(is_reached, "the node never had {count} watches");
     }
     assert_eq!(node.connect().put("k", "still watched").expect("an answer").status, 200);
-    let mut lines = BufReader::new(&mut silent).lines().map_while(Result::ok);
+    // Heartbeats would keep this read going for ever if the change never came.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut lines = BufReader::new(&mut silent).lines().map_while(Result::ok).take_while(|_| Instant::now() < deadline);
     assert!(lines.any(|line| line.contains("still watched")));
 }

@@ -15,7 +15,8 @@ const WINDOW_UNITS_MIN: f64 = 40.0;
 const WINDOW_MAX: Duration = Duration::from_millis(200);
 /// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
-/// A queue at a new rate counts once it has lasted for this many windows. A shorter one may be a neighbour's.
+/// A queue must last for this many windows to lower the limit, because other users of the disk cause short ones. One
+/// window is enough if the limit is holding transfers back near the rate at which the last queue began.
 const QUEUE_WINDOWS_MIN: u32 = 5;
 /// The lowest limit, in units per second.
 const RATE_MIN: f64 = 200.0;
@@ -183,7 +184,7 @@ impl DiskLimit {
         if start < self.drained_at {
             return None;
         }
-        // Behind a long queue, a window may pass without the end of a small transfer. That does not end the queue.
+        // If the queue is long, a busy window may have no latency sample. Such a window does not reset the count.
         if !is_steady || window.fastest.iter().any(Option::is_some) {
             self.was_late = lateness.is_some();
             self.queue_windows = if queue.is_some() { self.queue_windows + 1 } else { 0 };

@@ -142,7 +142,7 @@ fn a_failed_replay_leaves_no_job_running() {
     }
 }
 
-/// The next attempt to open the shard may give the ids of this attempt's tables to others.
+/// The next attempt to open the shard may reuse the table ids, and would then read stale blocks from the cache.
 #[test]
 fn a_failed_replay_leaves_no_cached_block() {
     let mut failures = 0;
