@@ -18,6 +18,8 @@ const LATE_MARGIN: Duration = Duration::from_millis(1);
 /// A queue must last for this many windows to lower the limit, because other users of the disk cause short ones. One
 /// window is enough if the limit is holding transfers back near the rate at which the last queue began.
 const QUEUE_WINDOWS_MIN: u32 = 5;
+/// A late window is forgotten if no small transfer follows it within this time.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(2);
 /// The lowest limit, in units per second.
 const RATE_MIN: f64 = 200.0;
 /// A disk that delivers more than this empties its queue quickly, and gets no limit.
@@ -117,6 +119,8 @@ pub(super) struct DiskLimit {
     delivered: f64,
     /// The units per second that the disk delivered when a queue last began.
     capacity: f64,
+    /// The end of the last window that had a [`Sample`].
+    sampled_at: Instant,
     /// True if the previous window was late.
     was_late: bool,
     /// The number of windows in a row that have shown a queue.
@@ -184,8 +188,12 @@ impl DiskLimit {
         if start < self.drained_at {
             return None;
         }
-        // If the queue is long, a busy window may have no latency sample. Such a window does not reset the count.
-        if !is_steady || window.fastest.iter().any(Option::is_some) {
+        let has_sample = window.fastest.iter().any(Option::is_some);
+        if has_sample {
+            self.sampled_at = now;
+        }
+        // If the queue is long, some busy windows have no latency sample. They do not reset the count.
+        if !is_steady || has_sample || now - self.sampled_at > SAMPLE_LIFETIME {
             self.was_late = lateness.is_some();
             self.queue_windows = if queue.is_some() { self.queue_windows + 1 } else { 0 };
         }
@@ -292,6 +300,30 @@ mod tests {
         assert_eq!(limit_after(80, 64.0, 80, 0), None, "the disk or the process stalls");
         assert_eq!(limit_after(30, 9.0, 3, 0), None, "one transfer runs at a time");
         assert_eq!(limit_after(4, 400.0, 10, 0), None, "the disk is fast");
+    }
+
+    /// Returns the estimate after four late windows, this many with only large transfers, and a fifth late one.
+    fn limit_after_large_transfers(windows: usize) -> DiskLimit {
+        let mut limit = DiskLimit::default();
+        let mut now = Instant(0);
+        for (latency_ms, windows) in [(Some(1), 1), (Some(10), 4), (None, windows), (Some(10), 1)] {
+            for _ in 0..5 * windows {
+                let in_flight = Duration::from_millis(120);
+                let mut observations = Observations { units: 12.0, in_flight, timers: 1, ..Observations::default() };
+                if let Some(latency_ms) = latency_ms {
+                    observations.add_sample(Sample::Read, Duration::from_millis(latency_ms));
+                }
+                now = now + WINDOW_MIN / 5;
+                limit.observe(now, observations);
+            }
+        }
+        limit
+    }
+
+    #[test]
+    fn late_windows_that_lie_far_apart_are_not_one_queue() {
+        assert!(limit_after_large_transfers(20).rate().is_some());
+        assert_eq!(limit_after_large_transfers(200).rate(), None);
     }
 
     /// Offers a disk 15,000 reads a second for 20 s. While `is_slow` at that millisecond, it delivers at most 5,000,
