@@ -46,6 +46,7 @@ pub mod usage;
 pub(crate) mod xattr;
 
 use std::future::Future;
+use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -64,6 +65,10 @@ enum Inner {
     Linux(linux::Core),
     Sim(sim::Process),
 }
+
+/// A task as the executors get it. They are compiled once for all tasks, and their wrappers hold only a pointer: each
+/// wrapper around the future itself would double its size.
+type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Calls the same method on whichever variant is inside.
 macro_rules! either {
@@ -149,6 +154,10 @@ impl Rt {
 
     /// Runs `task` on this core, detached. It is first polled within this call. A panic in it ends the process.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: BoxedTask) {
         either!(&self.0, runtime => runtime.spawn(task));
     }
 
@@ -159,7 +168,7 @@ impl Rt {
         // This waker may do nothing: a spawned task is polled at least once, and then registers its own.
         let mut context = Context::from_waker(Waker::noop());
         if task.as_mut().poll(&mut context).is_pending() {
-            self.spawn(task);
+            self.spawn_boxed(task);
         }
     }
 

@@ -74,7 +74,7 @@ impl Backend {
         match self {
             #[cfg(feature = "glommio")]
             Backend::IoUring => uring::spawn(task),
-            _ => epoll_executor::spawn(Box::pin(task)),
+            _ => epoll_executor::spawn(task),
         }
     }
 

@@ -18,7 +18,6 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -116,10 +115,10 @@ impl Executor {
         with_state(|state| state.inbox = Some(Arc::clone(&self.inbox)));
         let is_done = Rc::new(Cell::new(false));
         let set_done = Rc::clone(&is_done);
-        spawn(Box::pin(async move {
+        spawn(async move {
             main.await;
             set_done.set(true);
-        }));
+        });
         while !is_done.get() {
             match with_state(|state| state.runnable.pop_front()) {
                 Some(task) => {
@@ -204,7 +203,7 @@ pub(super) fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
 }
 
 /// Polls the task once at once, as glommio and the simulator do.
-pub(super) fn spawn(task: Pin<Box<dyn Future<Output = ()>>>) {
+pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
     let inbox = with_state(|state| state.inbox.clone()).expect("only tasks spawn tasks");
     let (runnable, handle) = async_task::spawn_local(task, move |task| inbox.schedule(task));
     handle.detach();

@@ -39,7 +39,6 @@ pub(super) mod usage;
 mod watchdog;
 
 use std::cell::Cell;
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -79,7 +78,7 @@ use super::file::Mode;
 use super::memory_pool::MemoryPool;
 use super::semaphore::Semaphore;
 use super::stop::Stop;
-use super::{dir_guard, threaded};
+use super::{BoxedTask, dir_guard, threaded};
 use crate::base::time::Instant;
 use alarm::Alarm;
 use cores::{Resources, Shared};
@@ -131,11 +130,11 @@ impl Core {
         }));
         core.backend().spawn(Arc::clone(&core.0.own.heartbeat).beat());
         let reaper = core.clone();
-        core.spawn(async move {
+        core.spawn(Box::pin(async move {
             if let Some(ring) = reaper.ring() {
                 ring.reap_for_absent_loop().await;
             }
-        });
+        }));
         core
     }
 
@@ -248,18 +247,7 @@ impl Core {
         self.0.reactor_ran_at.set(self.now());
     }
 
-    pub(super) fn spawn<F: Future<Output = ()> + 'static>(&self, task: F) {
-        /// Each wrapper around a task doubles its size, and an unoptimised build copies it at each call, so a large
-        /// task would overflow the stack.
-        const UNBOXED_TASK_BYTES_MAX: usize = 16 << 10;
-        if const { size_of::<F>() > UNBOXED_TASK_BYTES_MAX } {
-            self.wrap_and_spawn(Box::pin(task));
-        } else {
-            self.wrap_and_spawn(task);
-        }
-    }
-
-    fn wrap_and_spawn(&self, task: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&self, task: BoxedTask) {
         let task = reactor_yield::counted(panics::abort_on_panic(task));
         self.backend().spawn(task);
     }

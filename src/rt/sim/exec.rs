@@ -31,6 +31,7 @@ use super::Incarnation;
 use super::net::Signal;
 use crate::base::hash::Map;
 use crate::base::time::Instant;
+use crate::rt::BoxedTask;
 
 /// The tasks, clock and random number generator of one simulation.
 pub(super) struct Exec {
@@ -70,7 +71,7 @@ pub(super) enum Step {
 struct Task {
     incarnation: Rc<Incarnation>,
     /// Absent while it is being polled.
-    future: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    future: Option<BoxedTask>,
     waker: Arc<TaskWaker>,
 }
 
@@ -158,10 +159,10 @@ impl Exec {
 
     /// Adds a task and polls it at once, inside the spawning task, as glommio does. This exposes a `RefCell` that both
     /// tasks borrow.
-    pub(super) fn spawn(&self, incarnation: &Rc<Incarnation>, future: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&self, incarnation: &Rc<Incarnation>, future: BoxedTask) {
         let waker = self.waker();
         let id = waker.id;
-        let task = Task { incarnation: Rc::clone(incarnation), future: Some(Box::pin(future)), waker };
+        let task = Task { incarnation: Rc::clone(incarnation), future: Some(future), waker };
         self.tasks.borrow_mut().insert(id, task);
         self.poll_task(id);
     }

@@ -40,7 +40,7 @@ use self::net::Network;
 use super::disk::{DiskScheduler, SharedDisk};
 use super::memory_pool::MemoryPool;
 use super::stop::Stop;
-use super::{Inner, Rt};
+use super::{BoxedTask, Inner, Rt};
 use crate::base::time::Instant;
 
 pub(super) use self::file::File;
@@ -193,12 +193,19 @@ impl World {
 
     /// Like [`World::run`], for futures that a crash of their node may end.
     pub fn try_run<T>(&self, rt: &Rt, future: impl Future<Output = T>) -> Result<T, Crashed> {
+        let mut future = pin!(future);
+        let mut output = None;
+        self.run_until_ready(rt, &mut |cx| future.as_mut().poll(cx).map(|value| output = Some(value)))?;
+        Ok(output.expect("the future is done"))
+    }
+
+    /// The loop of [`World::try_run`]. It is not generic, so that it is compiled once and not for each test.
+    fn run_until_ready(&self, rt: &Rt, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) -> Result<(), Crashed> {
         let Inner::Sim(process) = &rt.0 else { unreachable!("a world runs simulated runtimes only") };
         let incarnation = Rc::clone(&process.incarnation);
         let task = self.shared.exec.waker();
         let waker = Waker::from(Arc::clone(&task));
         let mut cx = Context::from_waker(&waker);
-        let mut future = pin!(future);
         task.wake_by_ref();
         for _ in 0..STEPS_MAX {
             if !incarnation.is_alive() {
@@ -206,11 +213,8 @@ impl World {
             }
             match self.shared.exec.step(Instant(u64::MAX)) {
                 Step::Task(picked) if picked == task.id => {
-                    if !incarnation.defer_if_paused(&task)
-                        && let Poll::Ready(out) = future.as_mut().poll(&mut cx)
-                        && incarnation.is_alive()
-                    {
-                        return Ok(out);
+                    if !incarnation.defer_if_paused(&task) && poll(&mut cx).is_ready() && incarnation.is_alive() {
+                        return Ok(());
                     }
                     self.shared.reap_dead_tasks();
                 }
@@ -452,7 +456,7 @@ impl Process {
         self.halt_if_dead().await;
     }
 
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&self, task: BoxedTask) {
         if self.incarnation.is_alive() {
             self.shared.exec.spawn(&self.incarnation, task);
         }
