@@ -396,13 +396,15 @@ impl ReplicaRepair {
         if self.redirect_hints(shards, members, pair, &mut hints) {
             return self.remove_hints(&shards.rt, pair, hints);
         }
+        let since = shards.rt.now();
+        let mut rows: Vec<Row> =
+            hints.iter().map(|hint| Row { key: &hint.key, entry: hint.entry.as_entry() }).collect();
         if bugs::is_active(Bug::HintGetsNewVersion) {
             let version = shards.next_version();
-            hints.iter_mut().for_each(|hint| hint.entry.version = version);
+            for row in &mut rows {
+                row.entry.version = version;
+            }
         }
-        let since = shards.rt.now();
-        let rows = hints.iter().map(|hint| Row { key: &hint.key, entry: hint.entry.as_entry() });
-        let rows = rows.collect();
         let sent = self.send_rows(shards, members, pair, rows);
         self.set_in_flight(shards, pair, sent, InFlight::Batch { hints, since });
     }
