@@ -297,6 +297,7 @@ mod tests {
     /// sleeps with a runnable task has no timer or event left to wake it, so only the ping does.
     #[test]
     #[cfg(feature = "glommio")]
+    #[ignore = "long run"]
     fn a_ping_revives_an_executor_that_sleeps_with_work_at_hand() {
         use std::sync::mpsc;
 

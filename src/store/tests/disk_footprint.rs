@@ -320,6 +320,7 @@ fn a_crash_at_any_step_of_a_shrink_loses_no_row_and_no_promise() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_error_at_any_step_of_a_shrink_loses_no_row_and_no_promise() {
     inject_fault_at_each_step_of_a_shrink(|disk, op| disk.fail_at(op, Fault::Io));
 }

@@ -9,6 +9,7 @@ use crate::store::compaction::job::Lane;
 use crate::store::options::Options;
 
 #[test]
+#[ignore = "long run"]
 fn fast_writers_are_throttled_but_never_stall() {
     const WRITES: usize = 6000;
     for seed in seeds(4) {

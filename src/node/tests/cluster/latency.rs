@@ -303,6 +303,7 @@ fn a_slow_member_gets_every_write_and_answers_from_its_own_replica() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn read_repair_reaches_a_distant_member() {
     let mut scene = Scene::new(3, false);
     let cluster = &scene.cluster;

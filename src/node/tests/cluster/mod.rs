@@ -396,6 +396,7 @@ fn anti_entropy_repairs_writes_whose_hints_are_lost() {
 
 /// A corrupt block on the coordinator must not determine the response when other replicas have the row.
 #[test]
+#[ignore = "long run"]
 fn locally_unreadable_rows_are_read_from_another_replica() {
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);

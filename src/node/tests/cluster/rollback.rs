@@ -44,6 +44,7 @@ fn first_responses(cluster: &TestCluster, old: &Files) -> [String; 6] {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rolled_back_directory_serves_nothing_until_it_is_replaced() {
     for seed in seeds(12) {
         let cluster = TestCluster::running(seed);

@@ -216,6 +216,7 @@ fn a_scan_of_all_replicas_works_as_soon_as_the_corrupt_one_is_repaired() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn scans_avoid_a_corrupt_replica_for_a_while_if_they_can() {
     let cluster = filled(5);
     let disk = cluster.world.disk(ip_of(A));

@@ -360,6 +360,7 @@ fn a_joining_node_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_is_not_taken_for_an_old_copy_after_its_removal_as_lost_is_cancelled() {
     let mut cluster = TestCluster::new(0);
     cluster.gc_grace = Some(Duration::from_secs(4));

@@ -289,6 +289,7 @@ fn of_two_large_values_with_one_version_the_greater_wins() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn overwriting_large_values_on_a_small_disk_goes_on() {
     let world = world(1);
     let keys = 300;

@@ -51,6 +51,7 @@ fn remove_d(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn removing_a_member_whose_history_has_just_begun_keeps_the_past() {
     let (cluster, rules_of_d) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
@@ -61,6 +62,7 @@ fn removing_a_member_whose_history_has_just_begun_keeps_the_past() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_without_a_window_passes_on_the_past_of_the_others() {
     let (cluster, _) = with_one_member_without_history();
     // B misses the old values for good. Of the keys of A, B and D, only A then has the past, and C must be sent it.

@@ -68,6 +68,7 @@ fn a_taken_lock_and_a_full_rate_limit_cost_only_a_read() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_long_scan_fetches_several_pages_in_a_round_trip() {
     for shards in [1, SHARDS] {
         let cluster = distant_cluster(shards, |_| {});

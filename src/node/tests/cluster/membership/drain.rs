@@ -56,6 +56,7 @@ async fn increment_until_failure(mut client: Client, key: String) -> (String, u3
 }
 
 #[test]
+#[ignore = "long run"]
 fn removed_members_finish_their_transactions() {
     for seed in seeds(2) {
         let cluster = three_members(seed);

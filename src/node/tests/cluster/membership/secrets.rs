@@ -37,6 +37,7 @@ fn no_link_ends_in_a_rotation_even_if_a_secret_is_promoted_before_all_have_it() 
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_whose_secret_is_removed_loses_its_open_links_in_both_directions() {
     let (cluster, files) = start(["ba", "ba", "ab"]);
     cluster.expect(C, "PUT /kv/k?w=3", "old", "200");

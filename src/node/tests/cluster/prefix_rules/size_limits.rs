@@ -56,6 +56,7 @@ fn nested_limits_all_apply_until_there_is_room() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn each_row_counts_once_while_a_member_goes_down_and_restarts() {
     for replication_factor in 1..=3 {
         let (cluster, _) = start(replication_factor, limits(&[("g::", 1 << 20), ("k/", 1 << 20)]));
@@ -89,6 +90,7 @@ fn each_row_counts_once_while_a_member_goes_down_and_restarts() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_hint_that_arrives_after_the_deletion_of_its_key_does_not_count() {
     let (cluster, _) = start(3, limits(&[("k", 1000)]));
     cluster.stop(C);

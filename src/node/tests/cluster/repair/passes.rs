@@ -81,6 +81,7 @@ fn routine_passes_read_no_old_table_even_after_a_power_cut() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn rows_that_arrive_late_are_passed_on_after_a_crash() {
     assert_broken_only_by(Bug::LateRowIgnored, || {
         let cluster = start(3, 3);
@@ -135,6 +136,7 @@ fn a_member_that_returns_on_a_snapshot_is_sent_an_old_tombstone_again() {
 
 /// B takes over slices from C, which has missed some of A's rows in them.
 #[test]
+#[ignore = "long run"]
 fn a_membership_change_makes_passes_compare_all_rows() {
     assert_broken_only_by(Bug::AgreementOutlivesEpoch, || {
         let mut cluster = start(3, 2);

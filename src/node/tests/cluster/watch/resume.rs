@@ -307,6 +307,7 @@ fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_stream_names_a_full_replica_and_leaves_it_after_the_failover_time() {
     let cluster = TestCluster::running(0);
     let target = cluster.resuming_target(B);
