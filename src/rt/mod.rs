@@ -66,8 +66,8 @@ enum Inner {
     Sim(sim::Process),
 }
 
-/// A task as the executors get it. They are compiled once for all tasks, and their wrappers hold only a pointer: each
-/// wrapper around the future itself would double its size.
+/// A task on the heap. All tasks have this one type, so each executor is compiled only once. Boxing also keeps tasks
+/// small, because an async wrapper around an unboxed future doubles its size.
 type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Calls the same method on whichever variant is inside.

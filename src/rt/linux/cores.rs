@@ -5,7 +5,6 @@
 
 use std::future::Future;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::JoinHandle;
@@ -25,7 +24,7 @@ use crate::rt::disk::SharedDisk;
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
-use crate::rt::{Inner, Rt};
+use crate::rt::{BoxedTask, Inner, Rt};
 
 /// The threads that a core needs on io_uring: its own, glommio's, two I/O threads and a worker of the kernel.
 const IO_URING_THREADS_PER_CORE: usize = 5;
@@ -98,10 +97,8 @@ struct CoreThread {
 struct Assignment {
     shared: Shared,
     share: Share,
-    body: Box<dyn FnOnce(Rt) -> Task + Send>,
+    body: Box<dyn FnOnce(Rt) -> BoxedTask + Send>,
 }
-
-type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What all cores of a process have in common.
 #[derive(Clone)]
@@ -209,7 +206,8 @@ impl Cores {
         let mut running = Vec::new();
         for ((thread, share), body) in self.threads.into_iter().zip(self.shares).zip(bodies) {
             let (sender, result) = mpsc::sync_channel(1);
-            let task = move |rt| -> Task { Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() }) };
+            let task =
+                move |rt| -> BoxedTask { Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() }) };
             let assigned = thread.assign.send(Assignment { shared: shared.clone(), share, body: Box::new(task) });
             assert!(assigned.is_ok(), "a started core waits for its body");
             running.push((thread.handle, result));
