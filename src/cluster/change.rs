@@ -414,10 +414,13 @@ impl Planner<'_> {
             if !report.is_free {
                 return refused(format!("{name} serves in another cluster: start it with -join and an empty -dir"));
             }
-            let is_forced = self.request.force && self.current.member(name).is_some() && report.era == self.current.era;
-            if report.data_bytes > 0 && !is_forced || self.current.members().any(|config| config.node == report.node) {
+            let is_copy = self.current.members().any(|config| config.node == report.node);
+            let may_keep_data = !is_copy && self.current.member(name).is_some() && report.era == self.current.era;
+            let is_forced = may_keep_data && self.request.force;
+            if is_copy || report.data_bytes > 0 && !is_forced {
                 let bytes = show_bytes(report.data_bytes);
-                return refused(format!("{name} has {bytes} of its own: start it with an empty -dir"));
+                let alternative = if may_keep_data { ", or use -force if it was restored or salvaged" } else { "" };
+                return refused(format!("{name} has {bytes} of its own: start it with an empty -dir{alternative}"));
             }
         }
         Ok(())

@@ -106,7 +106,10 @@ fn replication(settings: &Settings, copies: u32, members: u32) -> Replication {
 /// Returns the messages for the log of a member that starts.
 fn notes(settings: &Settings, topology: &Topology) -> Vec<String> {
     let accepts = settings.accept_member.iter().map(|name| {
-        format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
+        format!(
+            "{name} is accepted with any data directory and is sent its missing data; after any change by kvstore \
+             cluster, this runs replace {name} -force; remove -accept-member before the next start"
+        )
     });
     let notes = imbalance_note(topology).into_iter().chain(accepts);
     notes.chain(overridden_quorums_note(settings)).collect()

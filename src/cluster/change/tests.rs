@@ -99,6 +99,22 @@ fn refusals_say_what_to_do() {
 }
 
 #[test]
+fn force_is_advised_only_for_a_directory_that_it_would_admit() {
+    for (era, identity, is_admitted) in [(7, 1, true), (8, 1, false), (7, node("a:1"), false)] {
+        let cluster = with("c:1", |report| {
+            report.node = format_node_id(identity);
+            report.era = era;
+            report.is_member = false;
+            report.is_free = true;
+        });
+        let error = format!("{:?}", planned(&cluster, r#"{"replace":{"c:1":"c:1"}}"#).unwrap_err());
+        assert!(error.contains("c:1 has 12.0 GB of its own"), "{error}");
+        assert_eq!(error.contains("-force"), is_admitted, "{error}");
+        assert_eq!(planned(&cluster, r#"{"replace":{"c:1":"c:1"},"force":true}"#).is_ok(), is_admitted);
+    }
+}
+
+#[test]
 fn invalid_requests_are_refused() {
     for (request, words) in [
         (r#"{"replace":{"c:1":"c:1"}}"#, "c:1 answers with the data directory that it had"),

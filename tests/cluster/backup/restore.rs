@@ -128,6 +128,33 @@ fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_li
     await_status("status", 0, "ok");
 }
 
+#[test]
+#[ignore = "long run"]
+fn after_a_vote_a_restored_member_is_taken_in_as_the_refusal_advises() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let (mut cluster, _) = reconfigured_cluster(dir);
+    let first = cluster.port(0);
+    let third = peer_list(&[cluster.port(2)]);
+    fill(dir, first, "old");
+    command(dir).run(&format!("backup -to monday {first}")).exits(0);
+    command(dir).run(&format!("restore monday copy -member {third}")).exits(0);
+    super::replace_data_dir(&mut cluster, 2, &dir.join("copy"));
+    let rows = fill(dir, first, "new");
+    cluster.start_node(2);
+
+    let replace = format!("cluster -at {first} replace {third}");
+    wait_until("the advice to use -force", || {
+        let ended = command(dir).run(&replace);
+        ended.err().contains("use -force if it was restored").then_some(()).ok_or(ended.text())
+    });
+    command(dir).run(&format!("{replace} -force")).exits(0);
+    wait_for_health(cluster.node(2), 200, "ok");
+    cluster.stop(0);
+    cluster.stop(1);
+    assert_eq!(command(dir).run(&format!("scan -consistency one -url {third}")).exits(0).out(), rows);
+}
+
 /// The second round backs up a restored cluster, which has not voted. Then a member is resharded and restarted.
 #[test]
 #[ignore = "long run"]

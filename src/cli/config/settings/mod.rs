@@ -105,7 +105,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "KVSTORE_ACCEPT_MEMBER",
         flag: Some("accept-member"),
         default: "",
-        help: "accept this member (host:port as in -peers) with a new data directory, and send it the missing data; set for one start only",
+        help: "accept this member (host:port as in -peers) with a new data directory, and send it the missing data; after any change by kvstore cluster, this runs replace -force; set for one start only",
         set: |settings, text| store_valid(&mut settings.accept_member, peers(text)),
     },
     Setting {

@@ -255,9 +255,10 @@ impl Membership {
                 format!(
                     "{} knows this node with another data directory, so data may be missing here; nothing was done; \
                      correct its -dir or, to keep this directory, start each member that refuses it once with \
-                     -accept-member {}",
+                     -accept-member {me}; after any change by kvstore cluster, use kvstore cluster replace {me} \
+                     instead",
                     member_table.name(node),
-                    self.config.own_name()
+                    me = self.config.own_name()
                 ),
             ),
         };
