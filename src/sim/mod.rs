@@ -416,3 +416,6 @@ fn key_node_pairs(plan: &Plan) -> impl Iterator<Item = (u16, u16)> + use<> {
     let nodes = plan.nodes;
     (0..plan.keys).flat_map(move |key| (1..=nodes).map(move |node| (key, node)))
 }
+
+#[cfg(test)]
+mod tests;

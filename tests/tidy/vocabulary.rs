@@ -85,10 +85,6 @@ pub(crate) fn check_vocabulary(source: &Source) -> Vec<String> {
     }
     let mut complaints = Vec::from_iter(check_name(&source.path));
     let mut checked = BTreeSet::from_iter(EXCEPTIONS.iter().copied());
-    if source.path.starts_with("tests/sim/") {
-        // These tests inject bugs through the released API.
-        checked.extend(["GraveUnrepaired", "GravesStripped"]);
-    }
     for (at, line) in source.code.lines().enumerate() {
         let names = identifiers(line).filter(|name| checked.insert(name));
         complaints.extend(names.filter_map(check_name).map(|what| source.complain(at + 1, what)));

@@ -1,4 +1,4 @@
-//! `kvstore sim`: runs the simulated clusters of `tests/sim` from the command line.
+//! `kvstore sim`: runs simulated clusters from the command line.
 //!
 //! Exit codes: 0 no guarantee was violated, 1 one was or an excuse has become common, 2 usage.
 //!

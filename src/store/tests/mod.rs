@@ -1,5 +1,5 @@
 //! Tests of one shard on a simulated disk, and their shared fixture. Systematic crash and fault tests are in
-//! `tests/sim`.
+//! `sim::tests`.
 
 use std::path::PathBuf;
 use std::rc::Rc;

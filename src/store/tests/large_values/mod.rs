@@ -1,5 +1,5 @@
 //! Tests of values in blob files: what is written and read, and how their space is freed. Power loss and disk errors at
-//! every operation are tested in `tests/sim`.
+//! every operation are tested in `sim::tests`.
 
 mod damage;
 mod reclaim;

@@ -16,15 +16,15 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use kvstore::rt::sim::World;
-use kvstore::rt::sim::disk::{Fault, Op};
-use kvstore::sim::Violation;
-use kvstore::store::Stats;
-use kvstore::store::format::initial_current;
+use crate::rt::sim::World;
+use crate::rt::sim::disk::{Fault, Op};
+use crate::sim::Violation;
+use crate::store::Stats;
+use crate::store::format::initial_current;
 
-use crate::model::Model;
-use crate::plan::Plan;
-use crate::session::{Session, SessionError};
+use super::model::Model;
+use super::plan::Plan;
+use super::session::{Session, SessionError};
 
 /// The node everything happens on.
 const NODE: u16 = 1;

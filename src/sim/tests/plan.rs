@@ -7,8 +7,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvstore::rt::sim::disk::Op;
-use kvstore::store::options::Options;
+use crate::rt::sim::disk::Op;
+use crate::store::options::Options;
 
 /// The sizes and operation probabilities of one simulation.
 #[derive(Clone, Debug)]

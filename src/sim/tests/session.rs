@@ -17,17 +17,18 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kvstore::base::hash::KeyHash;
-use kvstore::base::record::{OwnedEntry, OwnedState, Row};
-use kvstore::base::version::{Clock, Version};
-use kvstore::rt::Rt;
-use kvstore::sim::Violation;
-use kvstore::store::completions::{Completion, WriteFailure};
-use kvstore::store::shared::Shared;
-use kvstore::store::{Lookup, ScanRange, Stats, Store, WriteRejected};
+use crate::base::hash::KeyHash;
+use crate::base::record::{OwnedEntry, OwnedState, Row};
+use crate::base::scan::ScanRange;
+use crate::base::version::{Clock, Version};
+use crate::rt::Rt;
+use crate::sim::Violation;
+use crate::store::completions::{Completion, WriteFailure};
+use crate::store::shared::Shared;
+use crate::store::{Lookup, Stats, Store, WriteRejected};
 
-use crate::model::{Key, Model, ReadResult};
-use crate::plan::Plan;
+use super::model::{Key, Model, ReadResult};
+use super::plan::Plan;
 
 /// Virtual time after which a wait is a failure.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -408,7 +409,7 @@ impl Workload {
         let mut rows: BTreeMap<Key, OwnedEntry> = BTreeMap::new();
         let mut range = range.clone();
         loop {
-            let page = self.store.scan(&range, rows_max, 4096).await;
+            let page = self.store.scan_page(&range, rows_max, 4096).await;
             let page = page.map_err(|error| SessionError::Failed(error.to_string()))?;
             if page.rows.len() > rows_max {
                 return Err(Violation(format!("{} rows in a page of {rows_max}", page.rows.len())).into());

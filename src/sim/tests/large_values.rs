@@ -1,10 +1,10 @@
 //! Faults at every disk operation of a store that writes blob files and collects their garbage.
 
-use kvstore::rt::sim::disk::{Fault, Op};
+use crate::rt::sim::disk::{Fault, Op};
 
-use crate::plan::Plan;
-use crate::test_size::sized;
-use crate::{at_each_disk_op, run_seeds, scenario};
+use super::plan::Plan;
+use super::{at_each_disk_op, run_seeds, scenario};
+use crate::base::test_size::sized;
 
 const STEPS: usize = 60;
 

@@ -17,9 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvstore::base::record::{OwnedEntry, OwnedState};
-use kvstore::base::version::Version;
-use kvstore::sim::Violation;
+use crate::base::record::{OwnedEntry, OwnedState};
+use crate::base::version::Version;
+use crate::sim::Violation;
 
 /// A key of the workload.
 pub(crate) type Key = Box<[u8]>;

@@ -9,16 +9,12 @@
 //!    └──────────────────────▶ model: what was submitted, what was acknowledged, what may be read
 //! ```
 //!
-//! The clusters are those of `kvstore sim` (`src/sim`).
+//! The clusters are those of `kvstore sim`.
 //!
 //! A failure prints the command that repeats it: with `SEED` set, only that seed is run. `SIM_SEEDS=n` runs n seeds
-//! instead of the usual number (overnight, say).
+//! instead of the usual number (overnight, say), and `SIM_SEEDS=a..b` runs that range.
 
 #![expect(clippy::print_stderr, reason = "seeds and sums are told on the terminal, whatever else a panic says")]
-
-#[path = "../support/test_size.rs"]
-#[expect(dead_code, reason = "only unit tests use all of it")]
-mod test_size;
 
 mod large_values;
 mod model;
@@ -30,15 +26,53 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kvstore::base::injected_bugs;
-use kvstore::base::injected_bugs::{BUGS, Bug, CAS_BUGS, CLUSTER_BUGS, DISK_SPACE_BUGS};
-use kvstore::rt::sim::disk::{Fault, Op};
-use kvstore::sim::plan::{Faults, NODES_MAX};
-use kvstore::sim::{self, Violation};
+use crate::base::bugs::{self, Bug};
+use crate::rt::sim::disk::{Fault, Op};
+use crate::sim::plan::{Faults, NODES_MAX};
+use crate::sim::scenarios::changed_settings;
+use crate::sim::{self, Violation};
 
-use crate::plan::Plan;
-use crate::scenario::Report;
-use crate::test_size::sized;
+use self::plan::Plan;
+use self::scenario::Report;
+use crate::base::test_size::sized;
+
+/// The bugs that can be observed on a single node.
+const STORE_BUGS: [Bug; 6] = [
+    Bug::AckBeforeSync,
+    Bug::GroupUnchecked,
+    Bug::BlockUnchecked,
+    Bug::ReplaySkips,
+    Bug::FirstHitWins,
+    Bug::ReserveSpent,
+];
+
+/// The bugs that can be observed only in a cluster.
+const CLUSTER_BUGS: [Bug; 9] = [
+    Bug::ReplicaAssignsVersion,
+    Bug::HintGetsNewVersion,
+    Bug::LastArrivalWins,
+    Bug::HintAcknowledges,
+    Bug::TombstoneUnrepaired,
+    Bug::TombstonesOmitted,
+    Bug::HintForgotten,
+    Bug::ReadsWhileBootstrapping,
+    Bug::OldCopyOverlooked,
+];
+
+/// The bugs that can be observed when clients use conditional writes.
+const CAS_BUGS: [Bug; 8] = [
+    Bug::VersionWithoutQuery,
+    Bug::PromiseIgnored,
+    Bug::ReadIgnoresPromise,
+    Bug::RewriteChangesVersion,
+    Bug::BaseIgnored,
+    Bug::ReevaluatedAfterPreemption,
+    Bug::ConditionFailsOnMinorityRow,
+    Bug::LogNotDrained,
+];
+
+/// The bugs that only watchers can observe.
+const WATCH_BUGS: [Bug; 3] = [Bug::LateRowShown, Bug::ResumedLate, Bug::ShardUnwatched];
 
 /// A report that others can be added to.
 trait Summable: Default + Debug {
@@ -65,10 +99,10 @@ fn run_seeds<R: Summable>(name: &str, default_count: u64, run_scenario: impl Fn(
         let report = match outcome {
             Ok(Ok(report)) => report,
             Ok(Err(violation)) => {
-                panic!("SEED={seed} cargo long --test sim -- --include-ignored {name}\n  {}", violation.0)
+                panic!("SEED={seed} cargo long --lib -- --include-ignored {name}\n  {}", violation.0)
             }
             Err(panic) => {
-                eprintln!("SEED={seed} cargo long --test sim -- --include-ignored {name}");
+                eprintln!("SEED={seed} cargo long --lib -- --include-ignored {name}");
                 std::panic::resume_unwind(panic);
             }
         };
@@ -79,13 +113,13 @@ fn run_seeds<R: Summable>(name: &str, default_count: u64, run_scenario: impl Fn(
 }
 
 fn seeds(default_count: u64) -> Range<u64> {
-    let number = |name: &str| {
-        let text = std::env::var(name).ok()?;
-        Some(text.parse::<u64>().expect("a number"))
-    };
-    match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(sized(default_count.div_ceil(20), default_count)),
+    let number = |text: &str| text.parse::<u64>().expect("a number");
+    if let Ok(seed) = std::env::var("SEED") {
+        return number(&seed)..number(&seed) + 1;
+    }
+    match std::env::var("SIM_SEEDS") {
+        Ok(text) => text.split_once("..").map_or_else(|| 0..number(&text), |(from, to)| number(from)..number(to)),
+        Err(_) => 0..sized(default_count.div_ceil(20), default_count),
     }
 }
 
@@ -281,6 +315,15 @@ fn clusters_keep_their_guarantees_under_faults() {
     }
 }
 
+#[test]
+#[ignore = "long run"]
+fn changed_settings_lose_no_key_and_bring_none_back() {
+    run_seeds("changed_settings_lose_no_key_and_bring_none_back", 20, |seed| {
+        changed_settings::run(&sim::plan::Plan::draw(seed, NODES_MAX))?;
+        Ok(sim::report::Report::default())
+    });
+}
+
 /// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
 fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1, "{sum:?}");
@@ -308,22 +351,22 @@ fn injected_bugs_in_write_ordering_are_caught() {
 #[test]
 #[ignore = "long run"]
 fn injected_bugs_are_caught_by_watchers() {
-    assert_clients_catch(injected_bugs::WATCH_BUGS);
+    assert_clients_catch(WATCH_BUGS);
 }
 
 fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
     for bug in bugs {
-        injected_bugs::inject(Some(bug));
+        bugs::inject(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
         let run_scenario = |seed| sim::run(&plan_to_provoke(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
         // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says.
         // Such a seed shows nothing about this bug.
         let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
-            Err(_) if bug == Bug::PartialAnswers && without_bug(bug, || run_scenario(seed)).is_err() => Ok(()),
+            Err(_) if bug == Bug::ReadsWhileBootstrapping && without_bug(bug, || run_scenario(seed)).is_err() => Ok(()),
             lived => lived.map(drop),
         });
-        injected_bugs::inject(None);
+        bugs::inject(None);
         match caught {
             Some((seed, caught)) => {
                 let line = caught.lines().next().unwrap_or_default();
@@ -340,9 +383,9 @@ fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
 
 /// Runs `work` with an injected bug switched off.
 fn without_bug<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
-    injected_bugs::inject(None);
+    bugs::inject(None);
     let done = work();
-    injected_bugs::inject(Some(bug));
+    bugs::inject(Some(bug));
     done
 }
 
@@ -352,12 +395,12 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         // With more copies, what one replica has lost comes from the others.
         Bug::AckBeforeSync | Bug::ReplaySkips => plan.copies == 1 && plan.faults.crashes,
         Bug::BlockUnchecked => plan.faults.rot,
-        Bug::GraveUnrepaired | Bug::GravesStripped => plan.copies == 3,
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => plan.copies == 3,
         // Only a batch that fails on its way can be forgotten.
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
-        Bug::PartialAnswers => plan.faults.new_disk,
+        Bug::ReadsWhileBootstrapping => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
-        _ if injected_bugs::WATCH_BUGS.contains(&bug) => plan.is_watched(),
+        _ if WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
         _ if CAS_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
@@ -370,7 +413,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     match bug {
         // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much
         // is written before a disk is lost and read soon after.
-        Bug::PartialAnswers => sim::plan::Plan {
+        Bug::ReadsWhileBootstrapping => sim::plan::Plan {
             write_quorum: plan.copies,
             read_quorum: 1,
             think_ms_max: 20,
@@ -386,8 +429,8 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             ..plan
         },
         // Replicas miss many deletions, crashes lose the hints, and no anti-entropy makes up for them.
-        Bug::GraveUnrepaired | Bug::GravesStripped => sim::plan::Plan {
-            write_quorum: if bug == Bug::GraveUnrepaired { 1 } else { 2 },
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => sim::plan::Plan {
+            write_quorum: if bug == Bug::TombstoneUnrepaired { 1 } else { 2 },
             read_quorum: 2,
             contenders: 0,
             keys: 8,
@@ -411,7 +454,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             victim: None,
             repair_every: None,
             value_bytes_max: 0,
-            faults: Faults { resets: true, skews: bug == Bug::StampedUnasked, ..Faults::default() },
+            faults: Faults { resets: true, skews: bug == Bug::VersionWithoutQuery, ..Faults::default() },
             ..plan
         },
         _ => plan,
@@ -422,15 +465,15 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
 #[test]
 #[ignore = "long run"]
 fn injected_bugs_are_caught() {
-    for bug in BUGS.into_iter().chain(DISK_SPACE_BUGS) {
+    for bug in STORE_BUGS {
         let run_scenario = match bug {
             Bug::BlockUnchecked => wrong_bits,
             Bug::ReserveSpent => run_fill_and_empty,
             _ => run_model,
         };
-        injected_bugs::inject(Some(bug));
+        bugs::inject(Some(bug));
         let caught = first_failing_seed(0.., run_scenario);
-        injected_bugs::inject(None);
+        bugs::inject(None);
         let (_, caught) = caught.unwrap_or_else(|| panic!("no story sees {bug:?}"));
         eprintln!("{bug:?} is caught {caught}");
     }
