@@ -14,11 +14,11 @@ jobs:
         with:
           fetch-depth: 0 # the compatibility tests build the released commits
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - name: Cache the programs of old releases
+      - name: Cache the newest release and the compiled dependencies
         uses: actions/cache@v6
         with:
           path: ~/.cache/kvstore-ci
-          key: releases-ubuntu-24.04-${{ hashFiles('.ci/run') }}
-          restore-keys: releases-ubuntu-24.04-
+          key: ci-ubuntu-24.04-${{ hashFiles('Cargo.*', '.cargo/config.toml', '.github/workflows/ci.yml', 'tests/compat/rolling.rs') }}
+          restore-keys: ci-ubuntu-24.04-
       # As root, the script can install packages, and the tests can create namespaces.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" .ci/run

@@ -32,8 +32,17 @@ jobs:
           name: ${{ matrix.runner }}
           path: target/dist/
           if-no-files-found: error
+  compatibility:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # the released commits are built
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" .ci/releases
   publish:
-    needs: build
+    needs: [build, compatibility]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

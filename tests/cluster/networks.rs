@@ -9,6 +9,7 @@
 //! Nodes 1 to 3 are the initial members. The fixture needs root, `ip`, `nft` and `curl`; without them a test is skipped
 //! and prints why.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::process::{Child, Command, Output, Stdio};
@@ -81,9 +82,9 @@ impl Networks {
     }
 
     /// Returns a command that will run in the namespace of a node.
-    fn command_in(&self, at: usize, program: &str) -> Command {
+    fn command_in(&self, at: usize, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(&at.to_string()), program]);
+        command.args(["netns", "exec", &self.namespace(&at.to_string())]).arg(program);
         command
     }
 
@@ -107,7 +108,7 @@ impl Networks {
     }
 
     pub(crate) fn start_node(&mut self, at: usize, settings: &[(&str, &str)]) {
-        let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
+        let mut program = self.command_in(at, crate::process::program());
         program
             .current_dir(self.cwd(at))
             .env_clear()
@@ -125,7 +126,7 @@ impl Networks {
     /// Starts a command of the program in a namespace. `@3` stands for the name of node 3.
     pub(crate) fn spawn(&self, at: usize, words: &str) -> Child {
         let words = (1..=self.count).fold(words.to_owned(), |words, at| words.replace(&format!("@{at}"), &name_of(at)));
-        let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
+        let mut program = self.command_in(at, crate::process::program());
         program.args(words.split(' ')).current_dir(self.cwd(at));
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         program.spawn().expect("ip runs")

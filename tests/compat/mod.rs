@@ -5,6 +5,6 @@
 //! intact, and `tests/scripts/released_tests.sh` checks that the tests of those releases still work.
 
 mod api;
-mod rolling;
+pub(crate) mod rolling;
 mod stored;
 mod watch;

@@ -20,8 +20,9 @@ use crate::three_nodes::{get, peer_list, plan, ports, put, start_member, wait_fo
 
 mod transactions;
 
-/// Commits whose programs may still be members of a cluster, oldest first.
-pub(crate) const RELEASED: [&str; 6] = ["7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315", "8c987c8d"];
+/// Commits whose programs may still be members of a cluster, oldest first. `.ci/steps` reads this list.
+pub(crate) const RELEASED: [&str; 7] =
+    ["7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315", "8c987c8d", "ced2c9d2"];
 /// The releases that have no blob files, and that purge tombstones by their age alone.
 const BEFORE_0_9: [&str; 2] = [RELEASED[0], RELEASED[1]];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
@@ -40,7 +41,7 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
         return Ok(program);
     }
     if std::env::var_os("KVSTORE_RELEASED").is_none_or(|value| value != "1") {
-        return Err("the released program is not built; KVSTORE_RELEASED=1 has it built".to_owned());
+        return Err(format!("release {commit} is not built; .ci/releases or KVSTORE_RELEASED=1 has it built"));
     }
     let mut script = Command::new(root.join("tests/scripts/released.sh"));
     let built = script.arg(commit).output().expect("there is a bash");

@@ -82,7 +82,8 @@ paragraphs() { awk -v RS= -v ORS='\n\n' "$1"; }
 sed -i "s/^name = \"kvstore\"\$/name = \"$name\"/" "$place/Cargo.lock"
 
 cargo() {
-    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$PWD/target command cargo "$@" --locked --manifest-path "$place/Cargo.toml"
+    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target} \
+        command cargo "$@" --locked --manifest-path "$place/Cargo.toml"
 }
 cargo check --test '*' --bench '*'
 [ -z "$run" ] || cargo test --no-fail-fast --test '*'

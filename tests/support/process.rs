@@ -24,7 +24,7 @@ pub(crate) fn scratch() -> TempDir {
 }
 
 /// The program; `KVSTORE_BIN` names another build of it, such as the release build.
-fn program() -> OsString {
+pub(crate) fn program() -> OsString {
     let built = || env!("CARGO_BIN_EXE_kvstore").into();
     std::env::var_os("KVSTORE_BIN").unwrap_or_else(built)
 }

@@ -14,3 +14,5 @@ mod v89180315;
 mod v8c987c8d;
 #[rustfmt::skip]
 mod va67c2e1e;
+#[rustfmt::skip]
+mod vced2c9d2;
