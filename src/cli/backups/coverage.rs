@@ -17,6 +17,8 @@ pub(in crate::cli) struct Coverage {
     present: BTreeSet<String>,
     /// The slices of which at least one directory holds a complete replica.
     slices: Slices,
+    /// The slices that at least one directory replicates, completely or not.
+    replicated: Slices,
 }
 
 impl Coverage {
@@ -34,6 +36,7 @@ impl Coverage {
                     merged.members.extend(other.members.iter().cloned());
                     merged.present.extend(other.present.iter().cloned());
                     merged.slices.union(&other.slices);
+                    merged.replicated.union(&other.replicated);
                 }
                 is_disjoint
             });
@@ -56,13 +59,23 @@ impl Coverage {
         let me = list.topology.find(&list.me).filter(|_| !is_lost);
         let ring = Ring::new(&list.topology);
         let is_replica = |slice: &Slice| me.is_some_and(|me| ring.is_replica(*slice, me));
-        let mut slices: Slices = Slice::all().filter(is_replica).collect();
+        let replicated: Slices = Slice::all().filter(is_replica).collect();
+        let mut slices = replicated.clone();
         slices.subtract(&list.missing);
         Ok(Some(Coverage {
             members: list.names().into_iter().collect(),
             present: me.map(|_| list.me).into_iter().collect(),
             slices,
+            replicated,
         }))
+    }
+
+    /// Returns the slices that the member in `dir` does not replicate. Returns `None` if it is not a member.
+    pub(in crate::cli) fn foreign_slices(dir: &Path) -> Option<Slices> {
+        let own = Coverage::of_dir(dir).ok()?.filter(|own| !own.present.is_empty())?;
+        let mut slices = Slices::ALL;
+        slices.subtract(&own.replicated);
+        Some(slices)
     }
 
     /// Returns the slices that other directories replicate, and `dir` does not. Returns `None` if `dir` belongs to

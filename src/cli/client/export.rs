@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use self::resume::{Beginning, Moment};
-use self::stale::StaleSlices;
+use self::stale::{StaleKeys, StaleSlices};
 use super::failure::prepend_hint;
 use super::pages::{Pages, Range, fix_time};
 use super::progress::Progress;
@@ -130,13 +130,14 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
         let slices = StaleSlices::of(dir, &clusters).filter(|_| !export.keeps_stale);
         stale.extend(std::iter::repeat_n(slices, dir.identity.map_or(0, |identity| identity.shards.into())));
     }
+    let stale = StaleKeys::new(stale);
     let backup_ms = export.as_of_backup.then(|| earliest_backup_ms(&dirs)).transpose()?;
     offline_dir::run_offline(&locked[0].dir, None, move |rt| {
         let export = export.clone();
         let trees = trees.clone();
         let stale = stale.clone();
         let now_ms = backup_ms.unwrap_or_else(|| rt.wall_ms());
-        async move { Ok(from_trees(&rt, &trees, &stale, export, now_ms, quiet).await) }
+        async move { Ok(from_trees(&rt, &trees, stale, export, now_ms, quiet).await) }
     })?
 }
 
@@ -247,11 +248,11 @@ impl Committed {
     }
 }
 
-/// Exports the live rows of the given shards. `stale` has an entry for each. Expiry times are compared with `now_ms`.
+/// Exports the live rows of the given shards. Expiry times are compared with `now_ms`.
 async fn from_trees(
     rt: &Rt,
     trees: &[ShardFiles],
-    stale: &[Option<StaleSlices>],
+    mut stale: StaleKeys,
     mut export: Export,
     now_ms: u64,
     quiet: bool,
@@ -266,15 +267,12 @@ async fn from_trees(
     let mut text = Vec::new();
     let mut rows = 0;
     let mut is_output_open = Ok(true);
-    let mut left_out = 0;
     let mut take = |row: Row<'_>, holders: &[usize]| {
         if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
         let entry = committed.new_entry(row).unwrap_or(row.entry);
-        if holders.iter().all(|tree| stale[*tree].as_ref().is_some_and(|slices| slices.contains(row.key))) {
-            left_out += u64::from(entry.is_live(now_ms));
-        } else if entry.is_live(now_ms) {
+        if entry.is_live(now_ms) && stale.admit(row.key, holders) {
             put_line(&mut text, Row { key: row.key, entry }, true);
             rows += 1;
         }
@@ -286,11 +284,7 @@ async fn from_trees(
     };
     let read = offline::rows_with_holders(rt, trees, start.max(prefix), &mut take).await;
     read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
-    if left_out > 0 && stale.iter().flatten().any(|slices| !slices.is_certain) {
-        let warning = format!(
-            "left out {left_out} keys that only former replicas have; they were deleted, unless the backup was made \
-             while rows moved after a change of the settings; -keep-stale prints them"
-        );
+    for warning in stale.warnings() {
         warn(quiet, &warning);
     }
     if is_output_open? && output.add(&text, rows)? { output.end() } else { Ok(()) }

@@ -64,7 +64,11 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
     assert_eq!(count(dir, "export -dir b"), 100);
     let with_stale = count(dir, "export -dir b -keep-stale");
     assert!(with_stale > 100);
-    assert_eq!(count(dir, &format!("export -dir {a}/data -dir {b}/data")), with_stale);
+    let stale = with_stale - 100;
+    command(dir).run("export -dir b").exits(0).says(&format!("left out {stale} keys")).says("-keep-stale");
+    let of_data_dirs = command(dir).run(&format!("export -dir {a}/data -dir {b}/data")).exits(0);
+    assert_eq!(of_data_dirs.out().matches("\"key\"").count(), with_stale);
+    of_data_dirs.says(&format!("printed {stale} keys that only former replicas have")).says("kvstore backup");
     assert_eq!(count(dir, &format!("export -partial -dir b/localhost_{a}")), with_stale);
     assert_eq!(count(dir, &format!("export -dir {a}/data/backups/moving -dir b/localhost_{b}")), 200);
 
@@ -73,7 +77,7 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
     let mut label: Value = checksummed::decode(&fs::read(&path).unwrap(), 1).unwrap();
     label.as_object_mut().unwrap().remove("unsent").unwrap();
     fs::write(path, checksummed::encode(&label)).unwrap();
-    command(dir).run("export -dir b").exits(0).says(&format!("left out {} keys", with_stale - 100));
+    command(dir).run("export -dir b").exits(0).says(&format!("left out {stale} keys"));
 
     for (new, flag, expected) in [([c, d], "-q", 100), ([e, f], "-keep-stale", with_stale)] {
         for (old, new) in [a, b].into_iter().zip(new) {
