@@ -207,6 +207,8 @@ pub(crate) enum Bug {
     StaleRowsRestored,
     /// A member with stale rows refuses to start, although other members could replace them.
     StaleRowsRefused,
+    /// A start with another member list forgets the slices that it had yet to hand over to the members of the last.
+    DebtForgotten,
 }
 
 thread_local! {

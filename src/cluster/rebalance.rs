@@ -14,6 +14,8 @@
 //! Every former replica of a slice sends all its rows of that slice, even if other former replicas do the same, because
 //! each may hold rows that no other has. Nothing is sent between members that replicate a slice both before and after.
 
+pub(crate) mod stale_rows;
+
 use serde::{Deserialize, Serialize};
 
 use super::ring::{Ring, Topology};
@@ -106,12 +108,13 @@ impl Leftovers {
         if self.since_ms >= time_ms { &self.slices } else { &Slices::NONE }
     }
 
-    /// Records a change. Slices from before `recent_ms` are forgotten, so that they do not make the new ones look old.
-    pub(crate) fn apply(&mut self, change: &Rebalance<'_>, now_ms: u64, recent_ms: u64) {
+    /// Records a change that was made at `change_ms`. Slices from before `recent_ms` are forgotten, so that they do not
+    /// make the new ones look old.
+    pub(crate) fn apply(&mut self, change: &Rebalance<'_>, change_ms: u64, recent_ms: u64) {
         let given_up = change.given_up();
         self.slices.subtract(&change.gained());
         if !given_up.is_empty() && self.given_up_since(recent_ms).is_empty() {
-            *self = Leftovers { slices: Slices::NONE, since_ms: now_ms };
+            *self = Leftovers { slices: Slices::NONE, since_ms: change_ms };
         }
         self.slices.union(&given_up);
     }

@@ -41,4 +41,5 @@ mod updates;
 mod verify;
 mod watch;
 mod write_order;
+mod wrong_peers;
 mod zones;

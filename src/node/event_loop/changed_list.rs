@@ -9,10 +9,10 @@ use crate::base::record::Row;
 use crate::base::slices::Slices;
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
+use crate::cluster::rebalance::stale_rows::Verdict;
 use crate::node::NodeError;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::members_file::{self, MembersFile, OUTDATED_ROWS};
-use crate::node::repair::hint_log::Pending;
 use crate::node::shards::Shards;
 use crate::rt::Rt;
 use crate::store::Store;
@@ -67,21 +67,20 @@ struct Found {
 }
 
 /// Searches a shard for rows of slices that this node did not replicate. Removes stale ones that would come into use,
-/// or refuses the start if no member could replace them. Returns the slices that the node must send to their replicas,
-/// because it has run alone.
+/// or refuses the start if no member could replace them. `owed` has the slices that the shard has yet to hand over.
+/// Returns the slices that the node must send to their replicas, because it has run alone.
 pub(super) async fn settle_foreign_rows(
     shards: &Shards,
     members: &Membership,
     shard: u16,
     store: &Store,
-    pending: &[Pending],
+    owed: &Slices,
 ) -> Result<Slices, NodeError> {
     let foreign = &members.foreign_slices;
-    let mut searched = foreign.gained();
-    // No tombstone is purged while rows remain to be handed over.
-    for member in pending {
-        searched.subtract(&member.dirty);
-    }
+    // A slice that is kept even with old values need not be searched.
+    let mut stale = foreign.with_verdict(Verdict::Remove, owed, &Slices::ALL);
+    let mut searched = foreign.with_verdict(Verdict::Refuse, owed, &Slices::ALL);
+    searched.union(&stale);
     searched.union(&foreign.served_alone);
     if searched.is_empty() {
         return Ok(Slices::NONE);
@@ -91,7 +90,7 @@ pub(super) async fn settle_foreign_rows(
     }
     let found = search(store, &searched, foreign.purged_ms, shards.rt.wall_ms()).await;
     let found = found.map_err(|why| NodeError::Open { shard, why, kind: Some(std::io::ErrorKind::Other) })?;
-    if found.outdated.intersects(&foreign.irreplaceable) {
+    if !foreign.with_verdict(Verdict::Refuse, owed, &found.outdated).is_empty() {
         let why = format!(
             "{OUTDATED_ROWS}: shard {shard} has old rows of keys that this node did not replicate until now, and no \
              member in the list is known to have the current ones"
@@ -101,8 +100,7 @@ pub(super) async fn settle_foreign_rows(
         }
         shards.logger.warn(&format!("{why}; they are used because of -reform"));
     }
-    let mut stale = found.any.clone();
-    stale.intersect(&foreign.replaceable);
+    stale.intersect(&found.any);
     if !stale.is_empty() {
         shards.logger.info(&format!(
             "shard {shard}: removing the stale rows of {} slices, which their last replicas will send again",

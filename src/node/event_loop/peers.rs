@@ -329,10 +329,11 @@ impl EventLoop<'_> {
     pub(super) fn share_view(&mut self) {
         if let Some(cluster) = &mut self.coordinator.cluster {
             let has_dirty_slices = cluster.repair.dirty_slice_targets(&cluster.members);
+            let owes_slices = !cluster.repair.unsent_slices(&cluster.members).is_empty();
             let links = self.inbound_links.values();
             let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
             let port = &mut self.coordinator.shards.port;
-            cluster.members.share_view(has_dirty_slices, linked_cores, port);
+            cluster.members.share_view(has_dirty_slices, owes_slices, linked_cores, port);
         }
     }
 

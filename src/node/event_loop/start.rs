@@ -16,18 +16,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::changed_list;
-use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::version::Version;
-use crate::cluster::rebalance::Leftovers;
 use crate::node::NodeError;
-use crate::node::coordinator::{ClusterState, Coordinator};
+use crate::node::coordinator::Coordinator;
 use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
-use crate::node::repair::handoff::ShardHints;
-use crate::node::repair::hint_log::{HintLog, Pending};
+use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::backup_files::{BackupLabel, LABEL};
@@ -51,8 +48,6 @@ const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// The outcome of opening a shard; the inner error says how the shard is damaged.
 type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
-/// A shard's hint log, and what it holds for each member.
-type OpenedHints = (Rc<HintLog>, Vec<Pending>);
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
@@ -74,7 +69,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     }
     let epoch_file = EpochFile::open(rt, &members.dir).await?;
     if epoch_file.epoch.is_none() {
-        members.foreign_slices = members.find_foreign_slices(&stored_members).await?;
+        members.load_foreign_slices(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
     coordinator.shards.shared.placement.set(members.placement_id());
@@ -97,8 +92,9 @@ pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    // The next start must not take the rows that arrive for the gained slices for stale ones.
-    if cluster.members.config.changes.reforms || !cluster.members.foreign_slices.gained().is_empty() {
+    // The next start must look for this node's debts under the present names, and must not take the rows that arrive
+    // for the gained slices for stale ones.
+    if cluster.members.config.changes.reforms || cluster.members.hand_over.is_list_changed() {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
     cluster.reconfig.record_start().await.map_err(failed)
@@ -119,7 +115,7 @@ pub(in crate::node) async fn load_purge_state(
     let are_all_open = summary.open == usize::from(coordinator.shards.owners.shards());
     let has_rows = found.tables + found.wal_entries > 0 || !are_all_open;
     if !has_rows {
-        members.leftovers = Leftovers::default();
+        members.hand_over.forget_leftovers();
     }
     let label = rt.read_file(&members.dir.join(LABEL)).await.ok();
     let label = label.and_then(|bytes| BackupLabel::decode(&bytes).ok());
@@ -145,7 +141,10 @@ pub(in crate::node) async fn open_shards(
         let mut written_alone = Slices::NONE;
         let opening = opening?;
         let hints = match &coordinator.cluster {
-            Some(cluster) => Some(open_hints(shards, cluster, &shard_options).await?),
+            Some(cluster) => {
+                let opened = OpenedHints::open(shards, &cluster.members, &shard_options).await;
+                Some(opened.map_err(|error| cannot_open(shard, error))?)
+            }
             None => None,
         };
         let has_rows = match opening {
@@ -155,9 +154,9 @@ pub(in crate::node) async fn open_shards(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
                 }
-                if let (Some(cluster), Some((_, pending))) = (&coordinator.cluster, &hints) {
+                if let (Some(cluster), Some(hints)) = (&coordinator.cluster, &hints) {
                     written_alone =
-                        changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, pending).await?;
+                        changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, &hints.owed).await?;
                     changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
                 }
                 started.tables += opened.tables;
@@ -179,7 +178,8 @@ pub(in crate::node) async fn open_shards(
             }
         };
         if let (Some(cluster), Some(hints)) = (&mut coordinator.cluster, hints) {
-            start_handoff(shards, cluster, hints, (shard, has_rows), &written_alone).await?;
+            let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
+            cluster.repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
         }
     }
     started.newest = shards.clock.current();
@@ -245,55 +245,6 @@ async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> OpenResult {
         Err(error) => Err(cannot_open(options.shard, error)),
         Ok(opened) => Ok(Ok(opened)),
     }
-}
-
-/// Opens the log of the hints that a shard holds for other members.
-async fn open_hints(shards: &Shards, cluster: &ClusterState, options: &Options) -> Result<OpenedHints, NodeError> {
-    let names = cluster.members.peers.member_table.names();
-    let log = shards.logger.warnings();
-    let opened = HintLog::open(&shards.rt, &options.dir, options.shard, options.node_uuid, names, log).await;
-    let (hints, mut pending) = opened.map_err(|error| cannot_open(options.shard, error))?;
-    for node in &cluster.members.foreign_slices.added_members {
-        pending[node.index()].dirty = Slices::NONE;
-    }
-    Ok((hints, pending))
-}
-
-/// Records what a shard must send to other members after this start. `has_rows` is true if the shard has any rows. The
-/// slices in `written_alone` are sent to their replicas.
-async fn start_handoff(
-    shards: &Shards,
-    cluster: &mut ClusterState,
-    (hints, mut pending): OpenedHints,
-    (shard, has_rows): (u16, bool),
-    written_alone: &Slices,
-) -> Result<(), NodeError> {
-    let members = &cluster.members;
-    hints.divide_disk(shards.owners.shards());
-    for (at, pending) in pending.iter_mut().enumerate() {
-        let node = NodeId(at as u16);
-        let mut slices = members.slices_to_send_in_full(node, has_rows);
-        slices.union(&written_alone.iter().filter(|slice| members.placement.is_replica(*slice, node)).collect());
-        if pending.lost && node != members.config.me {
-            slices.union(&members.shared_slices(node));
-        }
-        if slices.is_empty() && !pending.lost && !members.foreign_slices.added_members.contains(&node) {
-            continue;
-        }
-        // The dirty slices are saved before any member is contacted. Once a member's new data directory is known,
-        // nothing else records that it started empty.
-        pending.dirty.union(&slices);
-        let saved = hints.save_dirty(node, &pending.dirty).await;
-        saved.map_err(|_| NodeError::Open {
-            shard,
-            why: "cannot record on disk what another member lacks".to_owned(),
-            kind: None,
-        })?;
-    }
-    let mut hints = ShardHints::new(hints, &pending, shards);
-    hints.retain_shared_slices(members);
-    cluster.repair.hints.push(hints);
-    Ok(())
 }
 
 /// True if a shard has the file that was created with the data directory. If that is missing, the cause is a wrong

@@ -4,8 +4,9 @@
 //! Core 0 does this work. It asks the other members for their status, which includes their [`PurgeReport`]. A higher
 //! watermark is neither reported nor used before it is on the disk.
 //!
-//! Tombstones are purged by age alone if each key has one replica and no rows are moving, and while a member that is
-//! up cannot take part because it has no anti-entropy or runs an older version.
+//! Tombstones are purged by age alone if each key has one replica, and while a member that is up cannot take part
+//! because it has no anti-entropy or runs an older version. None is purged while rows may be moving after a change of
+//! the settings.
 
 use std::time::Duration;
 
@@ -205,12 +206,15 @@ impl PurgeController {
         if members.peers.member_table.role != Role::Member {
             state.warning = None;
         } else if is_unreplicated {
-            // A former replica may still have a value that a tombstone must replace.
-            state.limit_ms = if members.may_be_rebalancing() { 0 } else { u64::MAX };
+            state.limit_ms = u64::MAX;
             state.warning = None;
         } else {
             self.poll_members(&mut members.peers);
             self.decide_limit(state, members);
+        }
+        // A former replica may still have a value that a tombstone must replace, however old that tombstone is.
+        if members.may_be_rebalancing() {
+            state.limit_ms = 0;
         }
         self.store_watermarks(&mut state.stored, &members.peers);
         if self.shared.as_ref() != Some(state) {

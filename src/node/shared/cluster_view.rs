@@ -54,6 +54,8 @@ pub(crate) struct ClusterView {
     /// By [`NodeId`], whether this core's shards have dirty slices to send to that member. Empty if the core has no
     /// view yet.
     pub has_dirty_slices: Vec<bool>,
+    /// True if this core's shards have yet to hand over slices that this node no longer replicates.
+    pub owes_slices: bool,
 }
 
 /// The startup connectivity: how many of the other members have been reached, or waited for long enough, since the

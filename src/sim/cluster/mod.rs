@@ -8,6 +8,7 @@ mod damage;
 mod node_config;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ use crate::node::api::prefix_rules::PrefixRules;
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::ring::Topology;
 use crate::node;
+use crate::node::peer::membership::members_file::OUTDATED_ROWS;
 use crate::node::shared::backup_files::Replication;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
@@ -91,6 +93,8 @@ pub(super) struct SimCluster {
     pub(super) declared_lost: Option<(u16, u128)>,
     /// The configuration of a restored backup or of a restart with other settings, which overrides that of the plan.
     pub(super) settings: Option<(Topology, Replication)>,
+    /// The member lists with which some nodes are started by mistake.
+    pub(super) wrong_lists: BTreeMap<u16, Topology>,
     /// What the names of all members begin with.
     pub(super) name_prefix: &'static str,
 }
@@ -175,6 +179,7 @@ impl SimCluster {
             is_healed: false,
             declared_lost: None,
             settings: None,
+            wrong_lists: BTreeMap::new(),
             name_prefix: "node",
         };
         cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
@@ -399,6 +404,7 @@ impl SimCluster {
         let fault = exits.iter().find_map(|exit| exit.clone().err());
         if let Some(why) = &fault
             && !of.may_fail
+            && !(self.wrong_lists.contains_key(&node) && why.contains(OUTDATED_ROWS))
         {
             return Err(Violation(format!("node {node} gave up: {why}")));
         }

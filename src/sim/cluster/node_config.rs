@@ -1,6 +1,7 @@
 //! The names of the simulated nodes, and the cluster settings that they are started with. An initial member always gets
 //! the initial member list, whatever has been decided since.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{PORT, SimCluster, address};
@@ -115,13 +116,22 @@ impl SimCluster {
         self.plan.seed.is_multiple_of(3).then_some(Duration::from_secs(10))
     }
 
+    /// Returns the address of the node with this name, or a closed port if there is none.
+    fn address_of(&self, name: &str) -> SocketAddr {
+        match self.names().find(|(_, known)| known == name) {
+            Some((node, _)) => address(node),
+            None => SocketAddr::new(address(1).ip(), PORT + 1),
+        }
+    }
+
     pub(super) fn cluster_config(&self, node: u16) -> ClusterSettings {
         let plan = &self.plan;
         let is_joining = self.is_joining(node);
         let (initial, replication) = self.initial_settings();
         let topology = if is_joining { self.topology(&[node]) } else { initial };
-        let listed = self.names().filter(|(_, name)| topology.find(name).is_some());
-        let addresses: AddressCache = listed.map(|(other, _)| vec![address(other)]).collect();
+        let topology = self.wrong_lists.get(&node).cloned().unwrap_or(topology);
+        let addresses: AddressCache =
+            topology.members().iter().map(|member| vec![self.address_of(&member.name)]).collect();
         for other in self.node_ids() {
             addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
         }

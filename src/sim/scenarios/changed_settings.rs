@@ -1,7 +1,10 @@
 //! Scenario: the members are restarted with other settings and back, and are finally restored under other names.
 //!
 //! Keys are written once, and deleted and purged while former replicas still have them. Members lose power while they
-//! start and while rows move. Every start must succeed, and no key may be lost or come back.
+//! start and while rows move. Many changes begin with wrong lists, which are corrected before or after the hand-over.
+//! Every start with the right list must succeed, and no key may be lost or come back.
+
+mod wrong_lists;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,6 +12,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use self::wrong_lists::WrongLists;
 use super::backup;
 use crate::base::hash::partitioner::Partitioner;
 use crate::checker::response::Reply;
@@ -34,6 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The downtime of a node that is not to start.
 const UNTIL_LISTED: Duration = Duration::from_secs(24 * 3600);
 
+/// The most wrong lists that precede one right list.
+const MISTAKES_MAX: u8 = 2;
+
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     /// The number of members, which are the first nodes.
@@ -46,7 +53,10 @@ struct Scenario {
     cluster: SimCluster,
     rt: Rt,
     rng: fastrand::Rng,
+    /// The intended settings.
     settings: Settings,
+    /// The number of members that have been started, which are the first nodes.
+    started: u16,
     /// Whether each key has a value. A key is left out once a write of it has failed.
     keys: BTreeMap<String, bool>,
 }
@@ -62,8 +72,8 @@ pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
     let cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
     let rt = cluster.world.boot(client_host(0), 1).remove(0);
     let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x7065_6572);
-    let settings = Settings { members: 3, n: rng.u16(1..=3), virtual_nodes: 4 };
-    let mut scenario = Scenario { cluster, rt, rng, settings, keys: BTreeMap::new() };
+    let settings = Settings { members: rng.u16(1..=3), n: rng.u16(1..=3), virtual_nodes: 4 };
+    let mut scenario = Scenario { cluster, rt, rng, settings, started: 0, keys: BTreeMap::new() };
     let simulated = scenario.run_changes().and_then(|()| scenario.restore(&plan, &recorder));
     check_run(&scenario.cluster, &plan, &recorder, simulated).map(drop)
 }
@@ -89,28 +99,30 @@ fn adapted(plan: &Plan) -> Plan {
 
 impl Scenario {
     fn run_changes(&mut self) -> Result<(), Violation> {
-        self.restart(self.settings)?;
+        self.restart(self.settings.members, WrongLists::new())?;
         self.audit()?;
         self.write_and_delete()?;
         let mut earlier = self.settings;
         for _ in 0..CHANGES {
             let now = self.settings;
-            let grown = Settings { members: NODES_MAX.min(now.members + 1), ..now };
-            if self.rng.u8(..3) == 0 {
-                // The list has a further name for a moment, whose node does not start.
-                self.restart(grown)?;
-                advance(&mut self.cluster, CONNECT_WAIT)?;
-                self.restart(now)?;
-                self.audit()?;
-            }
             self.settings = match self.rng.u8(..5) {
                 0 => Settings { n: self.rng.u16(1..=3), ..now },
                 1 => Settings { virtual_nodes: self.rng.u32(1..=16), ..now },
                 2 => Settings { members: now.members, ..earlier },
-                _ => grown,
+                _ => Settings { members: NODES_MAX.min(now.members + self.rng.u16(1..=3)), ..now },
             };
             earlier = now;
-            self.restart(self.settings)?;
+            for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
+                let started = if self.rng.bool() { self.started } else { self.settings.members };
+                let names = self.names();
+                let lists = wrong_lists::misspelt(&mut self.rng, &names, started);
+                self.run_with_wrong_lists(started, lists)?;
+            }
+            // The change may also be given up, unless that would remove a new member with its rows.
+            if self.started == now.members && self.rng.u8(..5) == 0 {
+                self.settings = now;
+            }
+            self.restart(self.settings.members, WrongLists::new())?;
             self.write_and_delete()?;
             self.audit()?;
             self.write_and_delete()?;
@@ -127,25 +139,66 @@ impl Scenario {
         for (node, files) in &set.members {
             self.cluster.restore(*node, backup::uuid_in(files).expect("the backup is verified"), files);
         }
+        let old_names = self.names();
         self.cluster.name_prefix = "moved";
-        self.restart(self.settings)?;
+        let names = self.names();
+        for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
+            let lists = if self.rng.bool() {
+                wrong_lists::on_one_or_all(&mut self.rng, &old_names, &names, self.started)
+            } else {
+                wrong_lists::misspelt(&mut self.rng, &names, self.started)
+            };
+            self.run_with_wrong_lists(self.started, lists)?;
+        }
+        self.restart(self.settings.members, WrongLists::new())?;
         self.audit()
     }
 
-    /// Restarts the present members with the settings `listed`, and cuts the power of some soon after.
-    fn restart(&mut self, listed: Settings) -> Result<(), Violation> {
-        self.cluster.step(&format!("all members are restarted with {listed:?}"));
-        let Settings { members, n, virtual_nodes } = listed;
-        let members = (1..=members).map(|node| Member { name: self.cluster.name(node), zone: String::new() });
-        let topology = Topology::new(members.collect(), n.into(), virtual_nodes).expect("the settings are valid");
-        self.cluster.settings = Some((topology, Replication { n, w: n / 2 + 1, r: n / 2 + 1 }));
+    /// Returns the intended member list.
+    fn names(&self) -> Vec<String> {
+        (1..=self.settings.members).map(|node| self.cluster.name(node)).collect()
+    }
+
+    /// Restarts the members, and lets them run until the operator notices the mistake: at once, after the hand-over
+    /// between the members that agree, or only when their new tombstones are old enough to be purged.
+    fn run_with_wrong_lists(&mut self, started: u16, lists: WrongLists) -> Result<(), Violation> {
+        self.restart(started, lists)?;
+        let duration = self.rng.u8(..3);
+        if duration == 0 {
+            return advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..500)));
+        }
+        advance(&mut self.cluster, CONNECT_WAIT)?;
+        self.write_and_delete()?;
+        if duration == 2 {
+            advance(&mut self.cluster, 2 * GC_GRACE)?;
+            for node in 1..=started {
+                self.request(node, Method::Post, "/compact");
+            }
+            advance(&mut self.cluster, POLL_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the first `started` members, and cuts the power of some soon after. Those without an entry in
+    /// `wrong_lists` get the intended settings.
+    fn restart(&mut self, started: u16, wrong_lists: WrongLists) -> Result<(), Violation> {
+        let settings = self.settings;
+        self.cluster.step(&format!("{started} members are restarted with {settings:?}, and with {wrong_lists:?}"));
+        let Settings { n, virtual_nodes, .. } = settings;
+        let topology = |names: Vec<String>| {
+            let members = names.into_iter().map(|name| Member { name, zone: String::new() });
+            Topology::new(members.collect(), n.into(), virtual_nodes).expect("the settings are valid")
+        };
+        self.cluster.settings = Some((topology(self.names()), Replication { n, w: n / 2 + 1, r: n / 2 + 1 }));
+        self.cluster.wrong_lists = wrong_lists.into_iter().map(|(node, names)| (node, topology(names))).collect();
+        self.started = started;
         for node in self.cluster.node_ids() {
             let downtime = Duration::from_millis(self.rng.u64(1..100));
-            self.cluster.keep_down(node, if node <= self.settings.members { downtime } else { UNTIL_LISTED });
+            self.cluster.keep_down(node, if node <= started { downtime } else { UNTIL_LISTED });
         }
         for _ in 0..self.rng.u8(..4) {
             advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..400)))?;
-            self.cluster.terminate(self.rng.u16(1..=self.settings.members), true);
+            self.cluster.terminate(self.rng.u16(1..=started), true);
         }
         Ok(())
     }
@@ -157,7 +210,7 @@ impl Scenario {
         self.rng.shuffle(&mut writes);
         for (key, is_live) in writes {
             advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..100)))?;
-            let node = self.rng.u16(1..=self.settings.members);
+            let node = self.rng.u16(1..=self.started);
             let method = if is_live { Method::Put } else { Method::Delete };
             match self.request(node, method, &format!("/kv/{key}")) {
                 Some(_) => self.keys.insert(key, is_live),
@@ -234,8 +287,12 @@ mod tests {
 
     #[test]
     #[ignore = "long run"]
-    fn stale_rows_that_are_restored_or_refused_are_caught() {
-        for (bug, text) in [(Bug::StaleRowsRestored, "has come back"), (Bug::StaleRowsRefused, "gave up")] {
+    fn wrongly_treated_rows_of_former_replicas_are_caught() {
+        for (bug, text) in [
+            (Bug::StaleRowsRestored, "has come back"),
+            (Bug::StaleRowsRefused, "gave up"),
+            (Bug::DebtForgotten, "is lost"),
+        ] {
             let mut plans = (0..).filter(|seed| is_selected(*seed)).take(20).map(|seed| Plan::draw(seed, NODES_MAX));
             bugs::inject(Some(bug));
             let caught = plans.find(|plan| run(plan).is_err_and(|violation| violation.0.contains(text)));

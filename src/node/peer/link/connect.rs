@@ -119,6 +119,9 @@ impl Peers {
         }
         let peer = &mut self.peers[link_id.node.index()];
         peer.has_other_member_list = why.contains(TOPOLOGY_MISMATCH_PREFIX);
+        if peer.has_other_member_list {
+            peer.may_have_rows_pending = Some(true);
+        }
         peer.has_confirmed_list = body.trim_ascii_end().ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
         peer.rejects_our_identity |= status == WRONG_IDENTITY_STATUS.code();
         self.on_mismatch(net, link_id, &why);

@@ -569,6 +569,7 @@ impl Peers {
             self.clocks.record_pong(node, request.sent, now, *wall_ms);
             peer.missing_slices = missing_slices.take();
             if let Some(has_pending) = *has_pending {
+                peer.may_have_rows_pending = Some(has_pending);
                 self.events.push_back(LinkEvent::PendingReport { node, has_pending });
             }
         }

@@ -50,6 +50,9 @@ pub(in crate::node::peer) struct Peer {
     pub mismatch: bool,
     /// True if the peer has rejected the handshake because its member list differs.
     pub has_other_member_list: bool,
+    /// True if the peer has last reported that it has rows to send to this node, or has since been seen with another
+    /// member list, whose correction makes it send some. It is `None` before either.
+    pub may_have_rows_pending: Option<bool>,
     /// True if the peer's rejection says that a majority of the members has had its member list.
     pub has_confirmed_list: bool,
     /// True if a handshake has failed for a lasting reason since a link was last open.
@@ -243,6 +246,7 @@ impl Peer {
             last_error: String::new(),
             mismatch: false,
             has_other_member_list: false,
+            may_have_rows_pending: None,
             has_confirmed_list: false,
             has_failed_handshake: false,
             rejects_our_identity: false,

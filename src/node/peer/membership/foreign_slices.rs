@@ -1,128 +1,113 @@
-//! Decides what a start does with rows of slices that this node did not replicate (docs/decisions/0058-stale-rows.md).
-//!
-//! A former replica hears of no deletions, so its stale rows could bring deleted keys back if it gained their slices.
+//! Pure. Collects what a start knows about the slices that this node did not replicate before, for
+//! `cluster::rebalance::stale_rows` to decide on their rows.
 
-use super::Membership;
-use super::identities::Identities;
-use super::members_file::MembersFile;
+use super::list_start::{ListStart, slices_of};
+use super::members_file::SettledList;
 use crate::base::bugs::{self, Bug};
-use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
-use crate::cluster::ring::{Ring, Topology};
-use crate::node::peer::purge_file;
-use crate::node::peer::small_file::BadFile;
-use crate::node::shared::backup_files::Origin;
+use crate::cluster::rebalance::stale_rows::{self, GivenUp, SliceFacts, Verdict};
+use crate::cluster::ring::Topology;
 
-/// The slices that a start must search for rows, which this node may have although it was not their replica.
+/// The slices of which this node may have rows although it was not their replica.
 #[derive(Default)]
 pub(crate) struct ForeignSlices {
-    /// The node gains these, and their last replicas will send them. It removes the rows that it has handed over.
-    pub replaceable: Slices,
-    /// The node gains these, and may have the only copy of their rows.
-    pub irreplaceable: Slices,
+    /// This node replicates these now, and did not at its last start.
+    gained: Slices,
+    /// This node replicated these under the last settled list.
+    settled: Slices,
+    given_up_within_half_grace: Slices,
+    given_up_within_grace: Slices,
+    with_sender: Slices,
     /// These belong to other members, but the node may have taken writes for them while it ran without a cluster.
     pub served_alone: Slices,
     /// A value from before this time may have missed a deletion whose tombstone is gone.
     pub purged_ms: u64,
-    /// The members that this start adds. Their dirty slices stem from an abandoned list, and may be stale by now.
-    pub added_members: Vec<NodeId>,
 }
 
 impl ForeignSlices {
-    pub(crate) fn gained(&self) -> Slices {
-        let mut gained = self.replaceable.clone();
-        gained.union(&self.irreplaceable);
-        gained
-    }
-}
-
-impl Membership {
-    /// Compares the member list in the settings with the stored ones.
-    pub(crate) async fn find_foreign_slices(&self, stored: &MembersFile) -> Result<ForeignSlices, BadFile> {
-        let mut foreign = ForeignSlices::default();
-        let Some((last_list, last_name)) = &stored.last_start else {
-            return Ok(foreign);
-        };
-        if *last_list == self.config.topology && last_name == self.config.own_name() && !stored.ran_alone {
-            return Ok(foreign);
-        }
+    /// Compares the member list in the settings with the stored ones. `recorded_purged_ms` is from the file `PURGE`.
+    pub(super) fn new(start: &ListStart<'_>, recorded_purged_ms: u64) -> ForeignSlices {
         // `PURGE` does not record what was purged by age alone, and `GC_GRACE` may have been shorter than it is now.
-        let recorded_ms = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default().purged_ms;
-        let by_age_ms = self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace));
-        foreign.purged_ms = recorded_ms.max(by_age_ms);
-        let own = self.placement.slices_of(self.config.me);
-        if stored.ran_alone {
-            foreign.served_alone = Slice::all().filter(|slice| !own.contains(*slice)).collect();
+        let by_age_ms = start.now_ms.saturating_sub(millis(start.config.gc_grace));
+        let purged_ms = recorded_purged_ms.max(by_age_ms);
+        let mut foreign = ForeignSlices { purged_ms, ..ForeignSlices::default() };
+        if start.stored.ran_alone {
+            foreign.served_alone =
+                Slice::all().filter(|slice| !start.ring.is_replica(*slice, start.config.me)).collect();
         }
-        let Some(confirmed) = stored.last_confirmed() else {
-            return Ok(foreign);
+        // Before any list has settled, no tombstone has been purged.
+        let Some(settled) = start.settled_list() else {
+            return foreign;
         };
-        let Some(before) = Topology::of_fields(&confirmed.topology) else {
-            return Ok(foreign);
+        let Some(before) = Topology::of_fields(&settled.list.topology) else {
+            return foreign;
         };
-        let is_added = |name: &str| before.find(name).is_none() && last_list.find(name).is_none();
-        foreign.added_members =
-            self.peers.others().filter(|node| is_added(self.peers.member_table.name(*node))).collect();
-        let mut gained = own;
-        gained.subtract(&slices_of(&before, |name| name == confirmed.me));
-        // The last start has searched its slices, and other members may have sent their rows since.
-        gained.subtract(&slices_of(last_list, |name| name == last_name));
-        gained.subtract(confirmed.leftovers.given_up_since(self.recent_ms().max(foreign.purged_ms)));
-        gained.subtract(&self.unsent_in_backup(stored));
-        if self.restored_from(stored).is_none() {
-            // A name that was never met, such as a mistyped one, has taken neither rows nor deletions.
-            gained.intersect(&slices_of(&before, |name| stored.identities.has_met(name)));
-        } else if bugs::is_active(Bug::StaleRowsRestored) {
-            return Ok(foreign);
+        if settled.is_backup && bugs::is_active(Bug::StaleRowsRestored) {
+            return foreign;
         }
-        if !stored.ran_alone && !bugs::is_active(Bug::StaleRowsRefused) {
-            foreign.replaceable = self.slices_with_sender(stored, &before);
-            foreign.replaceable.intersect(&gained);
+        let (last_list, last_name) = start.last_list();
+        let leftovers = &settled.list.leftovers;
+        foreign.gained = start.change_from(&last_list, &last_name).gained();
+        foreign.settled = slices_of(&before, |name| name == settled.list.me);
+        foreign.given_up_within_half_grace = leftovers.given_up_since(start.recent_ms().max(purged_ms)).clone();
+        foreign.given_up_within_grace = leftovers.given_up_since(purged_ms).clone();
+        // The writes that this node has taken alone are on no other member.
+        if !start.stored.ran_alone && !bugs::is_active(Bug::StaleRowsRefused) {
+            foreign.with_sender = slices_with_sender(start, &settled, &before);
+            foreign.with_sender.subtract(&slices_without_holder(start, &last_list));
         }
-        gained.subtract(&foreign.replaceable);
-        gained.subtract(confirmed.leftovers.given_up_since(foreign.purged_ms));
-        foreign.irreplaceable = gained;
-        Ok(foreign)
+        foreign
     }
 
-    /// Returns the slices of which a replica under the list `before` is still a member, and has its rows.
-    fn slices_with_sender(&self, stored: &MembersFile, before: &Topology) -> Slices {
-        let now = &self.config.topology;
-        let remains = |name: &str| {
-            now.find(name).is_some_and(|node| node != self.config.me && !self.config.accept.contains(&node))
+    /// Returns the gained slices that get this verdict in a shard, given the slices that the shard owes and those in
+    /// which it has values from before `purged_ms`.
+    pub(crate) fn with_verdict(&self, verdict: Verdict, owed: &Slices, with_old_values: &Slices) -> Slices {
+        let facts = |slice| SliceFacts {
+            is_owed: owed.contains(slice),
+            given_up: self.given_up(slice),
+            has_sender: self.with_sender.contains(slice),
+            has_old_values: with_old_values.contains(slice),
         };
-        let Some(origin) = self.restored_from(stored) else {
-            return slices_of(before, |name| remains(name) && stored.identities.has_met(name));
-        };
-        // Restored members may have other names, so they are counted.
-        let omitted = before.members().len().saturating_sub(now.members().len());
-        if omitted + origin.missing.len() < before.replication_factor() {
-            return Slices::ALL;
+        self.gained.iter().filter(|slice| stale_rows::decide(facts(*slice)) == verdict).collect()
+    }
+
+    fn given_up(&self, slice: Slice) -> GivenUp {
+        if self.settled.contains(slice) {
+            GivenUp::SinceSettledList
+        } else if self.given_up_within_half_grace.contains(slice) {
+            GivenUp::WithinHalfGrace
+        } else if self.given_up_within_grace.contains(slice) {
+            GivenUp::WithinGrace
+        } else {
+            GivenUp::Earlier
         }
-        slices_of(before, |name| remains(name) && !origin.missing.iter().any(|missing| missing == name))
-    }
-
-    /// Returns the backup from which the directory was restored, unless it has met a member since.
-    fn restored_from(&self, stored: &MembersFile) -> Option<&Origin> {
-        self.origin.as_ref().filter(|_| stored.last_start.is_some() && stored.identities == Identities::default())
-    }
-
-    /// Returns the slices whose hand-over a newly restored member must resume.
-    pub(super) fn unsent_in_backup(&self, stored: &MembersFile) -> Slices {
-        self.restored_from(stored).and_then(|origin| origin.unsent.as_deref().cloned()).unwrap_or_default()
-    }
-
-    /// Returns the time since which a slice must have been given up if its rows are to be used again. The other half of
-    /// `GC_GRACE` is left for sending the tombstones.
-    pub(super) fn recent_ms(&self) -> u64 {
-        self.rt.wall_ms().saturating_sub(millis(self.config.gc_grace / 2))
     }
 }
 
-/// Returns the slices that have a replica whose name `is_chosen` accepts.
-fn slices_of(list: &Topology, is_chosen: impl Fn(&str) -> bool) -> Slices {
-    let chosen: Vec<bool> = list.members().iter().map(|member| is_chosen(&member.name)).collect();
-    let ring = Ring::new(list);
-    Slice::all().filter(|slice| ring.replicas(*slice).iter().any(|node| chosen[node.index()])).collect()
+/// Returns the slices of which a replica under the settled list `before` is still a member, and has its rows.
+fn slices_with_sender(start: &ListStart<'_>, settled: &SettledList, before: &Topology) -> Slices {
+    let Some(origin) = start.origin.filter(|_| settled.is_backup) else {
+        return slices_of(before, |name| remains(start, name) && start.stored.identities.has_met(name));
+    };
+    // Restored members may have other names, so they are counted.
+    let omitted = before.members().len().saturating_sub(start.config.topology.members().len());
+    if omitted + origin.missing.len() < before.replication_factor() {
+        return Slices::ALL;
+    }
+    slices_of(before, |name| remains(start, name) && !origin.missing.iter().any(|missing| missing == name))
+}
+
+/// Returns the slices that may have been handed over under the last list, to members that have all left with them.
+fn slices_without_holder(start: &ListStart<'_>, last_list: &Topology) -> Slices {
+    let is_met = |name: &str| start.stored.identities.has_met(name);
+    let mut slices = slices_of(last_list, is_met);
+    slices.subtract(&slices_of(last_list, |name| is_met(name) && remains(start, name)));
+    slices
+}
+
+/// True if the settings list another member with this name, and it keeps its directory.
+fn remains(start: &ListStart<'_>, name: &str) -> bool {
+    let config = start.config;
+    config.topology.find(name).is_some_and(|node| node != config.me && !config.accept.contains(&node))
 }

@@ -81,9 +81,17 @@ impl Identities {
         self.0.get(name).copied()
     }
 
-    /// Marks all members that are not in `topology` as removed, so that they are rejected if they return.
-    pub(super) fn retire(&mut self, topology: &Topology) {
-        self.0.iter_mut().filter(|(name, _)| topology.find(name).is_none()).for_each(|(_, node)| *node = RETIRED);
+    /// Marks all members that are not in `topology` as removed, so that they are rejected if they return. Returns true
+    /// if there was any.
+    pub(super) fn retire(&mut self, topology: &Topology) -> bool {
+        let mut has_changed = false;
+        for (name, node) in &mut self.0 {
+            if *node != RETIRED && topology.find(name).is_none() {
+                *node = RETIRED;
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// Records an identity that has been validated. Returns false if it was already recorded.

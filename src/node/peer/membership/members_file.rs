@@ -69,17 +69,29 @@ pub(crate) struct MembersFile {
     pub leftovers: Leftovers,
     /// The last confirmed list, while that of the last start is unconfirmed.
     pub confirmed: Option<ConfirmedList>,
+    /// The last settled list, until that of the last start has settled.
+    pub settled: Option<SettledList>,
     /// True if a node without a cluster has used the directory since its last start as a member.
     pub ran_alone: bool,
 }
 
-/// A member list that a majority has had, with this node's name and leftovers under it. Leftovers are computed from
-/// such lists alone, so that a mistake in one member's settings leaves no trace.
+/// A member list that a majority has had, with this node's name and leftovers under it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ConfirmedList {
     pub topology: String,
     pub me: String,
     pub leftovers: Leftovers,
+}
+
+/// A confirmed list whose members this node has all met. A list with a mistyped name never settles, and no tombstone is
+/// purged under it. So the settled list says which rows may be stale, whatever was listed after it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SettledList {
+    pub list: ConfirmedList,
+    /// When this node was first started with another list.
+    pub left_ms: u64,
+    /// True if the list is that of the backup from which this node was restored. Its members may have other names now.
+    pub is_backup: bool,
 }
 
 /// The JSON form of [`MembersFile`]. The serialized field names are stored on disk, and must not change.
@@ -112,6 +124,8 @@ struct MembersJson {
     leftovers: Leftovers,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed: Option<ConfirmedList>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settled: Option<SettledList>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ran_alone: bool,
 }
@@ -167,6 +181,7 @@ impl MembersFile {
             replaced: self.replaced.clone(),
             leftovers: self.leftovers.clone(),
             confirmed: self.confirmed.clone(),
+            settled: self.settled.clone(),
             ran_alone: self.ran_alone,
         })
     }
@@ -197,6 +212,7 @@ impl MembersFile {
             replaced: json.replaced,
             leftovers: json.leftovers,
             confirmed: json.confirmed,
+            settled: json.settled,
             ran_alone: json.ran_alone,
             protocol_versions: json.protocol_versions,
         })

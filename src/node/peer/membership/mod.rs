@@ -7,8 +7,10 @@
 mod bootstrap;
 pub(crate) mod epoch_file;
 mod foreign_slices;
+mod hand_over;
 mod handshake;
 pub(in crate::node) mod identities;
+mod list_start;
 pub(in crate::node) mod member_table;
 pub(crate) mod members_file;
 mod persistence;
@@ -21,6 +23,7 @@ use std::rc::Rc;
 
 use self::epoch_file::EpochFile;
 use self::foreign_slices::ForeignSlices;
+use self::hand_over::HandOver;
 use self::identities::KnownMembers;
 use self::member_table::Role;
 use self::members_file::{ConfirmedList, MembersFile};
@@ -41,7 +44,6 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
-use crate::cluster::rebalance::Leftovers;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
@@ -79,13 +81,9 @@ pub(crate) struct Membership {
     views: Vec<ClusterView>,
     /// The members that have been seen to use this node with all their cores, shortly after its start.
     users: Vec<NodeId>,
-    /// The slices that must be sent to each member because the member list in the settings has changed with this start,
-    /// indexed by [`NodeId`].
-    pub rebalanced_slices: Vec<Slices>,
+    pub hand_over: HandOver,
     pub list_change: ListChange,
     pub foreign_slices: ForeignSlices,
-    /// The slices that changes of the settings have lately taken from this node.
-    pub leftovers: Leftovers,
     /// The last list that was confirmed before this start.
     confirmed: Option<ConfirmedList>,
     /// The data directory.
@@ -126,10 +124,9 @@ impl Membership {
             serving: ServingGate::default(),
             rollback_guard: RollbackGuard::default(),
             members_file_changed: false,
-            rebalanced_slices: Vec::new(),
+            hand_over: HandOver::default(),
             list_change: ListChange::default(),
             foreign_slices: ForeignSlices::default(),
-            leftovers: Leftovers::default(),
             confirmed: None,
             dir: dir.to_owned(),
             members_file: SmallFile::new(dir.join(members_file::FILE)),
@@ -144,11 +141,9 @@ impl Membership {
             epoch_file.epoch = None;
         }
         let discarded = epoch_file.epoch.take_if(|_| reforms && !epoch_file.is_reformed);
-        let ring = Rc::clone(&self.placement.ring);
-        self.rebalanced_slices =
-            self.restore_members(members_file, &ring, epoch_file.epoch.is_some() || discarded.is_some());
+        self.restore_members(members_file, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
-            self.rebalanced_slices = self.reform(&ring);
+            self.reform();
             self.list_change.has_new_replica_sets = true;
             epoch_file = epoch_file.reformed(before.era);
         }
@@ -289,8 +284,16 @@ impl Membership {
 
     /// True unless this node knows that it neither sends nor awaits rows after a change of the settings.
     pub(crate) fn may_be_rebalancing(&self) -> bool {
-        let has_silent_core = self.views.iter().any(|view| view.has_dirty_slices.is_empty());
-        self.placement.number == 0 && (has_silent_core || self.has_incomplete_replica())
+        if self.placement.number > 0 {
+            return false;
+        }
+        // A core that has not reported yet has no entries in `has_dirty_slices`.
+        let may_owe = self.views.iter().any(|view| view.owes_slices || view.has_dirty_slices.is_empty());
+        let may_send = |node: NodeId| match self.peers.peers[node.index()].may_have_rows_pending {
+            Some(may_have_rows_pending) => may_have_rows_pending,
+            None => !self.serving.has_probed_peers || self.peers.is_linked(node),
+        };
+        may_owe || self.bootstrap.awaited().next().is_some() || self.peers.others().any(may_send)
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.
@@ -337,8 +340,8 @@ impl Membership {
         } else {
             Slices::NONE
         };
-        if has_rows && let Some(rebalanced_slices) = self.rebalanced_slices.get(node.index()) {
-            slices.union(rebalanced_slices);
+        if has_rows {
+            slices.union(self.hand_over.slices_for(node));
         }
         slices
     }

@@ -4,15 +4,19 @@
 use std::rc::Rc;
 
 use super::Membership;
+use super::foreign_slices::ForeignSlices;
+use super::hand_over::HandOver;
 use super::identities::Identities;
+use super::list_start::{ListStart, slices_of};
 use super::members_file::{ConfirmedList, MembersFile};
 use crate::base::hash::KeyHash;
 use crate::base::history::list_change::PastLocation;
-use crate::base::member::NodeId;
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::cluster::bootstrap::PendingRows;
-use crate::cluster::rebalance::{Leftovers, Rebalance};
-use crate::cluster::ring::{Ring, Topology};
+use crate::cluster::rebalance::Rebalance;
+use crate::cluster::ring::Topology;
+use crate::node::peer::purge_file;
+use crate::node::peer::small_file::BadFile;
 
 impl Membership {
     /// Compares an earlier list with that in the settings. Returns `None` if its text is invalid.
@@ -21,12 +25,18 @@ impl Membership {
         Some(Rebalance::new(&before, &earlier.me, &self.config.topology, &self.placement.ring, self.config.me))
     }
 
-    /// Returns the leftovers under the list in the settings, or `None` if no earlier list was confirmed.
-    fn leftovers_since_confirmed(&self) -> Option<Leftovers> {
-        let confirmed = self.confirmed.as_ref()?;
-        let mut leftovers = confirmed.leftovers.clone();
-        leftovers.apply(&self.change_since(confirmed)?, self.rt.wall_ms(), self.recent_ms());
-        Some(leftovers)
+    fn list_start<'a>(&'a self, stored: &'a MembersFile) -> ListStart<'a> {
+        let origin = self.origin.as_ref();
+        ListStart { config: &self.config, ring: &self.placement.ring, stored, origin, now_ms: self.rt.wall_ms() }
+    }
+
+    /// Collects what this start knows about the slices that this node did not replicate before.
+    pub(crate) async fn load_foreign_slices(&mut self, stored: &MembersFile) -> Result<(), BadFile> {
+        if self.list_start(stored).is_changed() || stored.ran_alone {
+            let watermarks = purge_file::read(&self.rt, &self.dir).await?.unwrap_or_default();
+            self.foreign_slices = ForeignSlices::new(&self.list_start(stored), watermarks.purged_ms);
+        }
+        Ok(())
     }
 
     /// Returns where the past of this node's keys is, if it was in place under the last confirmed list. Returns
@@ -49,11 +59,13 @@ impl Membership {
     }
 
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
-    /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
-    /// settings has changed, indexed by [`NodeId`].
-    pub(super) fn restore_members(&mut self, mut stored: MembersFile, ring: &Ring, is_decided: bool) -> Vec<Slices> {
+    /// instead of the settings.
+    pub(super) fn restore_members(&mut self, mut stored: MembersFile, is_decided: bool) {
         self.confirmed = stored.last_confirmed().filter(|_| !is_decided);
-        let unsent = self.unsent_in_backup(&stored);
+        let last_list = self.list_start(&stored).last_list();
+        if !is_decided {
+            self.hand_over = HandOver::new(&self.list_start(&stored));
+        }
         let config = Rc::clone(&self.config);
         let members = config.topology.members();
         let names = config.accept.iter().filter(|_| !is_decided).map(|node| &members[node.index()].name[..]);
@@ -90,90 +102,60 @@ impl Membership {
         self.list_change.list = fingerprint(&config.topology.fields());
         self.list_change.confirmed_list = self.confirmed.as_ref().map(|list| fingerprint(&list.topology));
         self.list_change.since_confirmed = self.past_since_confirmed().unwrap_or_default();
-        // Without an earlier list, either this node ran without a cluster and held all slices, or its directory is new
-        // and has nothing to send.
-        let alone = || {
-            let me = now.0.members()[self.config.me.index()].clone();
-            Some((Topology::new(vec![me], 1, 1).ok()?, self.own_name()))
-        };
-        let before = stored.last_start.or_else(|| if was_met { Some(now.clone()) } else { alone() });
-        let mut to_send = vec![Slices::NONE; now.0.members().len()];
-        if let Some(before) = before.filter(|_| !is_decided) {
-            self.leftovers = stored.leftovers;
-            if before != now {
-                to_send = self.rebalance(&before, ring);
-            }
-            self.refill_members_without_backup(&before, ring, &mut to_send);
-            for node in self.peers.others() {
-                to_send[node.index()].union(&unsent.iter().filter(|slice| ring.is_replica(*slice, node)).collect());
-            }
+        if self.hand_over.is_list_changed() {
+            self.await_gained_slices(&last_list, &stored.missing_slices);
         }
-        to_send
+        if !is_decided {
+            self.refill_members_without_backup(&last_list);
+        }
     }
 
-    /// Adds to `to_send` all that this node has for the members that its backup has left out, unless it has met them
-    /// since the restore. They start with empty directories.
-    fn refill_members_without_backup(
-        &mut self,
-        (before, old_name): &(Topology, String),
-        ring: &Ring,
-        to_send: &mut [Slices],
-    ) {
+    /// Has this start send all that it has to the members that its backup has left out, unless it has met them since
+    /// the restore. They start with empty directories.
+    fn refill_members_without_backup(&mut self, (before, old_name): &(Topology, String)) {
         for name in self.origin.iter().flat_map(|origin| &origin.missing) {
-            if let (Some(node), Some(old_me)) = (self.config.topology.find(name), before.find(old_name))
+            if let Some(node) = self.config.topology.find(name)
                 && node != self.config.me
                 && !self.known_members.identities.has_met(name)
             {
-                let old_ring = Ring::new(before);
-                let stored = Slice::all().filter(|slice| old_ring.is_replica(*slice, old_me));
-                let needed = stored.filter(|slice| ring.is_replica(*slice, node));
-                to_send[node.index()].union(&needed.collect());
+                let mut needed = slices_of(before, |name| name == old_name);
+                needed.intersect(&self.placement.slices_of(node));
+                self.hand_over.add(node, &needed);
                 self.known_members.replaced.insert(name.clone());
             }
         }
     }
 
-    /// Applies a change of the member list in the settings: marks the slices that this node gains as missing. Returns
-    /// the slices that must be sent to each member, indexed by [`NodeId`].
-    fn rebalance(&mut self, (before, old_name): &(Topology, String), ring: &Ring) -> Vec<Slices> {
-        let now = &self.config.topology;
-        let me = self.config.me;
-        let moves = Rebalance::new(before, old_name, now, ring, me);
-        self.list_change.has_new_replica_sets = moves.changes_own_replicas();
-        match self.leftovers_since_confirmed() {
-            Some(leftovers) => self.leftovers = leftovers,
-            None => self.leftovers.apply(&moves, self.rt.wall_ms(), self.recent_ms()),
+    /// Applies a change of the member list in the settings: marks the slices that this node gains as missing, like
+    /// those that were `still_missing` under the list `before`.
+    fn await_gained_slices(&mut self, (before, old_name): &(Topology, String), still_missing: &Slices) {
+        let change = Rebalance::new(before, old_name, &self.config.topology, &self.placement.ring, self.config.me);
+        self.list_change.has_new_replica_sets = change.changes_own_replicas();
+        let mut missing = change.gained();
+        missing.union(still_missing);
+        if missing.is_empty() {
+            return;
         }
-        let gained = moves.gained();
-        if !gained.is_empty() {
-            for node in self.peers.others() {
-                // Only members of the earlier list are recorded as senders here. The others have never met this node,
-                // and report by themselves what they have to send.
-                let stayed = before.find(&now.members()[node.index()].name).is_some();
-                if stayed && self.bootstrap.pending_rows(node) == PendingRows::Clear {
-                    self.bootstrap.restore(node, PendingRows::Owing);
-                }
+        // Any member may owe these slices, even one that the last list has left out. Those that have never met this
+        // node are awaited already.
+        for node in self.peers.others() {
+            if self.bootstrap.pending_rows(node) == PendingRows::Clear {
+                self.bootstrap.restore(node, PendingRows::Owing);
             }
-            self.bootstrap.mark_incomplete(&gained);
         }
-        let nodes = (0..now.members().len() as u16).map(NodeId);
-        nodes.map(|node| moves.to_send(node)).collect()
+        self.bootstrap.mark_incomplete(&missing);
     }
 
     /// Applies `-reform`. No node knows which epoch the others were in, so each sends all its rows to their replicas
-    /// and waits for the rows of the others. Returns the slices that must be sent to each member, indexed by
-    /// [`NodeId`].
-    pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
-        let slices_of = |node| Slice::all().filter(|slice| ring.is_replica(*slice, node)).collect::<Slices>();
-        self.peers.others().for_each(|node| self.bootstrap.restore(node, PendingRows::Owing));
-        self.bootstrap.mark_incomplete(&slices_of(self.config.me));
+    /// and waits for the rows of the others.
+    pub(super) fn reform(&mut self) {
+        for node in self.peers.others() {
+            self.bootstrap.restore(node, PendingRows::Owing);
+            self.hand_over.add(node, &self.placement.slices_of(node));
+        }
+        self.bootstrap.mark_incomplete(&self.placement.slices_of(self.config.me));
         self.members_file_changed = true;
         self.serving.is_list_confirmed = false;
-        self.peers
-            .member_table
-            .nodes()
-            .map(|node| if node == self.config.me { Slices::NONE } else { slices_of(node) })
-            .collect()
     }
 
     fn own_name(&self) -> String {
@@ -219,7 +201,7 @@ impl Membership {
 
     /// Returns the state that the next process needs, as the content of `MEMBERS`.
     fn to_members_file(&self) -> MembersFile {
-        let Membership { peers, known_members: known, bootstrap, serving, leftovers, confirmed, .. } = self;
+        let Membership { peers, known_members: known, bootstrap, serving, hand_over, confirmed, .. } = self;
         let with = |pending: PendingRows| {
             let nodes = peers.others();
             let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);
@@ -245,8 +227,9 @@ impl Membership {
             decided: false,
             protocol_versions: unlisted.into_iter().chain(versions).collect(),
             replaced: known.replaced.clone(),
-            leftovers: leftovers.clone(),
+            leftovers: hand_over.leftovers().clone(),
             confirmed: confirmed.clone().filter(|_| !serving.is_list_confirmed),
+            settled: hand_over.settled_list().cloned(),
             ran_alone: false,
         }
     }

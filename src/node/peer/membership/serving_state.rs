@@ -65,6 +65,8 @@ pub(crate) struct ServingGate {
     /// True once a majority of the members, this node included, has been seen with this node's member list. It is
     /// always true after epoch 0.
     pub is_list_confirmed: bool,
+    /// True once the member list is confirmed, and all its members have been met.
+    is_list_settled: bool,
     /// True once the first probe of the peers after the start has ended: each has responded or is unreachable.
     pub(in crate::node::peer) has_probed_peers: bool,
     /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
@@ -162,11 +164,20 @@ impl NotServing {
 }
 
 impl Membership {
-    /// Updates the serving state. When that confirms the member list, the members outside the list are retired.
+    /// Updates the serving state, and settles the member list in the settings once all its members have been met.
     pub(super) fn update_serving_state(&mut self) {
-        if self.serving.update(&self.peers, &self.bootstrap) {
-            self.members_file_changed = true;
-            self.known_members.identities.retire(&self.config.topology);
+        self.members_file_changed |= self.serving.update(&self.peers, &self.bootstrap);
+        if self.serving.is_list_settled || !self.serving.is_list_confirmed || self.peers.member_table.epoch.number > 0 {
+            return;
+        }
+        let identities = &mut self.known_members.identities;
+        let mut names = self.peers.others().map(|node| self.peers.member_table.name(node));
+        if names.all(|name| identities.has_met(name) && !identities.is_retired(name)) {
+            self.serving.is_list_settled = true;
+            self.members_file_changed |= self.hand_over.settle();
+            // Only now can tombstones be purged without the members that the list leaves out. Until now, such a member
+            // might merely have been mistyped.
+            self.members_file_changed |= identities.retire(&self.config.topology);
         }
     }
 

@@ -16,11 +16,12 @@ use crate::rt::mesh::Port;
 
 impl Membership {
     /// Sends this core's view to the other cores if it has changed. `has_dirty_slices` says for each [`NodeId`] whether
-    /// this core's shards have dirty slices to send to that member. `users` lists the members, and their cores, that
-    /// use a link to this core.
+    /// this core's shards have dirty slices to send to that member, and `owes_slices` whether they have any that this
+    /// node has given up. `users` lists the members, and their cores, that use a link to this core.
     pub(crate) fn share_view<'a>(
         &mut self,
         has_dirty_slices: Vec<bool>,
+        owes_slices: bool,
         users: impl Iterator<Item = (&'a str, Option<u16>)>,
         port: &mut Port<Msg>,
     ) {
@@ -32,7 +33,7 @@ impl Membership {
         let mut users: Vec<_> = if self.peers.is_past_startup() { Vec::new() } else { users.collect() };
         users.sort_unstable();
         users.dedup();
-        let view = ClusterView { has_dirty_slices, linked_cores: users, ..self.core_view() };
+        let view = ClusterView { has_dirty_slices, owes_slices, linked_cores: users, ..self.core_view() };
         if view != self.views[core] {
             self.views[core] = view.clone();
             broadcast(&self.rt, port, || MsgKind::ViewChanged(view.clone()));
@@ -119,6 +120,7 @@ impl Membership {
             linked_cores: Vec::new(),
             unlinked: false,
             has_dirty_slices: Vec::new(),
+            owes_slices: false,
         }
     }
 }

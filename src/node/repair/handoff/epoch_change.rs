@@ -29,14 +29,21 @@ impl ShardHints {
         })
     }
 
-    /// Drops the dirty slices that this node and their target no longer both replicate. It does nothing in epoch 0.
-    pub(crate) fn retain_shared_slices(&mut self, members: &Membership) {
-        for (node, target) in (0..).map(NodeId).zip(&mut self.targets).filter(|_| members.placement.number > 0) {
-            let shared = members.shared_slices(node);
+    /// Drops the dirty slices that their target no longer replicates. After epoch 0, it also drops those that this node
+    /// no longer replicates, because a vote has proved that they were handed over.
+    pub(crate) fn drop_obsolete_dirty_slices(&mut self, members: &Membership) {
+        for (node, target) in (0..).map(NodeId).zip(&mut self.targets) {
             let dirty_before = target.state.dirty_slices().len();
-            target.state.retain_dirty(&shared);
+            if members.placement.number > 0 {
+                let shared = members.shared_slices(node);
+                target.state.retain_dirty(&shared);
+                target.shared = Some(Box::new(shared));
+            } else if node == members.config.me {
+                target.state.retain_dirty(&Slices::NONE);
+            } else if dirty_before > 0 {
+                target.state.retain_dirty(&members.placement.slices_of(node));
+            }
             target.unsaved |= target.state.dirty_slices().len() != dirty_before;
-            target.shared = Some(Box::new(shared));
         }
     }
 }

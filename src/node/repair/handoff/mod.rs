@@ -45,6 +45,7 @@ use crate::wire::protocol::Message;
 
 mod dropped_hints;
 mod epoch_change;
+pub(in crate::node) mod start;
 
 use self::dropped_hints::min_hint_version;
 

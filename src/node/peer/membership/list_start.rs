@@ -1,0 +1,80 @@
+//! Pure. The inputs of a start at which the member list in the settings applies, because no vote has replaced it.
+
+use super::identities::Identities;
+use super::members_file::{MembersFile, SettledList};
+use crate::base::slices::{Slice, Slices};
+use crate::base::time::millis;
+use crate::cluster::rebalance::Rebalance;
+use crate::cluster::ring::{Ring, Topology};
+use crate::node::peer::config::ClusterSettings;
+use crate::node::shared::backup_files::Origin;
+
+/// The present settings, and what the data directory records about earlier ones.
+pub(super) struct ListStart<'a> {
+    pub config: &'a ClusterSettings,
+    /// The ring of the list in the settings.
+    pub ring: &'a Ring,
+    pub stored: &'a MembersFile,
+    /// The backup from which the directory was restored, if any.
+    pub origin: Option<&'a Origin>,
+    pub now_ms: u64,
+}
+
+impl ListStart<'_> {
+    /// Returns the list of the last start, and this node's name in it.
+    pub(super) fn last_list(&self) -> (Topology, String) {
+        if let Some(last) = &self.stored.last_start {
+            return last.clone();
+        }
+        let name = self.config.own_name().to_owned();
+        if self.has_met_members() {
+            // The directory is from a version that did not record the list.
+            return (self.config.topology.clone(), name);
+        }
+        // Either this node ran without a cluster and held all slices, or its directory is new and has nothing to send.
+        let me = self.config.topology.members()[self.config.me.index()].clone();
+        (Topology::new(vec![me], 1, 1).expect("one member of a valid list is a valid list"), name)
+    }
+
+    /// True if the settings have another list, or another name for this node, than the last start had.
+    pub(super) fn is_changed(&self) -> bool {
+        let (list, name) = self.last_list();
+        list != self.config.topology || name != self.config.own_name()
+    }
+
+    /// Returns the last list whose members this node has all met, or that of its backup.
+    pub(super) fn settled_list(&self) -> Option<SettledList> {
+        if let Some(settled) = &self.stored.settled {
+            return Some(settled.clone());
+        }
+        let list = self.stored.last_confirmed()?;
+        Some(SettledList { list, left_ms: self.now_ms, is_backup: self.newly_restored().is_some() })
+    }
+
+    /// Compares the list `before`, in which this node was called `old_name`, with that in the settings.
+    pub(super) fn change_from(&self, before: &Topology, old_name: &str) -> Rebalance<'_> {
+        Rebalance::new(before, old_name, &self.config.topology, self.ring, self.config.me)
+    }
+
+    /// Returns the backup from which the directory was restored, unless it has met a member since.
+    pub(super) fn newly_restored(&self) -> Option<&Origin> {
+        self.origin.filter(|_| self.stored.last_start.is_some() && !self.has_met_members())
+    }
+
+    /// Returns the time since which a slice must have been given up if its rows are to be used again. The other half of
+    /// `GC_GRACE` is left for sending the tombstones.
+    pub(super) fn recent_ms(&self) -> u64 {
+        self.now_ms.saturating_sub(millis(self.config.gc_grace / 2))
+    }
+
+    fn has_met_members(&self) -> bool {
+        self.stored.identities != Identities::default()
+    }
+}
+
+/// Returns the slices that have a replica under `list` whose name `is_chosen` accepts.
+pub(super) fn slices_of(list: &Topology, is_chosen: impl Fn(&str) -> bool) -> Slices {
+    let chosen: Vec<bool> = list.members().iter().map(|member| is_chosen(&member.name)).collect();
+    let ring = Ring::new(list);
+    Slice::all().filter(|slice| ring.replicas(*slice).iter().any(|node| chosen[node.index()])).collect()
+}
