@@ -319,6 +319,18 @@ fn three_nodes_that_were_stopped() {
     });
 }
 
+/// Two members owe rows to a mistyped name, and are now started with the right one.
+#[test]
+#[ignore = "long run"]
+fn three_nodes_with_a_mistyped_member() {
+    for_each_format("three-mistyped", |dir, rows| {
+        let _turn = lock_ports();
+        for node in &members(dir, "1") {
+            wait_until("handed over", || compare(node, "", &rows));
+        }
+    });
+}
+
 /// `PURGE` records that tombstones have been purged. No member may mistake another's directory for a rolled-back one.
 #[test]
 #[ignore = "long run"]

@@ -357,6 +357,25 @@ def three_stopped(place):
     return "three members with two copies of each key, stopped one after the other", lines
 
 
+def three_mistyped(place):
+    def start(at, ports):
+        peers = ",".join(f"localhost:{port}" for port in ports)
+        settings = {"KVSTORE_PEERS": peers, "CLUSTER_REPLICATION_FACTOR": "1"}
+        return Node(os.path.join(place, str(at + 1)), settings, PORTS[at])
+
+    nodes = [start(at, PORTS[:2]) for at in range(2)]
+    until("two members", lambda: all(node.health() == "ok" for node in nodes))
+    lines = found(PORTS[0], certain(fill(PORTS[:2], random.Random(24), "two", 100)))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    nodes = [start(at, [*PORTS[:2], PORTS[2] + 1]) for at in range(2)]
+    assert all(node.metric("dirty_slices") > 0 for node in nodes)
+    nodes.append(start(2, PORTS))
+    for node in nodes:
+        node.end(signal.SIGKILL)
+    return "two members with one copy of each key, which list a third with a mistyped port; ended by SIGKILL", lines
+
+
 def three_hints(place):
     nodes = members(place, {})
     wanted = fill(PORTS, random.Random(4), "all", 60)
@@ -526,7 +545,7 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in [*ones, *threes, three_history, one_grace, one_watched]:
+    for make in [*ones, *threes, three_history, three_mistyped, one_grace, one_watched]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue
