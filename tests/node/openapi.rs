@@ -54,6 +54,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("GET /mget?key=a&key=c&format=ndjson", "", 200),
     ("POST /mget", r#"{"keys":["a","b"],"r":1}"#, 200),
     ("POST /mget", r#"{"key":["a"]}"#, 400),
+    ("GET /mget?key=c", "", 200),
     ("PUT /kv/p/1", "", 200),
     ("PUT /kv/p/2", "", 200),
     ("GET /scan?delimiter=/", "", 200),

@@ -138,11 +138,8 @@ impl Accept {
     /// True if the `Accept` headers in `fields` name `media_type`. This serves types without a flag, which few requests
     /// need.
     pub(crate) fn names(fields: &[u8], media_type: &str) -> bool {
-        let accepts =
-            crate::http::fields::pairs(fields).into_iter().filter(|(name, _)| name.eq_ignore_ascii_case("Accept"));
-        accepts
-            .flat_map(|(_, value)| accepted_types(value))
-            .any(|name| name.eq_ignore_ascii_case(media_type.as_bytes()))
+        let mut accepted = crate::http::fields::values(fields, "Accept").flat_map(accepted_types);
+        accepted.any(|name| name.eq_ignore_ascii_case(media_type.as_bytes()))
     }
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Client {
     pub(super) at: Option<String>,
     /// The `X-KV-Skipped` header of the last response.
     pub(super) skipped: Option<String>,
+    /// The `X-KV-Altered` header of the last response.
+    pub(super) altered: Option<String>,
 }
 
 impl Client {
@@ -52,6 +54,7 @@ impl Client {
             cursor: None,
             at: None,
             skipped: None,
+            altered: None,
         }
     }
 
@@ -155,6 +158,7 @@ impl Client {
                     self.cursor = field("X-KV-Cursor");
                     self.at = field("X-KV-At");
                     self.skipped = field("X-KV-Skipped");
+                    self.altered = field("X-KV-Altered");
                     self.input.drain(..consumed);
                     return text;
                 }

@@ -7,7 +7,7 @@ use crate::base::record::{OwnedEntry, Row};
 use crate::http::server::status::Status;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
-use crate::node::api::response::row_format::RowFormat;
+use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
 use crate::node::coordinator::outcome::Outcome;
 
 /// The state of one multi-get.
@@ -69,15 +69,21 @@ impl MultiGet {
         let writer = self.format.writer();
         let mut body = Vec::new();
         let mut rows = 0;
+        let mut binary_values = 0;
         for (key, entry) in self.keys.iter().zip(found) {
             if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
                 && entry.is_live(time_ms)
             {
                 (writer.row)(&mut body, Row { key, entry }, rows == 0);
                 rows += 1;
+                binary_values += u64::from(entry.has_binary_value());
             }
         }
         (writer.end)(&mut body, rows, false);
-        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), &[], &body);
+        let is_altered = binary_values > 0 && self.format.alters_binary_values();
+        let altered = if is_altered { binary_values.to_string() } else { String::new() };
+        let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), (ALTERED_FIELD, altered.as_bytes())];
+        let extra = &extra[..1 + usize::from(is_altered)];
+        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), extra, &body);
     }
 }

@@ -12,7 +12,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::history::read_time::ReadTime;
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
-use crate::http::server::request::Request;
+use crate::http::server::request::{Accept, Request};
 use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
@@ -100,7 +100,7 @@ pub(super) fn mget_head(request: &Request<'_>) -> Result<(ConsistencyLevel, RowF
     let [format, consistency, replicas, at] = parameters(request, &MGET_POST_PARAMS)?;
     match request.after {
         Some(_) => Err(AFTER_IN_MGET),
-        None => Ok((level(consistency, replicas)?, row_format(format, false)?, parse_time(at)?)),
+        None => Ok((level(consistency, replicas)?, mget_format(request, format)?, parse_time(at)?)),
     }
 }
 
@@ -126,11 +126,20 @@ pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
         1..=MGET_KEYS_MAX => {
             let level = level(consistency, replicas)?;
-            let read = DataOp::MultiGet { keys, level, row_format: row_format(format, false)? };
+            let read = DataOp::MultiGet { keys, level, row_format: mget_format(request, format)? };
             Ok(read_at(request, read, parse_time(at)?))
         }
         _ => Err(ApiError::TooManyKeys),
     }
+}
+
+/// Returns the row format of a multi-get. Without the parameter `format`, it is NDJSON if `Accept` names that but not
+/// JSON.
+fn mget_format(request: &Request<'_>, format: Option<Cow<'_, [u8]>>) -> Result<RowFormat, ApiError> {
+    if format.is_none() && !request.accept.json && Accept::names(request.fields, "application/x-ndjson") {
+        return Ok(RowFormat::Lines);
+    }
+    row_format(format, false)
 }
 
 /// Returns the row format for the parameters `format` and `keys`.

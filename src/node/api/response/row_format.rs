@@ -36,6 +36,9 @@ pub(crate) enum RowFormat {
     Count,
 }
 
+/// The name of the field that counts the values which a response shows with U+FFFD in place of some bytes.
+pub(in crate::node::api) const ALTERED_FIELD: &str = "X-KV-Altered";
+
 /// The maximum factor by which JSON escaping expands a value: one byte can become `\u0000`.
 const GROWTH: usize = 6;
 
@@ -105,6 +108,11 @@ impl RowFormat {
             }
             RowFormat::Count => (self.writer(), &PrefixWriter { prefix: |_, _, _| {}, end: None }),
         }
+    }
+
+    /// True if this format cannot show a value that is not UTF-8 exactly.
+    pub(in crate::node::api) fn alters_binary_values(self) -> bool {
+        self == RowFormat::Object
     }
 
     pub(in crate::node::api) fn kind(self) -> ContentType {

@@ -20,6 +20,7 @@ use crate::rt::sim::disk::Fault;
 
 mod backpressure;
 mod backup;
+mod binary_values;
 mod connection_close;
 mod corruption;
 mod listing;
