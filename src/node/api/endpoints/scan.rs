@@ -11,12 +11,12 @@ use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
-use crate::http::server::response::{ContentType, Stream};
+use crate::http::server::response::{ContentType, Stream, put_fields};
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::api::response::row_format::RowFormat;
+use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
 use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
@@ -33,7 +33,7 @@ pub(crate) struct ScanResponse {
     pub ticket: u64,
     /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
-    kind: ContentType,
+    format: RowFormat,
     direction: Direction,
     /// The time of a scan of the past.
     at: Option<Version>,
@@ -74,7 +74,7 @@ pub(in crate::node::api) fn scan_query(
 
 impl ScanResponse {
     pub(in crate::node::api) fn new(ticket: u64, format: RowFormat, direction: Direction) -> ScanResponse {
-        ScanResponse { ticket, kind: format.kind(), stream: None, direction, at: None }
+        ScanResponse { ticket, format, stream: None, direction, at: None }
     }
 
     /// Starts the scan of a connection.
@@ -109,7 +109,7 @@ impl ScanResponse {
                 ScanChunk::Part(rows) => {
                     let stream = *self.stream.get_or_insert_with(|| {
                         let frame = options.frame;
-                        frame.start(out, date, Status::Ok, self.kind, &[])
+                        frame.start(out, date, Status::Ok, self.format.kind(), &[])
                     });
                     if options.frame.head_only {
                         break StreamProgress::Done;
@@ -119,7 +119,7 @@ impl ScanResponse {
                         return StreamProgress::OutputFull;
                     }
                 }
-                ScanChunk::Last { rows, next } => {
+                ScanChunk::Last { rows, next, binary_values } => {
                     match self.stream {
                         Some(stream) => {
                             stream.piece(out, rows);
@@ -129,7 +129,8 @@ impl ScanResponse {
                             let next = next.map(|key| {
                                 (key, scan_cursor::encode(key, self.direction == Direction::Reverse, self.at))
                             });
-                            put_unchunked(out, date, (options, self.kind), rows, next);
+                            let altered = if self.format.alters_binary_values() { binary_values } else { 0 };
+                            put_unchunked(out, date, (options, self.format.kind()), rows, next, altered);
                         }
                     }
                     break StreamProgress::Done;
@@ -152,19 +153,24 @@ impl ScanResponse {
     }
 }
 
-/// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor.
+/// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor. `altered`
+/// is the number of values that `body` does not show exactly.
 pub(super) fn put_unchunked(
     out: &mut Vec<u8>,
     date: &Date,
     (options, kind): (ResponseOptions, ContentType),
     body: &[u8],
     next: Option<(&[u8], String)>,
+    altered: u64,
 ) {
-    let Some((key, cursor)) = next else {
-        return options.frame.answer(out, date, Status::Ok, kind, &[], body);
-    };
-    let mut encoded = String::new();
-    put_query_value(&mut encoded, key);
-    let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
-    options.frame.answer(out, date, Status::Ok, kind, &extra, body);
+    options.frame.begin_answer(out, date, Status::Ok, kind);
+    if let Some((key, cursor)) = next {
+        let mut encoded = String::new();
+        put_query_value(&mut encoded, key);
+        put_fields(out, &[("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())]);
+    }
+    if altered > 0 {
+        put_fields(out, &[(ALTERED_FIELD, altered.to_string().as_bytes())]);
+    }
+    options.frame.end_answer(out, Status::Ok, body);
 }

@@ -231,7 +231,8 @@ impl PendingScan {
             return ScanChunk::Waiting;
         }
         if self.progress == ScanProgress::Done {
-            return ScanChunk::Last { rows: &self.body, next: self.merge.next_key() };
+            let binary_values = self.merge.binary_values();
+            return ScanChunk::Last { rows: &self.body, next: self.merge.next_key(), binary_values };
         }
         debug_assert!(!self.merge.is_limited(), "a scan with a limit is returned in one piece");
         self.taken = true;

@@ -47,3 +47,15 @@ fn accept_chooses_ndjson_for_mget_unless_json_or_a_format_is_named() {
         (with(get("/mget?key=b"), "*/*"), OBJECT),
     ]);
 }
+
+#[test]
+fn a_scan_counts_the_values_that_it_has_altered() {
+    assert_altered(&[
+        (get("/scan"), Some("2")),
+        (get("/scan?limit=2"), Some("1")),
+        (get("/scan?delimiter=c"), Some("1")),
+        (get("/scan?end=a"), None),
+        (get("/scan?keys=true"), None),
+        (get("/scan?format=ndjson"), None),
+    ]);
+}
