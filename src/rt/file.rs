@@ -142,6 +142,13 @@ impl File {
         self.len() == 0
     }
 
+    /// Has a node end soon after this file is removed, as long as it is open.
+    pub(crate) fn exit_if_removed(&self) {
+        if let FileInner::Linux(file) = &self.inner {
+            file.exit_if_removed();
+        }
+    }
+
     /// True if enough descriptors remain free when this file stays open permanently.
     pub(super) fn may_stay_open(&self) -> bool {
         match &self.inner {

@@ -174,14 +174,32 @@ fn a_node_ends_when_its_directory_is_moved_and_leaves_the_new_one_alone() {
     std::fs::rename(&data, &moved).expect("it is ours");
     std::fs::create_dir(&data).expect("scratch is writable");
     assert!(client.post("/backup?name=b", b"").is_err());
-    assert!(node.has_printed("moved or removed"));
+    assert!(node.has_printed("a moved directory has everything"));
     assert_eq!(node.ended().code(), Some(74));
     assert!(std::fs::read_to_string(moved.join("node.log")).expect("it has moved").contains("moved or removed"));
     std::fs::remove_dir(&data).expect("it is still empty");
 
     std::fs::rename(&moved, &data).expect("it is ours");
-    let idle = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let mut idle = Node::start(dir.path(), &[], &["-cores", "1"]);
     assert_eq!(idle.connect().get("/get?key=k").expect("an answer").text(), "v");
     std::fs::remove_file(data.join("LOCK")).expect("it is ours");
+    assert!(idle.has_printed("may lack writes"), "{}", idle.printed());
     assert_eq!(idle.ended().code(), Some(74));
+}
+
+#[test]
+fn a_node_ends_when_its_open_log_is_removed() {
+    // The long value does not fit in the first segment of the log.
+    for value in ["v".to_owned(), "v".repeat(5 << 20)] {
+        let dir = scratch();
+        let mut node = Node::start(dir.path(), &[], &["-cores", "1"]);
+        assert_eq!(node.connect().put("k", &value).expect("an answer").status, 200);
+        for segment in std::fs::read_dir(dir.path().join("data/shards/0000/wal")).expect("it exists") {
+            // The node may have renamed a new segment meanwhile.
+            std::fs::remove_file(segment.expect("it is readable").path()).ok();
+        }
+        assert!(node.has_printed("may lack writes"), "{}", node.printed());
+        assert!(node.printed().contains("an open log in"), "{}", node.printed());
+        assert_eq!(node.ended().code(), Some(74));
+    }
 }

@@ -102,6 +102,11 @@ impl File {
         self.descriptor.as_raw_fd() < preflight::descriptors_for_tables()
     }
 
+    pub(in crate::rt) fn exit_if_removed(&self) {
+        let log = Arc::downgrade(&self.descriptor);
+        crate::rt::dir_guard::add_log(log);
+    }
+
     pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let sector = self.sector.unwrap_or(1);
         let end = pos

@@ -202,6 +202,7 @@ pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
         if now >= dir_check_at {
             dir_check_at = now + DIR_CHECK_INTERVAL;
             dir_guard::check();
+            dir_guard::check_logs();
         }
         for (core, watched) in watched_cores.iter_mut().enumerate() {
             if watched.check(passed) {

@@ -332,6 +332,7 @@ impl Wal {
         mut failed: impl FnMut(&[u64], &io::Error),
     ) -> io::Result<()> {
         let writer = self.writer.take().expect("run is called once");
+        writer.file.exit_if_removed();
         let outcome = self.commit_all(writer, &mut durable, &mut failed).await;
         if let Err(error) = &outcome {
             for group in self.queue.borrow_mut().abandon() {
@@ -491,6 +492,7 @@ impl Wal {
         let next = LogWriter::start(&self.rt, self.owner, ready, writer.seq() + 1, writer.id)
             .await
             .map_err(|error| poison(writer, &error))?;
+        next.file.exit_if_removed();
         let mut old = std::mem::replace(writer, next);
         self.write_marker(&mut old, Kind::Roll).await?;
         self.update_stats(|stats| stats.syncs += 1);
