@@ -221,6 +221,10 @@ pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// How long, in addition to twice `NETWORK_TIMEOUT`, a node that leaves the cluster waits for its clients' requests.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long new clients of a single node wait for a file descriptor while none becomes free. They are then refused.
+pub(crate) const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long `/health` names a limit of connections after a new one has exceeded it.
+pub(crate) const CONNECTION_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// How long accepting pauses when the process has run out of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// The minimum interval between warnings that the process has run out of file descriptors.

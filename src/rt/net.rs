@@ -146,6 +146,11 @@ impl Net {
         self.linux().is_some_and(linux::Net::is_in_descriptor_reserve)
     }
 
+    /// True if the next connection would take one of the last descriptors that connections may have.
+    pub(crate) fn has_only_reserved_descriptors(&self) -> bool {
+        self.linux().is_some_and(linux::Net::has_only_reserved_descriptors)
+    }
+
     /// Shuts a connection down if its peer has acknowledged nothing for `timeout`, although it was sent something. A
     /// peer that merely does not read still acknowledges.
     pub(crate) fn end_if_unacknowledged(&self, token: Token, timeout: Duration) {

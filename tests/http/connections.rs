@@ -160,6 +160,7 @@ fn a_client_may_send_all_of_a_body_that_is_refused() {
 fn clients_wait_when_descriptors_run_out() {
     let server = Server::start_under("ulimit -n 100", &["-cores", "1"]);
     server.request(&put_request("a", "1"));
+    let started = std::time::Instant::now();
     let mut talks: Vec<Connection> = (0..300).map(|_| server.connect()).collect();
     for connection in &mut talks {
         sent_or_closed(connection.send(put_request("b", "1").as_bytes()));
@@ -167,7 +168,11 @@ fn clients_wait_when_descriptors_run_out() {
     // There is one core, so connections are accepted in order: each one that closes makes room for one that waits.
     for (n, mut connection) in talks.into_iter().enumerate() {
         let received = connection.answer_to(GET);
-        assert!(matches!(received, Received::Answer(Answer { status: 200, .. })), "connection {n}: {received:?}");
+        // Clients are refused once no descriptor has become free for a second, which can happen on a busy machine.
+        let may_be_refused = started.elapsed().as_secs() >= 1;
+        let is_expected = |status| status == 200 || status == 503 && may_be_refused;
+        let is_answered = matches!(&received, Received::Answer(Answer { status, .. }) if is_expected(*status));
+        assert!(is_answered, "connection {n}: {received:?}");
     }
     server.assert_serves("after descriptors ran out");
 }

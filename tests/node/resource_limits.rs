@@ -13,6 +13,7 @@ use crate::client::{Connection, request};
 use crate::node::start::refused;
 use crate::process::{Node, WAIT_TIMEOUT, command, free_port, output, scratch};
 use crate::seccomp;
+use crate::three_nodes::wait_until;
 
 /// Returns the program, to be started by a shell that first runs `before` (`ulimit`, say).
 fn command_after_shell(before: &str, cwd: &Path) -> Command {
@@ -140,7 +141,23 @@ fn a_member_without_descriptors_for_clients_answers_health_checks() {
         idle.push(client);
         assert!(idle.len() < 170, "{texts:?}");
     }
-    assert!(node.connect().get("/health").expect("an answer").text().contains("\"status\""));
+    assert!(node.connect().get("/health").expect("an answer").text().contains("limit of open files"));
+}
+
+#[test]
+fn a_single_node_without_descriptors_for_clients_names_the_limit_to_health_checks() {
+    let dir = scratch();
+    let node = Node::start_under("ulimit -n 200", dir.path(), &["-cores", "1"]);
+    let health = || node.connect().get("/health").expect("an answer");
+    assert!(!health().text().contains("connection_warning"));
+    let _idle: Vec<_> = (0..150).map(|_| node.connect()).collect();
+    let answer = health();
+    assert_eq!(answer.status, 200);
+    assert!(answer.text().contains("\"connection_warning\":\"new clients are refused"), "{}", answer.text());
+    wait_until("status names the limit", || {
+        let text = node.run("status").out();
+        if text.contains("reached the limit of open files") { Ok(()) } else { Err(text) }
+    });
 }
 
 /// A resource limit damages nothing, so the error must not suggest restoring a backup.

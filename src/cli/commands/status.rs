@@ -351,6 +351,7 @@ impl NodeReport {
                 problems.push(format!("peer {name} is {state}"));
             }
         }
+        problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
         let purge_warning = &self.health["purge_warning"];
         if purge_warning["needs_attention"] != false {
             problems.extend(purge_warning["message"].as_str().map(str::to_owned));

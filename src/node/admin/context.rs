@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::status::{NodeStatus, StatusPurpose};
+use crate::base::limits::CONNECTION_WARNING_PERIOD;
 use crate::base::time::Instant;
 use crate::node::peer::membership::Membership;
 use crate::node::reconfig::Reconfig;
@@ -52,6 +53,11 @@ impl AdminContext<'_> {
     pub(crate) fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.shards.snapshot();
         snapshot.busy[WorkClass::Background as usize] = self.shards.rt.task_time();
+        if let Some((limit, exceeded_at)) = self.shards.counters.exceeded_limit.get()
+            && self.shards.rt.now().since(exceeded_at) < CONNECTION_WARNING_PERIOD
+        {
+            snapshot.connection_limit = Some(limit);
+        }
         if let Some(cluster) = &self.cluster {
             cluster.members.peers.add_to(&mut snapshot);
             cluster.repair.add_to(self.shards, &mut snapshot);

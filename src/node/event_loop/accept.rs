@@ -4,12 +4,14 @@ use std::io;
 use std::net::IpAddr;
 
 use super::EventLoop;
-use crate::base::limits::{ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, LOOP_ITERATION_BUDGET, RESERVED_CONNECTIONS_PER_CORE};
+use crate::base::limits::{
+    ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, DESCRIPTOR_WAIT_MAX, LOOP_ITERATION_BUDGET, RESERVED_CONNECTIONS_PER_CORE,
+};
 use crate::base::time::Instant;
 use crate::node::api::conn::Conn;
-use crate::node::api::response::connection_limit::ConnectionLimit;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::shared::connection_limit::ConnectionLimit;
 use crate::node::shared::counters::Metric;
 use crate::rt::net::Token;
 
@@ -26,6 +28,8 @@ pub(super) struct Accepting {
     pub paused_until: Option<Instant>,
     /// Until this time, a further pause is not logged.
     quiet_until: Option<Instant>,
+    /// On a single node, the time since which only reserved descriptors have been free.
+    short_since: Option<Instant>,
 }
 
 impl EventLoop<'_> {
@@ -36,6 +40,9 @@ impl EventLoop<'_> {
         self.check_for_stall(now);
         let deadline = now + LOOP_ITERATION_BUDGET;
         for _ in 0..ACCEPTS_PER_ITERATION {
+            if self.must_clients_wait(now) {
+                return self.pause_accepting("only reserved descriptors are free");
+            }
             match self.net.accept() {
                 Ok(Some((token, client))) => {
                     self.on_accepted(token, client.ip());
@@ -47,45 +54,57 @@ impl EventLoop<'_> {
                     self.accepting.has_waited_in_stall = false;
                     break;
                 }
-                Err(error) => {
-                    // The process is out of descriptors or memory. The listener stays ready, so an immediate retry
-                    // would spin.
-                    self.net.set_accepting(false)?;
-                    self.accepting.paused_until = Some(self.rt.now() + ACCEPT_PAUSE);
-                    self.warn_of_waiting_clients(&error);
-                    break;
-                }
+                // The process is out of descriptors or memory.
+                Err(error) => return self.pause_accepting(&error.to_string()),
             }
         }
         Ok(())
     }
 
+    /// True if new clients stay in the kernel's queue, because a descriptor may soon be free. They wait only briefly,
+    /// since health checks wait behind them. A member's clients never wait, since other members would too.
+    fn must_clients_wait(&mut self, now: Instant) -> bool {
+        if self.coordinator.cluster.is_some() || !self.net.has_only_reserved_descriptors() {
+            self.accepting.short_since = None;
+            return false;
+        }
+        now < *self.accepting.short_since.get_or_insert(now) + DESCRIPTOR_WAIT_MAX
+    }
+
+    /// Stops accepting for a moment. The listener stays ready, so an immediate retry would spin.
+    fn pause_accepting(&mut self, why: &str) -> io::Result<()> {
+        self.net.set_accepting(false)?;
+        self.accepting.paused_until = Some(self.rt.now() + ACCEPT_PAUSE);
+        self.warn_of_waiting_clients(why);
+        Ok(())
+    }
+
     /// Logs that clients are not being accepted. They get no error themselves, so the operator must be told.
-    fn warn_of_waiting_clients(&mut self, error: &io::Error) {
+    fn warn_of_waiting_clients(&mut self, why: &str) {
         if Some(self.now) < self.accepting.quiet_until {
             return;
         }
         self.accepting.quiet_until = Some(self.now + ACCEPT_WARN_INTERVAL);
         self.coordinator.shards.logger.warn(&format!(
-            "core {}: cannot accept more than {} connections, and clients are waiting: {error}; raise the limit of \
+            "core {}: cannot accept more than {} connections, and clients are waiting: {why}; raise the limit of \
              open files (ulimit -n, LimitNOFILE=) or close idle connections",
             self.rt.core(),
             self.clients.conns.len()
         ));
     }
 
-    /// Returns the limit that the newest connection exceeds, and logs it.
+    /// Returns the limit that the newest connection exceeds, and reports it in the log and for `/health`.
     fn exceeded_limit(&self, connections_max: usize) -> Option<ConnectionLimit> {
+        let keeps_reserve = self.coordinator.cluster.is_some() || self.accepting.short_since.is_some();
         let limit = if self.clients.conns.len() >= connections_max {
             ConnectionLimit::PerCore
-        } else if self.coordinator.cluster.is_some() && self.net.is_in_descriptor_reserve() {
-            // A single node lets its clients wait for a descriptor instead, because no member can be behind them.
+        } else if keeps_reserve && self.net.is_in_descriptor_reserve() {
             ConnectionLimit::OpenFiles
         } else {
             return None;
         };
-        let warning = format!("new clients are refused, because this node has reached {limit}; close idle connections");
-        self.coordinator.shards.logger.warn_once_a_minute("connections", &warning);
+        self.counters.exceeded_limit.set(Some((limit, self.now)));
+        self.coordinator.shards.logger.warn_once_a_minute("connections", &limit.warning());
         Some(limit)
     }
 

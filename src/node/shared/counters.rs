@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::connection_limit::ConnectionLimit;
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;
@@ -14,6 +15,7 @@ use super::repair_status::RepairStatus;
 use super::token_counters::{TokenCounters, TokenCounts};
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
+use crate::base::time::Instant;
 use crate::cluster::latency::LatencyReport;
 use crate::store::Stats;
 use crate::store::blob::live::BlobStats;
@@ -60,6 +62,8 @@ pub(crate) struct Counters {
     /// The prefixes that have a size limit. Only core 0 has them.
     pub prefixes: RefCell<Vec<PrefixUsage>>,
     pub tokens: TokenCounters,
+    /// The limit that a new connection has exceeded last, and when.
+    pub exceeded_limit: Cell<Option<(ConnectionLimit, Instant)>>,
 }
 
 impl Default for Counters {
@@ -71,6 +75,7 @@ impl Default for Counters {
             busy: Default::default(),
             prefixes: RefCell::default(),
             tokens: TokenCounters::default(),
+            exceeded_limit: Cell::new(None),
         }
     }
 }
@@ -125,6 +130,7 @@ impl Counters {
             repair: None,
             prefixes: self.prefixes.borrow().clone(),
             tokens: self.tokens.by_name(),
+            connection_limit: None,
         }
     }
 }
@@ -148,6 +154,8 @@ pub(crate) struct Snapshot {
     pub prefixes: Vec<PrefixUsage>,
     /// The requests by the name of their token.
     pub tokens: BTreeMap<String, TokenCounts>,
+    /// The limit that a new connection has exceeded lately, if any.
+    pub connection_limit: Option<ConnectionLimit>,
 }
 
 impl Snapshot {
@@ -187,6 +195,7 @@ impl Snapshot {
         for (name, counts) in &other.tokens {
             self.tokens.entry(name.clone()).or_default().merge(*counts);
         }
+        self.connection_limit = self.connection_limit.or(other.connection_limit);
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);

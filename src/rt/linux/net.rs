@@ -72,6 +72,8 @@ pub(in crate::rt) struct Net {
     /// The descriptor of the newest connection. The kernel hands out the lowest free one, so it tells how many are in
     /// use.
     newest: RawFd,
+    /// The highest descriptor that an accepted connection has had.
+    highest: RawFd,
 }
 
 /// A socket that is being transferred between two cores, and is in no epoll set.
@@ -102,6 +104,7 @@ impl Net {
             waiting: WaitState::default(),
             descriptors_high: preflight::descriptors_for_connections(),
             newest: 0,
+            highest: 0,
         };
         net.watch_listeners(libc::EPOLL_CTL_ADD, true)?;
         if let Some(ring) = net.core.ring() {
@@ -163,6 +166,7 @@ impl Net {
             match accept_one(self.listeners[self.next_listener].as_raw_fd()) {
                 Ok((socket, addr)) => {
                     self.newest = socket.as_raw_fd();
+                    self.highest = self.highest.max(self.newest);
                     let token = self.insert(socket, READ_EDGE)?;
                     return Ok(Some((token, addr)));
                 }
@@ -199,15 +203,28 @@ impl Net {
     /// fail. Asks the kernel only if the newest connection suggests it.
     fn is_short_of_descriptors(&mut self) -> bool {
         if self.newest >= self.descriptors_high {
-            let free = self.set.as_fd().try_clone_to_owned();
-            self.newest = free.map_or(RawFd::MAX, |free| free.as_raw_fd());
+            self.newest = self.lowest_free_descriptor();
         }
         self.newest >= self.descriptors_high
     }
 
+    fn lowest_free_descriptor(&self) -> RawFd {
+        let free = self.set.as_fd().try_clone_to_owned();
+        free.map_or(RawFd::MAX, |free| free.as_raw_fd())
+    }
+
+    fn first_reserved_descriptor(&self) -> RawFd {
+        self.descriptors_high - RESERVED_DESCRIPTORS_MAX.min(self.descriptors_high / DESCRIPTORS_PER_RESERVED)
+    }
+
     pub(in crate::rt) fn is_in_descriptor_reserve(&self) -> bool {
-        let reserved = RESERVED_DESCRIPTORS_MAX.min(self.descriptors_high / DESCRIPTORS_PER_RESERVED);
-        self.newest >= self.descriptors_high - reserved
+        self.newest >= self.first_reserved_descriptor()
+    }
+
+    /// Asks the kernel only once half of the descriptors have been in use, because that takes two system calls.
+    pub(in crate::rt) fn has_only_reserved_descriptors(&self) -> bool {
+        let first = self.first_reserved_descriptor();
+        self.highest >= first / 2 && self.lowest_free_descriptor() >= first
     }
 
     pub(in crate::rt) fn end_if_unacknowledged(&self, token: Token, timeout: Duration) {

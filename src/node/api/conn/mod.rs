@@ -39,7 +39,6 @@ use super::auth::access_policy;
 use super::endpoints::backup::DOWNLOAD_TIMEOUT;
 use super::request;
 use super::request::op::{DataOp, NodeOp, Op};
-use super::response::connection_limit::ConnectionLimit;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
@@ -53,6 +52,7 @@ use crate::http::server::request::Request;
 use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::shared::connection_limit::ConnectionLimit;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::InboundPeer;
 use crate::rt::net::{Net, Token, Unread};

@@ -380,6 +380,10 @@ impl Encoder {
             let warning = serde_json::json!(warning);
             body.extend_from_slice(format!(",\"purge_warning\":{warning}").as_bytes());
         }
+        if let Some(limit) = node.sum.connection_limit {
+            body.extend_from_slice(b",\"connection_warning\":");
+            json::put_text(&mut body, limit.warning().as_bytes());
+        }
         body.extend_from_slice(b"}\n");
         let code = match status {
             "not_member" | "mismatch" | "joining" | "clock_skew" | "disk_full" | "damaged" => {

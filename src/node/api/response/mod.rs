@@ -1,6 +1,5 @@
 //! The encoding of responses: status lines, header fields, errors, JSON strings and row formats.
 
-pub(crate) mod connection_limit;
 pub(in crate::node) mod encode;
 pub(in crate::node) mod error;
 mod failures;

@@ -20,7 +20,13 @@ impl fmt::Display for ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    pub(super) fn refusal(self) -> String {
+    /// The text for the operator, in the log and in `/health`.
+    pub(crate) fn warning(self) -> String {
+        format!("new clients are refused, because this node has reached {self}; close idle connections")
+    }
+
+    /// The text for a refused client.
+    pub(crate) fn refusal(self) -> String {
         format!("overloaded: this node has reached {self}; nothing was done, try again")
     }
 }
