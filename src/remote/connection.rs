@@ -182,6 +182,19 @@ impl Connection {
         }
     }
 
+    /// Like [`Connection::send`], but waits for the complete response even in streaming mode.
+    pub(crate) fn send_unstreamed(
+        &mut self,
+        server: &Server,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        let take_chunk = self.take_chunk.take();
+        let outcome = self.send(server, request, timeout);
+        self.take_chunk = take_chunk;
+        outcome
+    }
+
     /// Like [`Connection::send`], but repeats the request for up to `wait_max` while it is beyond the rate of its
     /// token. A node has executed no part of such a request.
     pub(crate) fn send_within_rate(

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::net::TcpListener;
 
+use crate::node::commands::answer_probe;
 use crate::process::{Node, free_port, scratch};
 use crate::three_nodes::{get, wait_until};
 
@@ -42,6 +43,7 @@ fn an_increment_is_not_repeated_after_a_broken_connection() {
     let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = breaks.local_addr().expect("it has an address");
     let server = std::thread::spawn(move || {
+        answer_probe(&breaks);
         let (mut stream, _) = breaks.accept().expect("a connection");
         stream.read_exact(&mut [0]).expect("a request");
     });

@@ -199,7 +199,10 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
     let dying = format!("127.0.0.1:{port},{}", url(&node));
     std::thread::scope(|scope| {
         for (line, exit) in [("get k", 0), ("put k 2", 4), ("del k", 4)] {
-            let lost = scope.spawn(|| drop_one_request(&listener));
+            let lost = scope.spawn(|| {
+                answer_probe(&listener);
+                drop_one_request(&listener);
+            });
             let run = command(dir.path()).env("KVSTORE_URL", &dying).run(line);
             lost.join().expect("a request came");
             assert_eq!(run.status.code(), Some(exit), "{line}: {run:?}");
@@ -318,6 +321,7 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
     // Passes on a request without a body, and loses the answer.
     let relay = || {
+        answer_probe(&listener);
         let (mut stream, _) = listener.accept().expect("the command connects");
         let mut request = [0; 4096];
         let mut direct = node.connect();
@@ -343,6 +347,11 @@ fn answer_once(listener: &TcpListener, status: u16, kind: &str, body: &str) {
     stream.write_all(answer.as_bytes()).expect("it reads");
 }
 
+/// Answers the request with which a command that has several nodes chooses one.
+pub(crate) fn answer_probe(listener: &TcpListener) {
+    answer_once(listener, 200, "json", "{}");
+}
+
 #[test]
 fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
     let dir = scratch();
@@ -352,7 +361,10 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
     for (outcome, exit) in [("not_applied", 0), ("unknown", 4)] {
         let body = format!(r#"{{"error":"e","message":"m","outcome":"{outcome}"}}"#);
         let put = std::thread::scope(|scope| {
-            scope.spawn(|| answer_once(&listener, 503, "json", &body));
+            scope.spawn(|| {
+                answer_probe(&listener);
+                answer_once(&listener, 503, "json", &body);
+            });
             command(dir.path()).env("KVSTORE_URL", &both).run(&format!("put k {outcome}"))
         });
         assert_eq!(put.status.code(), Some(exit), "{put:?}");

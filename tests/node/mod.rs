@@ -3,7 +3,7 @@
 mod backends;
 mod bench;
 mod certificates;
-mod commands;
+pub(crate) mod commands;
 mod compact;
 mod containers;
 mod cores;

@@ -5,7 +5,7 @@ mod credentials;
 mod error;
 mod options;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to accept a connection while others remain to be tried. It allows for one lost packet.
 const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node may take to connect, and then to answer a probe, before the other nodes are tried first.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(crate) struct Client {
@@ -52,6 +54,14 @@ pub(crate) struct Client {
     /// The last server that has turned out to be a proxy in front of nodes.
     proxy: Option<Server>,
     credentials: Credentials,
+}
+
+/// A node that has not been sent a request yet.
+struct Candidate {
+    /// The index in the list of nodes.
+    index: usize,
+    /// True if the node has not answered a probe.
+    is_silent: bool,
 }
 
 impl Client {
@@ -370,6 +380,37 @@ impl Client {
         self.node_index = (self.node_index + 1) % self.options.nodes.len();
     }
 
+    /// Switches to the first node in `untried` that answers a probe, and removes it. A write cannot be repeated once a
+    /// frozen node's kernel has taken it, so a silent node goes to the end. It may merely be slow, and is still tried.
+    fn choose_node(&mut self, untried: &mut VecDeque<Candidate>) {
+        while let Some(Candidate { index, is_silent }) = untried.pop_front() {
+            if index != self.node_index {
+                self.server = None;
+                self.node_index = index;
+            }
+            let has_answered = self.server.is_some();
+            if has_answered || is_silent || untried.is_empty() || self.answers_probe() {
+                return;
+            }
+            untried.push_back(Candidate { index, is_silent: true });
+        }
+    }
+
+    /// True if the current node answers `/ready` in time, with any status. The connection stays open for the request.
+    fn answers_probe(&mut self) -> bool {
+        let timeout = self.options.timeout.min(PROBE_TIMEOUT);
+        let Ok(server) = self.connect(timeout) else {
+            return false;
+        };
+        let mut probe = Request::new(Method::Get, "/ready");
+        self.credentials.authorize(&mut probe);
+        let has_answered = self.connection.send_unstreamed(&server, &probe, timeout).is_ok();
+        if has_answered {
+            self.server = Some(server);
+        }
+        has_answered
+    }
+
     /// Returns a response, whatever its status. If a node does not answer or declines the request, the next node is
     /// tried, where that is safe. Sets `may_be_applied` if a write was sent and got no response.
     fn send_with_failover(
@@ -378,11 +419,15 @@ impl Client {
         kind: RequestKind,
         may_be_applied: &mut bool,
     ) -> Result<Response, Error> {
+        let indexes = 0..self.options.nodes.len();
+        let mut untried: VecDeque<_> = indexes.map(|index| Candidate { index, is_silent: false }).collect();
+        untried.rotate_left(self.node_index);
         let mut tried = Vec::new();
         let mut declined = None;
         loop {
+            self.choose_node(&mut untried);
             let node = self.current().to_owned();
-            let is_last = tried.len() + 1 == self.options.nodes.len();
+            let is_last = untried.is_empty();
             let timeout = self.options.timeout;
             let connect_timeout = if is_last { timeout } else { timeout.min(FAILOVER_CONNECT_TIMEOUT) };
             let outcome = self.send_authorized(request, connect_timeout);
@@ -392,7 +437,6 @@ impl Client {
                 Ok(response) => {
                     // The refusal is kept, in case all later nodes are silent.
                     declined = Some((self.node_index, response));
-                    self.switch_to_next();
                     continue;
                 }
                 Err(client_error) => client_error,

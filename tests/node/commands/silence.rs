@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::Stdio;
 
-use super::{answer_once, url};
+use super::{answer_once, answer_probe, url};
 use crate::client::request;
-use crate::process::{Node, Run, command, scratch};
+use crate::process::{Node, Run, command, free_port, scratch};
 use crate::three_nodes::wait_until;
 
 /// Stops a node, and waits until none of its threads runs.
@@ -61,10 +61,41 @@ fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
     let silent = listener.local_addr().unwrap();
     let run =
         |line: &str| node.command().input("key,value\nk,1\n").run(&format!("{line} -url {silent},{}", url(&node)));
-    run("import -q -timeout 2s").exits(0).says("may still store them");
+    std::thread::scope(|scope| {
+        scope.spawn(|| answer_probe(&listener));
+        run("import -q -timeout 2s").exits(0).says("may still store them");
+    });
     // A listener whose queue is full ignores further clients. The import's connection is still in that queue.
     socket2::SockRef::from(&listener).listen(0).unwrap();
     assert_eq!(run("incr -timeout 60s k").exits(0).text(), "2\n");
+}
+
+#[test]
+fn commands_find_the_node_that_answers_before_they_send_a_request() {
+    let dirs = [scratch(), scratch()];
+    let [frozen, running] = dirs.each_ref().map(|dir| Node::start(dir.path(), &[], &["-cores", "1"]));
+    let urls = format!("{},{}", url(&frozen), url(&running));
+    freeze(&frozen);
+    // A command that waited for this timeout would outlast the test.
+    let run = |line: &str| running.command().input("key,value\ni,1\n").run(&format!("{line} -timeout 1h -url {urls}"));
+    std::thread::scope(|scope| {
+        for line in ["put p 1", "del d", "incr n", "import", "export", "cluster"] {
+            scope.spawn(move || run(line).exits(0));
+        }
+    });
+    assert_eq!(running.run("scan -keys").out(), "i\nn\np\n");
+}
+
+#[test]
+fn a_node_that_has_not_answered_the_probe_is_still_tried_last() {
+    let dir = scratch();
+    let slow = TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("put -url {},127.0.0.1:{} k v", slow.local_addr().unwrap(), free_port());
+    std::thread::spawn(move || {
+        let _unanswered = slow.accept().unwrap();
+        answer_once(&slow, 200, "json", "OK");
+    });
+    command(dir.path()).run(&line).exits(0);
 }
 
 #[test]
