@@ -41,12 +41,24 @@ pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
     File::open(path)
 }
 
-/// Whether standard input is a pipe, a socket or a file with content, as opposed to a terminal or `/dev/null`.
-pub(crate) fn has_standard_input() -> bool {
+/// What standard input is connected to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StandardInput {
+    /// A terminal, `/dev/null` or an empty file.
+    Nothing,
+    /// A pipe or a socket.
+    Pipe,
+    /// A file with content.
+    File,
+}
+
+pub(crate) fn standard_input() -> StandardInput {
     let input = io::stdin().as_fd().try_clone_to_owned();
-    let metadata = input.and_then(|input| File::from(input).metadata());
-    metadata
-        .is_ok_and(|metadata| metadata.len() > 0 || metadata.file_type().is_fifo() || metadata.file_type().is_socket())
+    match input.and_then(|input| File::from(input).metadata()) {
+        Ok(metadata) if metadata.file_type().is_fifo() || metadata.file_type().is_socket() => StandardInput::Pipe,
+        Ok(metadata) if metadata.len() > 0 => StandardInput::File,
+        _ => StandardInput::Nothing,
+    }
 }
 
 /// A file that is being written.

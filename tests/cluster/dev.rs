@@ -22,7 +22,7 @@ impl Dev {
         // The shell of a user may have the settings for another cluster.
         program.envs([("CLIENT_TOKEN", "0123456789abcdef"), ("KVSTORE_ADVERTISE", "localhost:1")]);
         program
-            .args(["dev", "-port", &port.to_string()])
+            .args(["dev", "-port", &port.to_string(), "-cores", "1", "-memory-limit", "512MB"])
             .stderr(file.try_clone().expect("a free descriptor"))
             .stdout(file);
         Dev { child: program.spawn().expect("the program starts"), printed }
@@ -69,6 +69,7 @@ fn the_cluster_survives_a_kill_keeps_its_data_and_leaves_no_node_behind() {
     let mut dev = Dev::start(dir.path(), port);
     let printed = dev.wait_for("Ctrl-C");
     assert!(printed.contains(&format!("http://localhost:{port}/ui")), "{printed}");
+    assert!(printed.contains("KVSTORE_CORES=1 MEMORY_LIMIT=512MB"), "{printed}");
     let suggested = printed.lines().filter(|line| line.contains(" -url "));
     let results: Vec<_> =
         suggested.map(|line| output(command_of("sh", dir.path()).args(["-c", line])).exits(0).out()).collect();
@@ -109,7 +110,7 @@ fn a_failed_start_says_why_and_leaves_no_node_behind() {
     std::fs::write(dir.path().join("d/node2"), "").unwrap();
     run().says(&format!("localhost:{} has ended", port + 1)).says("d/node2");
     assert!(!is_any_listening(port));
-    for line in ["dev -nodes 0", "dev -port 65534", "dev -dir=", "dev 3"] {
+    for line in ["dev -nodes 0", "dev -port 65534", "dev -dir=", "dev 3", "dev -cores 0", "dev -memory-limit much"] {
         command(dir.path()).run(line).exits(2);
     }
 }

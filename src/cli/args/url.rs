@@ -69,7 +69,7 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
 
 /// Returns the `host:port` of a node that is named by a URL, by a host alone or by a port alone. It is used by commands
 /// that build their own request paths.
-pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartError> {
+fn authority(text: &str, hint: &str) -> Result<String, StartError> {
     let is_ipv6 = text.starts_with('[') && text.ends_with(']');
     let is_bare = is_ipv6 || !text.contains([':', '/']);
     let url = if !is_bare {

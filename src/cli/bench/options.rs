@@ -53,11 +53,14 @@ pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
         return Ok(Invocation::Help);
     }
     let raw = RawFlags(&matches);
-    let mut texts: Vec<String> = raw.all("operands").cloned().collect();
-    for list in raw.all("url") {
-        // A URL with a path names no node, and its commas belong to the request.
-        texts.extend(parse_node_list(list).unwrap_or_else(|_| vec![list.clone()]));
+    // A URL with a path names no node, and its commas belong to the request.
+    let split = |list: &String| parse_node_list(list).unwrap_or_else(|_| vec![list.clone()]);
+    let mut texts = Vec::new();
+    for operand in raw.all("operands") {
+        // A single operand keeps the default port of a URL, as with other load generators.
+        texts.extend(if operand.contains(',') { split(operand) } else { vec![operand.clone()] });
     }
+    texts.extend(raw.all("url").flat_map(split));
     let urls = texts.iter().map(|text| url(text)).collect::<Result<Vec<_>, _>>()?;
     let options = parse_options(&raw, urls)?;
     check_flags_have_effect(&raw, &options)?;

@@ -50,7 +50,7 @@ use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::version::Version;
 use crate::remote::client::{Client, Kind, Options, key_target};
-use crate::rt::tree;
+use crate::rt::tree::{self, StandardInput};
 
 const DONE: u8 = 0;
 const NOT_FOUND: u8 = 1;
@@ -148,8 +148,6 @@ pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
 
 /// Runs a command with the arguments after its name.
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
-    // If standard input is redirected, a word that is also a file name is a host: `kvstore import db1 < db1`.
-    let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
     let invocation = flags::parse(command, argv, is_input_file);
     let (action, options, hint) = match invocation.map_err(|error| flags::with_right_form(error, command, argv))? {
         Invocation::Help => {
@@ -167,6 +165,18 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
         Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
         done => done.map(ExitCode::from),
     }
+}
+
+/// True if an argument of `import` that could be a host is the file to read. In `kvstore import db1 < db1` it is a
+/// host. Scripts also inherit unrelated pipes from ssh or CI, so with a pipe it is a host only if no other node is
+/// named.
+fn is_input_file(path: &Path, has_other_node: bool) -> bool {
+    let is_input_free = match tree::standard_input() {
+        StandardInput::Nothing => true,
+        StandardInput::Pipe => has_other_node,
+        StandardInput::File => false,
+    };
+    is_input_free && tree::file_len(path).is_ok()
 }
 
 /// Performs the action and returns the exit code.

@@ -136,11 +136,8 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     let hint = "kvstore status -help";
     let line = syntax().parse(argv, hint)?;
     let mut authorities = Vec::new();
-    for list in line.texts("url") {
+    for list in line.texts("url").into_iter().chain(line.text_operands()) {
         authorities.extend(url::parse_node_list(list)?);
-    }
-    for text in line.text_operands() {
-        authorities.push(url::authority(text, hint)?);
     }
     let not_a_duration = |text| line.usage_error(format!("-wait: {text:?} is not a duration, such as 10m"));
     let wait = line.text("wait").map(|text| parse_duration(text).ok_or_else(|| not_a_duration(text))).transpose()?;

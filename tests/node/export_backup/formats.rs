@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{TestNode, rows};
 use crate::node::commands::{printed, url};
 use crate::node::start::refused;
-use crate::process::{command, finish};
+use crate::process::{command, command_of, finish, output};
 use crate::three_nodes::wait_until;
 
 /// Imports the input into an empty node, and returns the rows that it has then.
@@ -93,6 +93,7 @@ fn bad_json_is_named_by_line_and_column_and_is_never_taken_for_complete() {
         ("", format!("[{row},{{\"end\":true,\"rows\":2}}]"), "had 2 rows"),
         ("", format!("{{\"items\":[{row}]"), "cut off"),
         ("", format!("{{\"items\":[{row}],\"if\":\"absent\"}}"), "unknown field \"if\""),
+        ("-key symbol", r#"{"elements":[{"symbol":"H"}]}"#.to_owned(), "jq -c '.elements[]'"),
         ("-format object", String::new(), "cut off"),
         ("-format object", "{\"k\":\"1\",\n\"b\":null}".to_owned(), "line 2, column 8: invalid type"),
     ];
@@ -227,6 +228,12 @@ fn a_file_name_is_not_taken_for_a_node() {
     }
     assert_eq!(imported(&test_node, "rows.CSV", ""), one);
     assert_eq!(imported(&test_node, "-", "key,value\nk,1\n"), one);
+    // A script may have inherited a pipe that has nothing to do with the import.
+    for line in [format!("{node} dump"), format!("dump -url {node}")] {
+        let script = format!("true | \"$0\" import {line}");
+        let mut shell = command_of("sh", test_node.1.path());
+        output(shell.args(["-c", &script, env!("CARGO_BIN_EXE_kvstore")])).exits(0);
+    }
     // When stdin is redirected, an argument that is both a port and a file name is taken as the node.
     let port = test_node.0.port.to_string();
     std::fs::write(test_node.1.path().join(&port), "key,value\nk,2\n").expect("a scratch file");

@@ -32,7 +32,14 @@ fn is_file_name(word: &[u8]) -> bool {
 
 /// True if an argument of `import` names the input rather than a node.
 pub(super) fn is_input(word: &[u8], raw: &RawFlags) -> bool {
-    word == b"-" || is_file_name(word) || (raw.is_input_file)(path_of(word))
+    let is_input_if = |word: &[u8], has_other_node| {
+        word == b"-" || is_file_name(word) || (raw.is_input_file)(path_of(word), has_other_node)
+    };
+    // A word with a port is a node, even if a file has been named after it.
+    let has_port = word.contains(&b':') || word.iter().all(u8::is_ascii_digit);
+    let is_other_node = |other: &Vec<u8>| other != word && !is_input_if(other, true);
+    let has_other_node = raw.bytes("url").is_some() || raw.positionals().iter().any(is_other_node);
+    is_input_if(word, has_other_node && !has_port)
 }
 
 /// Refuses a file name where a node is expected. `hint` says how the command takes a file.

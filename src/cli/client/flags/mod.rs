@@ -114,11 +114,11 @@ pub(super) enum Action {
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// Parses the arguments after the command's name. `is_input_file` tells whether an argument that could be a host name
-/// is the file to import.
+/// is the file to import, given whether another argument names a node.
 pub(super) fn parse(
     command: Command,
     argv: &[OsString],
-    is_input_file: fn(&Path) -> bool,
+    is_input_file: fn(&Path, bool) -> bool,
 ) -> Result<Invocation, StartError> {
     let dash = match command {
         Command::Export
@@ -154,7 +154,7 @@ struct RawFlags {
     line: CommandLine,
     /// The program that `lock` runs, with its arguments.
     program: Vec<OsString>,
-    is_input_file: fn(&Path) -> bool,
+    is_input_file: fn(&Path, bool) -> bool,
 }
 
 impl RawFlags {
@@ -436,7 +436,7 @@ mod tests {
         let mut words = line.split(' ').map(OsString::from);
         let word = words.next().unwrap();
         let command = Command::from_name(&word).unwrap();
-        parse(command, &words.collect::<Vec<_>>(), |_| false)
+        parse(command, &words.collect::<Vec<_>>(), |_, _| false)
     }
 
     fn action_of(line: &str) -> Action {
@@ -493,7 +493,7 @@ mod tests {
     #[test]
     fn keys_and_values_are_bytes() {
         let odd = OsString::from_vec(vec![0xff, b'=', b'-']);
-        let invocation = parse(Command::Put, &[odd.clone(), odd.clone()], |_| false).unwrap();
+        let invocation = parse(Command::Put, &[odd.clone(), odd.clone()], |_, _| false).unwrap();
         let bytes = odd.into_vec();
         let Invocation::Run(Action::Put { key, value, .. }, ..) = invocation else {
             panic!("{invocation:?}");

@@ -163,6 +163,9 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
         if let Some(conversion) = conversion_hint(self.trimmed_text()).filter(|_| self.record_key.is_none()) {
             return format!("{conversion}; {resume}");
         }
+        if self.is_empty && self.record_key.is_some_and(|key| key.inner_array(self.trimmed_text()).is_some()) {
+            return "nothing was stored; pipe the output of jq to this command".to_owned();
+        }
         let may_be_other_format = self.is_empty && self.record_key.is_none();
         let Some(other) = may_be_other_format.then(|| other_format_hint(self.trimmed_text())).flatten() else {
             return resume;

@@ -4,8 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use super::json_text::{self, Position};
+use crate::cli::args::shell::quoted_line;
 use crate::cli::client::ndjson::{ExportLine, RowFields};
 
 /// The hint for records that are imported without `-key`.
@@ -33,7 +35,7 @@ impl RecordKey {
         let field = &self.field;
         let record = json_text::compact(object);
         let id = match values_at(&record, field)[..] {
-            [] => return Err(format!("the record has no field {field:?}").into()),
+            [] => return Err(self.missing_field_error(object.as_bytes()).into()),
             [number] if number.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => number.to_owned(),
             [object] if object.starts_with('{') => {
                 return Err(
@@ -45,6 +47,35 @@ impl RecordKey {
             _ => return Err(format!("the record has several fields {field:?}").into()),
         };
         self.row(&id, record)
+    }
+
+    fn missing_field_error(&self, object: &[u8]) -> String {
+        let missing = format!("the record has no field {:?}", self.field);
+        let Some(array) = self.inner_array(object) else {
+            return missing;
+        };
+        let command = quoted_line(["jq", "-c", &format!("{array}[]")]);
+        format!("{missing}, but those in its array {array} do; {command} extracts them")
+    }
+
+    /// Returns the path, as `jq` writes it, of an array in a JSON object whose records have the key field.
+    pub(super) fn inner_array(&self, object: &[u8]) -> Option<String> {
+        self.array_in(&serde_json::from_slice(object).ok()?)
+    }
+
+    fn array_in(&self, object: &Value) -> Option<String> {
+        for (name, value) in object.as_object()? {
+            let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
+                && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+            let step = if is_plain { format!(".{name}") } else { format!(".{}", Value::from(&**name)) };
+            if value[0].is_object() && !values_at(&value[0].to_string(), &self.field).is_empty() {
+                return Some(step);
+            }
+            if let Some(rest) = self.array_in(value) {
+                return Some(step + &rest);
+            }
+        }
+        None
     }
 }
 
@@ -106,6 +137,11 @@ mod tests {
             (r#"{"\u0069d": "\u00e9"}"#, r#"p/é {"\u0069d":"\u00e9"}"#),
             (r#"{"id": -1.50, "n": [1e999, 2]}"#, r#"p/-1.50 {"id":-1.50,"n":[1e999,2]}"#),
             ("{}", "the record has no field \"id\""),
+            (r#"{"a":[1],"b":[{"c":1}]}"#, "the record has no field \"id\""),
+            (
+                r#"{"data":{"my rows":[{"id":1}]}}"#,
+                r#"the record has no field "id", but those in its array .data."my rows" do; jq -c '.data."my rows"[]' extracts them"#,
+            ),
             (r#"{"id":""}"#, "the field \"id\" is empty"),
             (r#"{"id":null}"#, "the field \"id\" is null, not a text or a number"),
             (r#"{"id":1,"id":2}"#, "the record has several fields \"id\""),

@@ -13,10 +13,11 @@ use std::time::Duration;
 use self::layout::Layout;
 use crate::base::budget::Budget;
 use crate::cli::args::flag::{Operands, Syntax, flag};
+use crate::cli::args::parser::CommandLine;
 use crate::cli::backups::member_list::MemberList;
 use crate::cli::config::Settings;
 use crate::cli::config::parse::{integer, path};
-use crate::cli::config::settings::groups;
+use crate::cli::config::settings::{Setting, Source, groups};
 use crate::cli::{StartError, help_if_requested, invalid_setting};
 use crate::rt::linux;
 
@@ -38,6 +39,8 @@ pub(super) fn syntax() -> Syntax {
             flag("nodes", "number", "3", "number of nodes"),
             flag("port", "port", "8081", "port of the first node; the others take the next ones"),
             flag("dir", "path", "./data/dev", "directory for the data directories of the nodes"),
+            flag("cores", "number", "", "cores of each node; default: its share of the CPUs, at most 2"),
+            flag("memory-limit", "size", "", "memory limit of each node; default: its share of the memory"),
         ],
         notes: vec![
             "The nodes take settings from the environment, except addresses, members, tokens and TLS. They ignore .env.",
@@ -74,7 +77,7 @@ fn parse(argv: &[String]) -> Result<Layout, StartError> {
         program: std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned(),
         ports: port..=port + others,
         dir: path(text("dir")).map_err(|allowed| invalid("dir", allowed))?,
-        variables: node_variables(nodes)?,
+        variables: node_variables(nodes, &line)?,
         ignored: ignored_variables(),
     })
 }
@@ -87,12 +90,18 @@ fn ignored_variables() -> Vec<&'static str> {
     names
 }
 
-/// Returns the settings of the environment, and the defaults of this command for those that it lacks.
-fn node_variables(nodes: u16) -> Result<Vec<(&'static str, String)>, StartError> {
+/// Returns the settings of the flags and the environment, and the defaults of this command for the others.
+fn node_variables(nodes: u16, line: &CommandLine) -> Result<Vec<(&'static str, String)>, StartError> {
     let ignored = ignored_variables();
     let inherited = std::env::vars_os().filter(|(name, _)| ignored.iter().all(|other| name != other));
     let mut settings = Settings::defaults();
     settings.apply_environment(inherited).map_err(invalid_setting)?;
+    for (flag, variable) in [("cores", "KVSTORE_CORES"), ("memory-limit", "MEMORY_LIMIT")] {
+        if let Some(text) = line.text(flag).filter(|text| !text.is_empty()) {
+            let setting = Setting::named(variable).expect("the setting exists");
+            settings.apply(setting, text, Source::Flag(flag)).map_err(invalid_setting)?;
+        }
+    }
     let cpus_per_node = linux::available_cpus()?.len() / usize::from(nodes);
     let cores = settings.cores.unwrap_or(cpus_per_node.clamp(1, CORES_MAX));
     // The nodes together take as much memory as a single node would.
