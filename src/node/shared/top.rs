@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 use std::ops::AddAssign;
 
@@ -48,6 +49,10 @@ pub(crate) struct Counted<T> {
     pub item: T,
     #[serde(flatten)]
     pub accesses: Accesses,
+    /// True if `accesses` rests on one sample, which says nothing about how busy the item is. Members send no such
+    /// keys.
+    #[serde(skip)]
+    pub is_sampled_once: bool,
 }
 
 /// The accesses of the last `seconds`.
@@ -75,17 +80,37 @@ impl Top {
         self.seconds = self.seconds.max(other.seconds);
     }
 
+    /// Removes the keys and groups that were sampled only once.
+    pub(crate) fn remove_single_samples(&mut self) {
+        self.keys.retain(|counted| !counted.is_sampled_once);
+        self.groups.retain(|counted| !counted.is_sampled_once);
+    }
+
     pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("it has only texts and numbers") + "\n"
     }
 }
 
 fn add_entries<T: Ord>(entries: &mut Vec<Counted<T>>, others: Vec<Counted<T>>) {
-    let mut sums = BTreeMap::<T, Accesses>::new();
-    for Counted { item, accesses } in entries.drain(..).chain(others) {
-        *sums.entry(item).or_default() += accesses;
+    let mut sums = BTreeMap::<T, (Accesses, bool)>::new();
+    for Counted { item, accesses, is_sampled_once } in entries.drain(..).chain(others) {
+        match sums.entry(item) {
+            Entry::Vacant(entry) => {
+                entry.insert((accesses, is_sampled_once));
+            }
+            Entry::Occupied(entry) => {
+                let (sum, is_sampled_once) = entry.into_mut();
+                *sum += accesses;
+                *is_sampled_once = false;
+            }
+        }
     }
-    entries.extend(sums.into_iter().map(|(item, accesses)| Counted { item, accesses }));
-    entries.sort_by_key(|entry| Reverse(entry.accesses.sum()));
+    entries.extend(sums.into_iter().map(|(item, (accesses, is_sampled_once))| Counted {
+        item,
+        accesses,
+        is_sampled_once,
+    }));
+    // A single sample may have a high weight, but must not displace an item that is known to repeat.
+    entries.sort_by_key(|entry| (entry.is_sampled_once, Reverse(entry.accesses.sum())));
     entries.truncate(TOP_ENTRIES_MAX);
 }

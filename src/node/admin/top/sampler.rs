@@ -137,10 +137,14 @@ impl Sampler {
 
     fn current_period(&self) -> Top {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let clients = self.clients.entries(|item| {
+        let mut clients = self.clients.entries(|item| {
             let (address, name) = item.split_first_chunk::<16>().expect("it begins with an address");
             Client { client: Ipv6Addr::from(*address).to_canonical(), name: (!name.is_empty()).then(|| text(name)) }
         });
+        // A client is added once for all samples of a request, and is listed however few they are.
+        for client in &mut clients {
+            client.is_sampled_once = false;
+        }
         let keys = self.keys.entries(|key| Key { key: text(key) });
         let mut sorted = Top::default();
         sorted.add(Top {
@@ -179,6 +183,18 @@ mod tests {
         assert!(top.keys[0].accesses.reads.abs_diff(40_000) < 6000, "{top:?}");
         assert!(top.keys[1].accesses.reads <= 64, "{top:?}");
         assert!(top.total.reads.abs_diff(2_000_000) < 40_000, "{top:?}");
+    }
+
+    #[test]
+    fn keys_that_were_sampled_once_are_left_out_and_displace_no_other() {
+        let mut sampler = Sampler::new(second(0));
+        let keys: Vec<String> = (0..100_000).map(|number| number.to_string()).collect();
+        sampler.sample(second(1), CLIENT, 2, |_| (Some(b"twice"), true), |_| None);
+        sampler.sample(second(21), CLIENT, keys.len(), |at| (Some(keys[at].as_bytes()), true), |_| None);
+        let mut top = sampler.report(second(22));
+        top.remove_single_samples();
+        let listed: Vec<_> = top.keys.iter().map(|counted| (&*counted.item.key, counted.accesses.writes)).collect();
+        assert_eq!(listed, [("twice", 2)]);
     }
 
     #[test]

@@ -18,6 +18,8 @@ struct Counter {
     upper_bound: u64,
     /// The accesses since the item got this counter.
     accesses: Accesses,
+    /// True until the item is added again.
+    is_sampled_once: bool,
     item: Vec<u8>,
 }
 
@@ -29,7 +31,8 @@ impl Sketch {
     pub(super) fn add(&mut self, item: &[u8], accesses: Accesses) {
         let hash = KeyHash::of(item).fingerprint();
         let set = &mut self.0[hash as usize % SETS];
-        let counter = match set.iter().position(|counter| counter.hash == hash) {
+        let found = set.iter().position(|counter| counter.hash == hash);
+        let counter = match found {
             Some(at) => &mut set[at],
             None => {
                 let lowest = set.iter_mut().min_by_key(|counter| counter.upper_bound).expect("a set is not empty");
@@ -41,11 +44,17 @@ impl Sketch {
         };
         counter.upper_bound += accesses.sum();
         counter.accesses += accesses;
+        counter.is_sampled_once = found.is_none();
     }
 
     /// Returns the items that have a counter, in no particular order.
     pub(super) fn entries<T>(&self, decode: impl Fn(&[u8]) -> T) -> Vec<Counted<T>> {
         let used = self.0.iter().flatten().filter(|counter| counter.upper_bound > 0);
-        used.map(|counter| Counted { item: decode(&counter.item), accesses: counter.accesses }).collect()
+        used.map(|counter| Counted {
+            item: decode(&counter.item),
+            accesses: counter.accesses,
+            is_sampled_once: counter.is_sampled_once,
+        })
+        .collect()
     }
 }

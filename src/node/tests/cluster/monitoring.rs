@@ -50,14 +50,17 @@ fn top_counts_each_request_once_and_names_the_members_that_it_lacks() {
         cluster.request(node, &get("/get?key=hot&r=3"));
     }
     let long = "k".repeat(4000);
-    cluster.request(B, &put_all("", (0..6).map(|number| format!("{number}{long}"))));
+    for _ in 0..2 {
+        cluster.request(B, &put_all("", (0..6).map(|number| format!("{number}{long}"))));
+    }
     cluster.request(C, &get("/mget?key=hot&key=cold"));
     let top = |target| serde_json::from_str::<Value>(&cluster.request(A, &get(target))[4..]).unwrap();
     assert_eq!(top("/top")["keys"], json!([{"key": "hot", "reads": 3, "writes": 3}]));
     let all = top("/top?cluster=true");
     assert_eq!(all["keys"][0], json!({"key": "hot", "reads": 6, "writes": 5}));
     assert_eq!(all["keys"][1]["key"], format!("0{long}"));
-    assert_eq!(all["clients"], json!([{"client": World::ip(CLIENTS), "name": null, "reads": 7, "writes": 11}]));
+    assert_eq!(all["clients"], json!([{"client": World::ip(CLIENTS), "name": null, "reads": 7, "writes": 17}]));
+    assert!(!all["keys"].to_string().contains("cold"), "it was sampled once");
     assert_eq!(all["missing"], json!([]));
     cluster.world.pause(ip_of(C));
     let partial = top("/top?cluster=true");
