@@ -183,6 +183,11 @@ pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
 pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
+/// The number of new connections per second for which a core looks for another that has fewer. Beyond it, the kernel's
+/// hash spreads them well enough, and clients that connect for each request must not pay for a move.
+pub(crate) const BALANCED_CONNECTIONS_PER_SECOND: u32 = 64;
+/// A core that has had work for longer than this without beginning an iteration gets no connection from another.
+pub(crate) const CORE_LAG_MAX: Duration = Duration::from_millis(20);
 /// The further connections of one core, which serve only members and health checks.
 pub(crate) const RESERVED_CONNECTIONS_PER_CORE: usize = 256;
 /// The time within which such a connection must begin its request.
@@ -235,6 +240,8 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STALL_MIN: Duration = Duration::from_secs(1);
 /// The longest time for which an idle core sleeps, and so the accuracy with which it measures a stall.
 pub(crate) const PARK_TIME_MAX: Duration = Duration::from_millis(250);
+/// A longer delay counts as a stall, because one may begin as soon as a core has parked, long before it is due.
+pub(crate) const STALL_DELAY_MAX: Duration = STALL_MIN.saturating_sub(PARK_TIME_MAX);
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;

@@ -14,10 +14,11 @@
 //!
 //! Invariants: nothing above names glommio, `std::fs`, `std::net`, `std::thread` or a clock. A future of this layer may
 //! be dropped at any await; buffers belong to the operation in flight. Cores share no data structures but those of
-//! [`mesh`], [`stop`], [`memory_pool`], `disk`, [`resolve`], [`reload`], [`tls`] and [`log`].
+//! [`mesh`], [`stop`], [`memory_pool`], `core_loads`, `disk`, [`resolve`], [`reload`], [`tls`] and [`log`].
 
 pub(crate) mod arena;
 pub mod blocking_fs;
+pub(crate) mod core_loads;
 pub(crate) mod dir_guard;
 pub(crate) mod disk;
 mod epoll;
@@ -184,6 +185,10 @@ impl Rt {
     #[must_use]
     pub fn memory_pool(&self) -> &memory_pool::MemoryPool {
         either!(&self.0, runtime => runtime.memory_pool())
+    }
+
+    pub(crate) fn core_loads(&self) -> &core_loads::CoreLoads {
+        either!(&self.0, runtime => runtime.core_loads())
     }
 
     /// Process-wide request to stop (SIGTERM, SIGINT, or the simulator).

@@ -43,7 +43,7 @@ pub(crate) enum Unread {
 pub struct Detached(DetachedInner);
 
 enum DetachedInner {
-    Linux(linux::Detached, Option<Box<linux::TlsConnection>>),
+    Linux(linux::Detached, Option<linux::TlsState>),
     Sim(sim::Detached),
 }
 
@@ -227,8 +227,8 @@ impl Net {
         Ok(Detached(match &mut self.0 {
             NetInner::Linux(net) => DetachedInner::Linux(net.detach(token)?, None),
             NetInner::Tls(net) => {
-                let (socket, encrypted) = net.detach(token)?;
-                DetachedInner::Linux(socket, encrypted)
+                let (socket, state) = net.detach(token)?;
+                DetachedInner::Linux(socket, state)
             }
             NetInner::Sim(net) => DetachedInner::Sim(net.detach(token)?),
         }))
@@ -238,7 +238,7 @@ impl Net {
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
             (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
-            (NetInner::Tls(net), DetachedInner::Linux(socket, encrypted)) => net.adopt(socket, encrypted),
+            (NetInner::Tls(net), DetachedInner::Linux(socket, state)) => net.adopt(socket, state),
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),
             _ => unreachable!("all cores of a process are of one kind"),
         }

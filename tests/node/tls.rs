@@ -30,6 +30,24 @@ fn put(stream: &mut (impl Read + Write)) {
     }
 }
 
+/// Some of these connections move to another core before their first byte has been read.
+#[test]
+fn every_connection_to_a_node_with_many_cores_must_use_tls() {
+    let dir = scratch();
+    let authority = Authority::new();
+    authority.issue(dir.path(), "localhost", 4000);
+    let variables = [&settings("require")[..], &[("KVSTORE_SHARED_CPUS", "true")]].concat();
+    let node = Node::start(dir.path(), &variables, &["-cores", "4", "-shards", "1"]);
+    let mut open = Vec::new();
+    for _ in 0..8 {
+        let mut plain = node.connect();
+        assert_eq!(plain.get("/kv/a").expect("an answer").status, 400);
+        let mut encrypted = authority.connect(node.port);
+        put(&mut encrypted);
+        open.push((plain, encrypted));
+    }
+}
+
 #[test]
 fn commands_use_tls_and_explain_failures() {
     let dir = scratch();

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 use super::EventLoop;
+use super::balance::Balancing;
 use crate::base::limits::{
     ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, DESCRIPTOR_WAIT_MAX, LOOP_ITERATION_BUDGET, RESERVED_CONNECTIONS_PER_CORE,
 };
@@ -30,6 +31,16 @@ pub(super) struct Accepting {
     quiet_until: Option<Instant>,
     /// On a single node, the time since which only reserved descriptors have been free.
     short_since: Option<Instant>,
+    pub balancing: Balancing,
+}
+
+/// What the core that has accepted a connection knows about it.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub client: IpAddr,
+    pub has_waited_in_stall: bool,
+    /// True if it has a descriptor that is kept for members and health checks.
+    pub is_in_descriptor_reserve: bool,
 }
 
 impl EventLoop<'_> {
@@ -93,12 +104,11 @@ impl EventLoop<'_> {
         ));
     }
 
-    /// Returns the limit that the newest connection exceeds, and reports it in the log and for `/health`.
-    fn exceeded_limit(&self, connections_max: usize) -> Option<ConnectionLimit> {
-        let keeps_reserve = self.coordinator.cluster.is_some() || self.accepting.short_since.is_some();
+    /// Returns the limit that a new connection exceeds, and reports it in the log and for `/health`.
+    fn exceeded_limit(&self, arrival: Arrival, connections_max: usize) -> Option<ConnectionLimit> {
         let limit = if self.clients.conns.len() >= connections_max {
             ConnectionLimit::PerCore
-        } else if keeps_reserve && self.net.is_in_descriptor_reserve() {
+        } else if arrival.is_in_descriptor_reserve {
             ConnectionLimit::OpenFiles
         } else {
             return None;
@@ -108,15 +118,25 @@ impl EventLoop<'_> {
         Some(limit)
     }
 
-    /// Starts to serve an accepted connection, or rejects it if this core has used up its reserve too.
+    /// Starts to serve the connection that was accepted last, here or on another core.
     pub(super) fn on_accepted(&mut self, token: Token, client: IpAddr) {
+        let keeps_reserve = self.coordinator.cluster.is_some() || self.accepting.short_since.is_some();
+        let is_in_descriptor_reserve = keeps_reserve && self.net.is_in_descriptor_reserve();
+        if is_in_descriptor_reserve || !self.try_move_client(token, client) {
+            let has_waited_in_stall = self.accepting.has_waited_in_stall;
+            self.start_connection(token, Arrival { client, has_waited_in_stall, is_in_descriptor_reserve });
+        }
+    }
+
+    /// Starts to serve a new connection, or rejects it if this core has used up its reserve too.
+    pub(super) fn start_connection(&mut self, token: Token, arrival: Arrival) {
         let now = self.now;
         let connections_max = self.coordinator.shards.shared.tunables.connections_per_core_max;
-        let beyond = self.exceeded_limit(connections_max);
+        let beyond = self.exceeded_limit(arrival, connections_max);
         if self.clients.conns.len() < connections_max + RESERVED_CONNECTIONS_PER_CORE {
             self.counters.count(Metric::ConnectionsAccepted);
-            let mut conn = Conn::new(token, client, now, beyond);
-            if self.accepting.has_waited_in_stall {
+            let mut conn = Conn::new(token, arrival.client, now, beyond);
+            if arrival.has_waited_in_stall {
                 conn.on_core_stall(&mut self.net);
             }
             self.clients.conns.insert(token, Box::new(conn));

@@ -234,8 +234,9 @@ impl EventLoop<'_> {
     }
 
     pub(super) fn count_connections(&mut self) {
-        let open = self.clients.conns.len() as u64;
-        self.counters.set(Metric::Connections, open);
+        let open = self.clients.conns.len();
+        self.counters.set(Metric::Connections, open as u64);
+        self.loads.of(self.rt.core()).set_open_connections(open);
     }
 
     /// Handles every connection that has timed out, and schedules the next check.

@@ -19,6 +19,7 @@
 //! connection.
 
 mod accept;
+mod balance;
 mod bulk;
 pub(super) mod changed_list;
 mod clients;
@@ -54,6 +55,7 @@ use crate::base::hash::Map;
 use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
 use crate::base::time::Instant;
 use crate::rt::Rt;
+use crate::rt::core_loads::CoreLoads;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
 use crate::store::completions::Completion;
@@ -71,6 +73,7 @@ pub(crate) struct EventLoop<'r> {
     net: Net,
     coordinator: &'r mut Coordinator,
     counters: Rc<Counters>,
+    loads: CoreLoads,
     clients: Clients,
     /// The links that other members have opened to this core.
     inbound_links: Map<Token, InboundLink>,
@@ -120,6 +123,7 @@ impl<'r> EventLoop<'r> {
             clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
             counters,
             inbound_links: Map::default(),
+            loads: rt.core_loads().clone(),
             credentials: None,
             prefix_rules: None,
             input: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
@@ -164,6 +168,7 @@ impl<'r> EventLoop<'r> {
     }
 
     async fn park(&mut self) -> io::Result<()> {
+        self.loads.of(self.rt.core()).on_park();
         let until = [
             self.clients.sweep_at,
             self.clients.monitor.wake_at,
@@ -289,6 +294,7 @@ impl<'r> EventLoop<'r> {
                         }
                     }
                 }
+                MsgKind::MovedClient(moved) => self.on_moved_client(*moved),
                 kind @ (MsgKind::MemberIdentity(..)
                 | MsgKind::Rollback(_)
                 | MsgKind::Purge(_)

@@ -39,6 +39,10 @@ impl Shutdown {
         self.force_close_at.is_some()
     }
 
+    pub(super) fn is_drained(&self) -> bool {
+        self.drained
+    }
+
     /// The next time at which a phase ends.
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
         let peer_wait_until = self.peer_wait_until.filter(|at| *at > now);
@@ -74,9 +78,10 @@ impl EventLoop<'_> {
                 self.serve_connection(token, |_, _, _| ConnAction::Close);
             }
         }
+        let has_clients = !self.clients.conns.is_empty() || self.loads.of(self.rt.core()).has_arrivals();
         // Requests from peers would otherwise keep this core busy for as long as the cluster is in use.
-        self.shutdown.refuses_peers = self.clients.conns.is_empty();
-        if now < force_close_at && (!self.clients.conns.is_empty() || self.coordinator.is_busy()) {
+        self.shutdown.refuses_peers = !has_clients;
+        if now < force_close_at && (has_clients || self.coordinator.is_busy()) {
             return false;
         }
         self.shutdown.drained = true;

@@ -4,16 +4,15 @@
 //! attempt would now get the highest version and undo that change (docs/decisions/0060-abandoned-writes.md).
 
 use super::EventLoop;
-use crate::base::limits::{PARK_TIME_MAX, STALL_MIN};
+use crate::base::limits::STALL_DELAY_MAX;
 use crate::base::time::Instant;
 
 impl EventLoop<'_> {
     /// Records that the core runs at `now`. If that ends a stall, marks the connections whose requests have waited.
     #[inline]
     pub(super) fn check_for_stall(&mut self, now: Instant) {
-        // A stall may begin as soon as the core has parked, long before it is due.
-        let delay_max = const { STALL_MIN.saturating_sub(PARK_TIME_MAX) };
-        if self.due_at.replace(now).is_some_and(|due_at| now > due_at + delay_max) {
+        self.loads.of(self.rt.core()).on_iteration(now);
+        if self.due_at.replace(now).is_some_and(|due_at| now > due_at + STALL_DELAY_MAX) {
             self.on_stall();
         }
     }

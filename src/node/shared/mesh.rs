@@ -6,6 +6,7 @@
 //! The other kinds of [`Msg`] take all cores through startup and shutdown together (see `node::event_loop`), and share
 //! what one core has learned about the other members.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::backup_files::{BackupRequest, BackupResult};
@@ -29,6 +30,7 @@ use crate::base::member::timeline::Timeline;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::Slices;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
@@ -63,6 +65,8 @@ pub(crate) enum MsgKind {
     Connectivity(Connectivity),
     /// An inbound peer connection that the receiving core is to serve.
     ConnectionTransfer(ConnectionTransfer),
+    /// A new connection that the receiving core is to serve, because it has fewer than the sender.
+    MovedClient(Box<MovedClient>),
     /// From core 0: the member with this name has this UUID.
     MemberIdentity(String, u128),
     /// From core 0: the state of rollback detection.
@@ -370,6 +374,15 @@ pub(crate) enum CompareResult {
 pub(crate) struct ConnectionTransfer {
     pub connection: Detached,
     pub peer: InboundPeer,
+}
+
+/// A connection that another core has accepted, and from which nothing has been read.
+pub(crate) struct MovedClient {
+    pub connection: Detached,
+    pub client: IpAddr,
+    pub accepted_at: Instant,
+    /// True if it has waited to be accepted during a stall of the sender.
+    pub has_waited_in_stall: bool,
 }
 
 /// The peer that opened an inbound connection, and the state of that connection.

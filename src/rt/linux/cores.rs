@@ -20,6 +20,7 @@ use super::malloc_trim::HeapTrimmer;
 use super::panics::abort_on_panic;
 use super::watchdog::{Heartbeat, watch};
 use super::{Core, check_io_uring, preflight, ring};
+use crate::rt::core_loads::CoreLoads;
 use crate::rt::disk::SharedDisk;
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
@@ -110,6 +111,7 @@ pub(super) struct Shared {
     pub(super) stop: Stop,
     pub(super) heap_trimmer: HeapTrimmer,
     pub(super) memory_pool: MemoryPool,
+    pub(super) core_loads: CoreLoads,
     pub(super) disk: SharedDisk,
 }
 
@@ -201,6 +203,7 @@ impl Cores {
             stop: stop.clone(),
             heap_trimmer: HeapTrimmer::start(),
             memory_pool: MemoryPool::default(),
+            core_loads: CoreLoads::new(bodies.len()),
             disk: SharedDisk::default(),
         };
         let mut running = Vec::new();

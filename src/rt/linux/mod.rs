@@ -50,7 +50,7 @@ use std::time::Duration;
 
 pub(crate) use self::malloc_trim::keep_buffers;
 pub use self::malloc_trim::keep_little;
-pub(super) use self::tls_socket::{TlsConnection, TlsNet};
+pub(super) use self::tls_socket::{State as TlsState, TlsNet};
 pub(crate) use backend::Backend;
 pub(crate) use cgroup::{CpuQuota, cpu_quota, memory_high};
 pub use cgroup::{Memory, memory};
@@ -73,6 +73,7 @@ pub use usage::space;
 pub(super) use usage::{file_bytes_max, usage};
 pub(crate) use usage::{known_space, reserved_bytes};
 
+use super::core_loads::CoreLoads;
 use super::disk::DiskScheduler;
 use super::file::Mode;
 use super::memory_pool::MemoryPool;
@@ -155,6 +156,10 @@ impl Core {
         static REPORTED: AtomicBool = AtomicBool::new(false);
         let error = self.0.ring.as_ref()?.as_ref().err()?;
         (self.backend() == Backend::IoUring && !REPORTED.swap(true, Ordering::Relaxed)).then(|| error.to_string())
+    }
+
+    pub(super) fn core_loads(&self) -> &CoreLoads {
+        &self.0.shared.core_loads
     }
 
     pub(super) fn memory_pool(&self) -> &MemoryPool {

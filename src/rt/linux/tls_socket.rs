@@ -30,7 +30,7 @@ pub(in crate::rt) struct TlsNet {
     scratch: Box<[u8]>,
 }
 
-enum State {
+pub(in crate::rt) enum State {
     /// The connection was accepted and has sent nothing yet, so it is unknown whether it uses TLS.
     Undetected,
     TlsConnection(Box<TlsConnection>),
@@ -168,23 +168,15 @@ impl TlsNet {
         }
     }
 
-    /// Removes a connection with its TLS state. The connection must have been read from.
-    pub(in crate::rt) fn detach(&mut self, token: Token) -> io::Result<(Detached, Option<Box<TlsConnection>>)> {
+    /// Removes a connection with its TLS state.
+    pub(in crate::rt) fn detach(&mut self, token: Token) -> io::Result<(Detached, Option<State>)> {
         let socket = self.net.detach(token)?;
-        match self.states.remove(&token) {
-            Some(State::TlsConnection(connection)) => Ok((socket, Some(connection))),
-            Some(State::Undetected) => Err(ErrorKind::NotConnected.into()),
-            None => Ok((socket, None)),
-        }
+        Ok((socket, self.states.remove(&token)))
     }
 
-    pub(in crate::rt) fn adopt(
-        &mut self,
-        socket: Detached,
-        encrypted: Option<Box<TlsConnection>>,
-    ) -> io::Result<Token> {
+    pub(in crate::rt) fn adopt(&mut self, socket: Detached, state: Option<State>) -> io::Result<Token> {
         let token = self.net.adopt(socket)?;
-        self.states.extend(encrypted.map(|connection| (token, State::TlsConnection(connection))));
+        self.states.extend(state.map(|state| (token, state)));
         self.set_interest(token, true, false).inspect_err(|_| self.close(token))?;
         Ok(token)
     }

@@ -37,6 +37,7 @@ use std::time::Duration;
 use self::disk::{Disk, Drive};
 use self::exec::{Exec, Sleep, Step, TaskWaker};
 use self::net::Network;
+use super::core_loads::CoreLoads;
 use super::disk::{DiskScheduler, SharedDisk};
 use super::memory_pool::MemoryPool;
 use super::stop::Stop;
@@ -81,17 +82,19 @@ struct Incarnation {
     alive: Cell<bool>,
     stop: Stop,
     memory_pool: MemoryPool,
+    core_loads: CoreLoads,
     paused: Cell<bool>,
     /// The tasks that were scheduled while the process was paused.
     deferred: RefCell<Vec<Arc<TaskWaker>>>,
 }
 
 impl Incarnation {
-    fn new() -> Incarnation {
+    fn new(cores: usize) -> Incarnation {
         Incarnation {
             alive: Cell::new(true),
             stop: Stop::default(),
             memory_pool: MemoryPool::default(),
+            core_loads: CoreLoads::new(cores),
             paused: Cell::new(false),
             deferred: RefCell::default(),
         }
@@ -165,7 +168,7 @@ impl World {
     /// Starts a process on the node: one runtime per core. A process still running there is killed first.
     pub fn boot(&self, node: u16, cores: usize) -> Vec<Rt> {
         self.kill(node);
-        let incarnation = Rc::new(Incarnation::new());
+        let incarnation = Rc::new(Incarnation::new(cores));
         self.shared.incarnations.borrow_mut().insert(node, Rc::clone(&incarnation));
         self.shared.drives.borrow_mut().entry(node).or_default();
         let disk = SharedDisk::default();
@@ -460,6 +463,10 @@ impl Process {
         if self.incarnation.is_alive() {
             self.shared.exec.spawn(&self.incarnation, task);
         }
+    }
+
+    pub(super) fn core_loads(&self) -> &CoreLoads {
+        &self.incarnation.core_loads
     }
 
     pub(super) fn memory_pool(&self) -> &MemoryPool {

@@ -20,6 +20,7 @@ use crate::rt::sim::disk::Fault;
 
 mod backpressure;
 mod backup;
+mod balance;
 mod binary_values;
 mod connection_close;
 mod corruption;
