@@ -88,7 +88,7 @@ pub(crate) const TRANSACTION_UNMEASURED_KEYS_MAX: usize = 4;
 pub(crate) const TRANSACTION_REJECTION_BYTES_MAX: usize = 1 << 20;
 /// The longest time that a transaction waits for a backup. It then gets 503.
 pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The time for which a standalone node retries a transaction. A member uses `NETWORK_TIMEOUT`.
+/// The time for which a standalone node retries a transaction, or holds a read. A member uses `NETWORK_TIMEOUT`.
 pub(crate) const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum age at which a node purges a tombstone, whatever `GC_GRACE` says. It outlasts a transaction's attempt,
 /// even if the clocks of the writer and the replica differ.
@@ -156,7 +156,7 @@ pub const OUTPUT_BYTES_HIGH: usize = 1 << 20;
 /// The assumed response size of a read that waits for the disk or another core. Once a connection has read a value, the
 /// size of its last value is assumed instead. Parsing stops when these estimates add up to `OUTPUT_BYTES_HIGH`.
 pub const READ_BYTES_GUESS: usize = 64 << 10;
-/// The maximum number of reads on one core that wait for the disk or another core. Further reads get 503.
+/// The maximum number of reads on one core that wait for the disk or another core. Further reads are held.
 pub const READS_WAITING_MAX: usize = 1024;
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
 /// for the memory that others hold, unless they are far over the budget.

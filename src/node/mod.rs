@@ -57,7 +57,7 @@
 //! - Requests and rows pass between cores only through the mesh.
 //! - A request is validated completely before any part of it is executed.
 //! - Success is reported only when the log is on stable storage.
-//! - Every queue is bounded, and a request that finds a queue full gets `503`.
+//! - Every queue is bounded, and a request that finds a queue full gets `503`. Reads and scans first wait their turn.
 //!
 //! TLS is handled below this module, in `rt::net::Net`. The replication logic is in `crate::cluster`, and is described
 //! in docs/internals/replication.md.

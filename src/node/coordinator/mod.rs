@@ -47,7 +47,7 @@ mod split;
 mod steps;
 pub(super) mod timers;
 pub(super) mod transaction;
-mod waiting_reads;
+pub(super) mod waiting_reads;
 mod waits;
 mod write;
 

@@ -38,7 +38,7 @@ impl Replicas<'_> {
     }
 
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
-    pub(super) fn timeout(self) -> Duration {
+    pub(crate) fn timeout(self) -> Duration {
         self.members.map_or(STANDALONE_TIMEOUT, |members| members.config.timeout)
     }
 

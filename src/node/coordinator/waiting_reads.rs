@@ -1,29 +1,66 @@
 //! Pure. Limits the client reads that wait for the disk, another core or other replicas, because each may return a
-//! value of the maximum length.
+//! value of the maximum length. Connections whose reads have found no room queue here for their turn.
+
+use std::collections::VecDeque;
 
 use crate::base::limits::READS_WAITING_MAX;
+use crate::base::time::Instant;
 use crate::node::shared::mesh::Failure;
+use crate::rt::net::Token;
 
 #[derive(Default)]
-pub(crate) struct WaitingReads(usize);
+pub(crate) struct WaitingReads {
+    count: usize,
+    /// In order of arrival. A connection that closes stays until its turn.
+    held: VecDeque<HeldRead>,
+}
+
+/// A connection whose next read has found no room.
+#[derive(Clone, Copy)]
+pub(crate) struct HeldRead {
+    pub connection: Token,
+    pub since: Instant,
+    pub deadline: Instant,
+}
 
 impl WaitingReads {
     pub(super) fn admit(&mut self) -> Result<(), Failure> {
-        if self.0 >= READS_WAITING_MAX {
+        if self.is_full() {
             return Err(Failure::Busy);
         }
-        self.0 += 1;
+        self.count += 1;
         Ok(())
     }
 
     pub(super) fn release(&mut self) {
-        self.0 -= 1;
+        self.count -= 1;
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.count >= READS_WAITING_MAX
+    }
+
+    pub(crate) fn hold(&mut self, read: HeldRead) {
+        self.held.push_back(read);
+    }
+
+    /// Returns when the first held read must continue: at once if there is room, and otherwise at its deadline.
+    #[inline]
+    pub(crate) fn next_turn_at(&self) -> Option<Instant> {
+        let first = self.held.front()?;
+        Some(if self.is_full() { first.deadline } else { first.since })
+    }
+
+    /// Removes the first held read if it must continue by `now`.
+    #[inline]
+    pub(crate) fn take_turn(&mut self, now: Instant) -> Option<HeldRead> {
+        if self.next_turn_at()? <= now { self.held.pop_front() } else { None }
     }
 
     /// Returns the number of reads that the next wave of a multi-get may leave waiting. A wave takes only a part of
-    /// what is free, so that many multi-gets at once slow each other down instead of having other reads refused.
+    /// what is free, so that many multi-gets at once slow each other down instead of having other reads held.
     pub(crate) fn wave_max(&self) -> usize {
-        let free = (READS_WAITING_MAX / 4 * 3).saturating_sub(self.0);
+        let free = (READS_WAITING_MAX / 4 * 3).saturating_sub(self.count);
         (free / 3).max(1)
     }
 }

@@ -92,6 +92,7 @@ impl Clients {
 impl EventLoop<'_> {
     /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
+        self.resume_held_reads();
         for (token, grant) in self.coordinator.admitted.drain(..) {
             if let Some(conn) = self.clients.conns.get_mut(&token) {
                 conn.on_memory_result(grant, self.now);

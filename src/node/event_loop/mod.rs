@@ -25,6 +25,7 @@ pub(super) mod changed_list;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;
+mod held_reads;
 mod monitoring;
 mod peers;
 mod scheduler;
@@ -175,6 +176,7 @@ impl<'r> EventLoop<'r> {
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
+            self.coordinator.waiting_reads.next_turn_at(),
             self.net.park_limit(self.now),
         ]
         .into_iter()

@@ -89,6 +89,11 @@ impl Counters {
         self.values[metric as usize].update(|value| value + by);
     }
 
+    /// Undoes the [`Counters::count`] of an attempt that will be repeated.
+    pub(crate) fn uncount(&self, metric: Metric) {
+        self.values[metric as usize].update(|value| value - 1);
+    }
+
     /// Sets a gauge.
     pub(crate) fn set(&self, metric: Metric, value: u64) {
         self.values[metric as usize].set(value);

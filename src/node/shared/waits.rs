@@ -14,7 +14,7 @@ pub(crate) enum Cause {
     Proposer(String),
     ContendedKey,
     Backup,
-    /// The requests ahead on the same connection, or in the queue of scans.
+    /// The requests ahead on the same connection, or in the queue of scans or reads.
     EarlierRequests,
 }
 

@@ -59,7 +59,10 @@ impl Responder {
                 match context.coordinator.admission().read_quorum(level) {
                     Ok(needed) => {
                         let required = ReadOptions { needed, after };
-                        return self.get(context, options, request_id, key, required, tags.take());
+                        if let Err(failure) = self.get(context, options, request_id, key, required, tags) {
+                            self.on_read_failure(context, options, op, failure);
+                        }
+                        return;
                     }
                     Err(denied) => Err(denied.into()),
                 }
@@ -211,6 +214,10 @@ impl Responder {
                 Outcome::Found(entry.map(|entry| entry.to_owned()))
             });
             match found {
+                Some(Err(failure)) if self.try_hold_read(context, failure) => {
+                    mget.unread.push(at);
+                    break;
+                }
                 Some(found) => mget.record(at, found.unwrap_or_else(Outcome::Failed)),
                 None => self
                     .pipeline
@@ -226,7 +233,7 @@ impl Responder {
         RequestId { token: self.token, seq: self.pipeline.next_seq() }
     }
 
-    /// Reads one key.
+    /// Reads one key. After an error, nothing has been answered and `tags` is unchanged.
     fn get(
         &mut self,
         context: &mut Context<'_>,
@@ -234,8 +241,8 @@ impl Responder {
         request_id: RequestId,
         key: &[u8],
         required: ReadOptions,
-        tags: Option<Box<TagLists>>,
-    ) {
+        tags: &mut Option<Box<TagLists>>,
+    ) -> Result<(), Failure> {
         let first = self.pipeline.is_empty();
         let mut encoded = Vec::new();
         let out = if first { &mut *context.out } else { &mut encoded };
@@ -251,12 +258,13 @@ impl Responder {
             encoder.counters.add_read(context.coordinator.now().since(since));
         }
         let state = match found {
-            Some(Ok(())) if first => return,
+            Some(Ok(())) if first => return Ok(()),
             Some(Ok(())) => State::Encoded(encoded),
-            Some(Err(failure)) => return self.refuse(context, options, &failure.into()),
-            None => tags.map_or(State::Read(since), State::ReadWithTagLists),
+            Some(Err(failure)) => return Err(failure),
+            None => tags.take().map_or(State::Read(since), State::ReadWithTagLists),
         };
         self.pipeline.push(Slot { options, state });
+        Ok(())
     }
 }
 

@@ -27,6 +27,7 @@ mod dispatch;
 mod lookahead;
 pub(in crate::node) mod pipeline;
 mod rate;
+mod read_hold;
 mod responder;
 pub(in crate::node) mod scan_queue;
 mod tracing;
@@ -192,9 +193,9 @@ impl Conn {
             if self.responder.drain(context) == ConnAction::Close {
                 return ConnAction::Close;
             }
-            if let Some((options, mut op)) =
-                self.responder.pipeline.take_startable(|op| context.must_hold(self.responder.token, op))
-            {
+            if let Some((options, mut op)) = self.responder.pipeline.take_startable(|op| {
+                self.responder.read_hold.is_waiting() || context.must_hold(self.responder.token, op)
+            }) {
                 self.responder.execute_held(context, options, &mut op);
                 continue;
             }
@@ -209,6 +210,7 @@ impl Conn {
             }
             break;
         }
+        self.end_read_hold(context);
         let has_memory = self.reserve_body_memory(context);
         if self.responder.needs_continue && self.responder.pipeline.is_empty() && has_memory {
             self.responder.needs_continue = false;

@@ -81,8 +81,8 @@ pub(crate) enum State {
     /// A request for the status of the node or the cluster, or for a membership change. It counts as a read, so that a
     /// later write does not show in its response. With a scope, the status leaves out what concerns other tokens.
     Admin(Option<Box<Scope>>),
-    /// A request that has not started: a read behind writes, a write behind reads, or a request to a node that has not
-    /// reached its peers yet. It is always the last slot.
+    /// A request that has not started: a read behind writes, a write behind reads, a read that has found no room, or a
+    /// request to a node that has not reached its peers yet. It is always the last slot.
     Held(Op<'static>),
     /// A scan. It sends its response in pieces once it is the first slot.
     Scan(ScanResponse),

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use super::context::{ConnAction, Context};
 use super::pipeline::{Pipeline, Slot, State};
+use super::read_hold::ReadHold;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
 };
@@ -76,8 +77,9 @@ pub(crate) struct Responder {
     conn_state: ConnState,
     /// True if the client has closed its sending side.
     pub eof: bool,
-    /// True from a stall of the core until the requests that have waited meanwhile are answered.
+    /// True from a stall of the core, or a long hold of reads, until the requests that have waited are answered.
     pub has_waited_in_stall: bool,
+    pub(super) read_hold: ReadHold,
     /// True if the client waits for `100 Continue`, which must follow all earlier responses.
     pub needs_continue: bool,
     /// True if responses are ready that did not fit into the output limit. The connection must then wait for
@@ -102,6 +104,7 @@ impl Responder {
             conn_state: ConnState::Open,
             eof: false,
             has_waited_in_stall: false,
+            read_hold: ReadHold::default(),
             needs_continue: false,
             has_more: false,
             read_estimate: READ_BYTES_GUESS as u32,
@@ -290,6 +293,7 @@ impl Responder {
                 State::MultiGet(mget) if mget.unread.is_empty() => {
                     mget.encode(context.encoder, context.out, options, context.encoder.now_ms)
                 }
+                State::MultiGet(_) if self.read_hold.is_waiting() => return ConnAction::Keep,
                 State::MultiGet(_) => {
                     if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state) {
                         self.start_mget_wave(context, options, mget);

@@ -24,6 +24,7 @@ mod balance;
 mod binary_values;
 mod connection_close;
 mod corruption;
+mod held_reads;
 mod listing;
 mod mget;
 mod multi_key;

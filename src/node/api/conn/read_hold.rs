@@ -1,0 +1,105 @@
+//! Holds a read that finds as many reads waiting as its core allows, until its turn or until `NETWORK_TIMEOUT` has
+//! passed (docs/decisions/0063-busy-cores.md).
+//!
+//! A held read is the last request of its pipeline, so the connection is not read meanwhile and its memory is bounded.
+
+use std::time::Duration;
+
+use super::Conn;
+use super::context::{ConnAction, Context};
+use super::pipeline::{Slot, State};
+use super::responder::Responder;
+use crate::base::limits::STALL_DELAY_MAX;
+use crate::node::api::request::op::Op;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::coordinator::waiting_reads::HeldRead;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+use crate::rt::net::Unread;
+
+/// How the reads of a connection have been held since it last had no unread requests.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ReadHold {
+    stage: HoldStage,
+    /// The sum of the waits. Every request that has arrived meanwhile may have waited that long.
+    waited_ms: u16,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum HoldStage {
+    #[default]
+    Never,
+    /// A read waits for its turn.
+    Waiting,
+    /// A read has had its turn.
+    Resumed,
+    /// A read has timed out, so those behind it are not held again.
+    TimedOut,
+}
+
+impl ReadHold {
+    #[inline]
+    pub(super) fn is_waiting(self) -> bool {
+        self.stage == HoldStage::Waiting
+    }
+}
+
+impl Responder {
+    /// Queues the connection for its turn if a read has failed for lack of room. Returns true if it has, and the caller
+    /// must then keep the read for another attempt.
+    #[cold]
+    pub(super) fn try_hold_read(&mut self, context: &mut Context<'_>, failure: Failure) -> bool {
+        let coordinator = &mut *context.coordinator;
+        if failure != Failure::Busy
+            || !coordinator.waiting_reads.is_full()
+            || self.read_hold.stage == HoldStage::TimedOut
+        {
+            return false;
+        }
+        let deadline = context.now + coordinator.replicas().timeout();
+        coordinator.waiting_reads.hold(HeldRead { connection: self.token, since: context.now, deadline });
+        context.encoder.counters.uncount(Metric::Reads);
+        self.read_hold.stage = HoldStage::Waiting;
+        true
+    }
+
+    /// Holds or refuses the read of one key that could not start.
+    #[cold]
+    pub(super) fn on_read_failure(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        op: &mut Op<'_>,
+        failure: Failure,
+    ) {
+        if self.try_hold_read(context, failure) {
+            self.pipeline.push(Slot { options, state: State::Held(op.take().into_owned()) });
+        } else {
+            self.refuse(context, options, &failure.into());
+        }
+    }
+}
+
+impl Conn {
+    /// Continues a connection whose held read has its turn, or has timed out.
+    pub(crate) fn resume_held_read(&mut self, context: &mut Context<'_>, read: HeldRead) -> ConnAction {
+        let hold = &mut self.responder.read_hold;
+        let waited = Duration::from_millis(hold.waited_ms.into()) + context.now.since(read.since);
+        hold.waited_ms = u16::try_from(waited.as_millis()).unwrap_or(u16::MAX);
+        hold.stage = if context.coordinator.waiting_reads.is_full() { HoldStage::TimedOut } else { HoldStage::Resumed };
+        // The client of a write that waits behind the read may have given up.
+        self.responder.has_waited_in_stall |= waited > STALL_DELAY_MAX;
+        self.advance(context)
+    }
+
+    /// Forgets the earlier holds once all requests that have arrived behind them have been started.
+    #[inline]
+    pub(super) fn end_read_hold(&mut self, context: &mut Context<'_>) {
+        if matches!(self.responder.read_hold.stage, HoldStage::Resumed | HoldStage::TimedOut)
+            && !self.stalled
+            && context.net.unread(self.responder.token) == Unread::Nothing
+        {
+            self.responder.read_hold = ReadHold::default();
+        }
+    }
+}
