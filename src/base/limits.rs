@@ -88,7 +88,7 @@ pub(crate) const TRANSACTION_UNMEASURED_KEYS_MAX: usize = 4;
 pub(crate) const TRANSACTION_REJECTION_BYTES_MAX: usize = 1 << 20;
 /// The longest time that a transaction waits for a backup. It then gets 503.
 pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The time for which a standalone node retries a transaction. A member uses `NETWORK_TIMEOUT`.
+/// The time for which a standalone node retries a transaction, or holds a read. A member uses `NETWORK_TIMEOUT`.
 pub(crate) const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum age at which a node purges a tombstone, whatever `GC_GRACE` says. It outlasts a transaction's attempt,
 /// even if the clocks of the writer and the replica differ.
@@ -156,7 +156,7 @@ pub const OUTPUT_BYTES_HIGH: usize = 1 << 20;
 /// The assumed response size of a read that waits for the disk or another core. Once a connection has read a value, the
 /// size of its last value is assumed instead. Parsing stops when these estimates add up to `OUTPUT_BYTES_HIGH`.
 pub const READ_BYTES_GUESS: usize = 64 << 10;
-/// The maximum number of reads on one core that wait for the disk or another core. Further reads get 503.
+/// The maximum number of reads on one core that wait for the disk or another core. Further reads are held.
 pub const READS_WAITING_MAX: usize = 1024;
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
 /// for the memory that others hold, unless they are far over the budget.
@@ -183,6 +183,11 @@ pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
 pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
+/// The number of new connections per second for which a core looks for another that has fewer. Beyond it, the kernel's
+/// hash spreads them well enough, and clients that connect for each request must not pay for a move.
+pub(crate) const BALANCED_CONNECTIONS_PER_SECOND: u32 = 64;
+/// A core that has had work for longer than this without beginning an iteration gets no connection from another.
+pub(crate) const CORE_LAG_MAX: Duration = Duration::from_millis(20);
 /// The further connections of one core, which serve only members and health checks.
 pub(crate) const RESERVED_CONNECTIONS_PER_CORE: usize = 256;
 /// The time within which such a connection must begin its request.
@@ -221,6 +226,10 @@ pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// How long, in addition to twice `NETWORK_TIMEOUT`, a node that leaves the cluster waits for its clients' requests.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long new clients of a single node wait for a file descriptor while none becomes free. They are then refused.
+pub(crate) const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long `/health` names a limit of connections after a new one has exceeded it.
+pub(crate) const CONNECTION_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// How long accepting pauses when the process has run out of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// The minimum interval between warnings that the process has run out of file descriptors.
@@ -231,6 +240,8 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STALL_MIN: Duration = Duration::from_secs(1);
 /// The longest time for which an idle core sleeps, and so the accuracy with which it measures a stall.
 pub(crate) const PARK_TIME_MAX: Duration = Duration::from_millis(250);
+/// A longer delay counts as a stall, because one may begin as soon as a core has parked, long before it is due.
+pub(crate) const STALL_DELAY_MAX: Duration = STALL_MIN.saturating_sub(PARK_TIME_MAX);
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;

@@ -43,7 +43,7 @@ pub(crate) enum Unread {
 pub struct Detached(DetachedInner);
 
 enum DetachedInner {
-    Linux(linux::Detached, Option<Box<linux::TlsConnection>>),
+    Linux(linux::Detached, Option<linux::TlsState>),
     Sim(sim::Detached),
 }
 
@@ -146,6 +146,11 @@ impl Net {
         self.linux().is_some_and(linux::Net::is_in_descriptor_reserve)
     }
 
+    /// True if the next connection would take one of the last descriptors that connections may have.
+    pub(crate) fn has_only_reserved_descriptors(&self) -> bool {
+        self.linux().is_some_and(linux::Net::has_only_reserved_descriptors)
+    }
+
     /// Shuts a connection down if its peer has acknowledged nothing for `timeout`, although it was sent something. A
     /// peer that merely does not read still acknowledges.
     pub(crate) fn end_if_unacknowledged(&self, token: Token, timeout: Duration) {
@@ -222,8 +227,8 @@ impl Net {
         Ok(Detached(match &mut self.0 {
             NetInner::Linux(net) => DetachedInner::Linux(net.detach(token)?, None),
             NetInner::Tls(net) => {
-                let (socket, encrypted) = net.detach(token)?;
-                DetachedInner::Linux(socket, encrypted)
+                let (socket, state) = net.detach(token)?;
+                DetachedInner::Linux(socket, state)
             }
             NetInner::Sim(net) => DetachedInner::Sim(net.detach(token)?),
         }))
@@ -233,7 +238,7 @@ impl Net {
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
             (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
-            (NetInner::Tls(net), DetachedInner::Linux(socket, encrypted)) => net.adopt(socket, encrypted),
+            (NetInner::Tls(net), DetachedInner::Linux(socket, state)) => net.adopt(socket, state),
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),
             _ => unreachable!("all cores of a process are of one kind"),
         }

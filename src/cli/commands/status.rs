@@ -136,11 +136,8 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     let hint = "kvstore status -help";
     let line = syntax().parse(argv, hint)?;
     let mut authorities = Vec::new();
-    for list in line.texts("url") {
+    for list in line.texts("url").into_iter().chain(line.text_operands()) {
         authorities.extend(url::parse_node_list(list)?);
-    }
-    for text in line.text_operands() {
-        authorities.push(url::authority(text, hint)?);
     }
     let not_a_duration = |text| line.usage_error(format!("-wait: {text:?} is not a duration, such as 10m"));
     let wait = line.text("wait").map(|text| parse_duration(text).ok_or_else(|| not_a_duration(text))).transpose()?;
@@ -351,6 +348,7 @@ impl NodeReport {
                 problems.push(format!("peer {name} is {state}"));
             }
         }
+        problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
         let purge_warning = &self.health["purge_warning"];
         if purge_warning["needs_attention"] != false {
             problems.extend(purge_warning["message"].as_str().map(str::to_owned));

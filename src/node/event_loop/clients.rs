@@ -92,6 +92,7 @@ impl Clients {
 impl EventLoop<'_> {
     /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
+        self.resume_held_reads();
         for (token, grant) in self.coordinator.admitted.drain(..) {
             if let Some(conn) = self.clients.conns.get_mut(&token) {
                 conn.on_memory_result(grant, self.now);
@@ -234,8 +235,9 @@ impl EventLoop<'_> {
     }
 
     pub(super) fn count_connections(&mut self) {
-        let open = self.clients.conns.len() as u64;
-        self.counters.set(Metric::Connections, open);
+        let open = self.clients.conns.len();
+        self.counters.set(Metric::Connections, open as u64);
+        self.loads.of(self.rt.core()).set_open_connections(open);
     }
 
     /// Handles every connection that has timed out, and schedules the next check.

@@ -19,11 +19,13 @@
 //! connection.
 
 mod accept;
+mod balance;
 mod bulk;
 pub(super) mod changed_list;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;
+mod held_reads;
 mod monitoring;
 mod peers;
 mod scheduler;
@@ -54,6 +56,7 @@ use crate::base::hash::Map;
 use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
 use crate::base::time::Instant;
 use crate::rt::Rt;
+use crate::rt::core_loads::CoreLoads;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
 use crate::store::completions::Completion;
@@ -71,6 +74,7 @@ pub(crate) struct EventLoop<'r> {
     net: Net,
     coordinator: &'r mut Coordinator,
     counters: Rc<Counters>,
+    loads: CoreLoads,
     clients: Clients,
     /// The links that other members have opened to this core.
     inbound_links: Map<Token, InboundLink>,
@@ -120,6 +124,7 @@ impl<'r> EventLoop<'r> {
             clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
             counters,
             inbound_links: Map::default(),
+            loads: rt.core_loads().clone(),
             credentials: None,
             prefix_rules: None,
             input: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
@@ -164,12 +169,14 @@ impl<'r> EventLoop<'r> {
     }
 
     async fn park(&mut self) -> io::Result<()> {
+        self.loads.of(self.rt.core()).on_park();
         let until = [
             self.clients.sweep_at,
             self.clients.monitor.wake_at,
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
+            self.coordinator.waiting_reads.next_turn_at(),
             self.net.park_limit(self.now),
         ]
         .into_iter()
@@ -289,6 +296,7 @@ impl<'r> EventLoop<'r> {
                         }
                     }
                 }
+                MsgKind::MovedClient(moved) => self.on_moved_client(*moved),
                 kind @ (MsgKind::MemberIdentity(..)
                 | MsgKind::Rollback(_)
                 | MsgKind::Purge(_)

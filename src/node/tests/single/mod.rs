@@ -20,8 +20,11 @@ use crate::rt::sim::disk::Fault;
 
 mod backpressure;
 mod backup;
+mod balance;
+mod binary_values;
 mod connection_close;
 mod corruption;
+mod held_reads;
 mod listing;
 mod mget;
 mod multi_key;
