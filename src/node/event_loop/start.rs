@@ -93,8 +93,11 @@ pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator
         kind: Some(error.kind()),
     })?;
     // The next start must look for this node's debts under the present names, and must not take the rows that arrive
-    // for the gained slices for stale ones.
-    if cluster.members.config.changes.reforms || cluster.members.hand_over.is_list_changed() {
+    // for the gained slices for stale ones. Neither can happen while every member has every slice.
+    let members = &cluster.members;
+    let has_foreign_slices = usize::from(members.replication_factor()) < members.config.topology.members().len();
+    let may_owe_slices = members.hand_over.is_list_changed() && has_foreign_slices;
+    if members.config.changes.reforms || may_owe_slices || members.hand_over.may_gain_slices() {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
     cluster.reconfig.record_start().await.map_err(failed)

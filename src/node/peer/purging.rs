@@ -59,6 +59,8 @@ pub(crate) struct PurgeController {
     polls: Map<NodeId, MemberPoll>,
     /// The state that was last sent to the other cores.
     shared: Option<PurgeState>,
+    /// Since when nothing has been purged because rows may be moving.
+    held_since_ms: Option<u64>,
 }
 
 /// What core 0 has learned by polling one other member.
@@ -113,6 +115,7 @@ impl Purging {
             epoch: members.peers.member_table.epoch.number,
             polls: Map::default(),
             shared: None,
+            held_since_ms: None,
         };
         self.controller = Some(Box::new(controller));
         self.state = PurgeState { stored: watermarks, started_empty: age_ms.is_none(), ..PurgeState::default() };
@@ -214,13 +217,30 @@ impl PurgeController {
         }
         // A former replica may still have a value that a tombstone must replace, however old that tombstone is.
         if members.may_be_rebalancing() {
-            state.limit_ms = 0;
+            self.hold(state, members);
+        } else {
+            self.held_since_ms = None;
         }
         self.store_watermarks(&mut state.stored, &members.peers);
         if self.shared.as_ref() != Some(state) {
             let message = || MsgKind::Purge(Box::new(PurgeMessage::State(state.clone())));
             broadcast(&members.rt, port, message);
             self.shared = Some(state.clone());
+        }
+    }
+
+    /// Stops all purging. If that waits for members that are down, it names them, unless the tracker already does.
+    fn hold(&mut self, state: &mut PurgeState, members: &Membership) {
+        state.limit_ms = 0;
+        let wall_ms = members.rt.wall_ms();
+        let since_ms = *self.held_since_ms.get_or_insert(wall_ms);
+        let peers = &members.peers;
+        let down: Vec<NodeId> = peers.others().filter(|node| peers.state(*node) == PeerState::Down).collect();
+        let is_explained = state.warning.as_ref().is_some_and(|warning| !warning.is_by_age());
+        let is_serving = members.serving.has_probed_peers && peers.member_table.role == Role::Member;
+        if is_serving && !down.is_empty() && !is_explained {
+            let blockage = Blockage { members: down, are_down: true, since_ms };
+            state.warning = Some(blockage_warning(members, &blockage, wall_ms));
         }
     }
 

@@ -68,7 +68,7 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
     command(dir).run("export -dir b").exits(0).says(&format!("left out {stale} keys")).says("-keep-stale");
     let of_data_dirs = command(dir).run(&format!("export -dir {a}/data -dir {b}/data")).exits(0);
     assert_eq!(of_data_dirs.out().matches("\"key\"").count(), with_stale);
-    of_data_dirs.says(&format!("printed {stale} keys that only former replicas have")).says("kvstore backup");
+    of_data_dirs.says(&format!("printed {stale} keys that only former replicas")).says("kvstore backup");
     assert_eq!(count(dir, &format!("export -partial -dir b/localhost_{a}")), with_stale);
     assert_eq!(count(dir, &format!("export -dir {a}/data/backups/moving -dir b/localhost_{b}")), 200);
 

@@ -82,9 +82,9 @@ impl StaleKeys {
         }
         if *printed > 0 {
             warnings.push(format!(
-                "printed {printed} keys that only former replicas have; a member keeps such rows after a change of \
-                 -peers and hears of no deletions, so they may be deleted keys; to leave them out, make a backup of \
-                 all members with kvstore backup -to, and export that"
+                "printed {printed} keys that only former replicas among these directories have; a member keeps such rows \
+                 after a change of -peers and hears of no deletions, so they may be deleted keys; to leave them out, \
+                 make a backup of all members with kvstore backup -to, and export that"
             ));
         }
         warnings

@@ -113,9 +113,12 @@ impl Membership {
     pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
         let sender = self.peers.member_table.find(name);
         let missing = self.bootstrap.incomplete_slices();
+        // A member purges no tombstone while another reports pending rows.
+        let is_unsettled = self.placement.number == 0 && self.hand_over.relies_on_tombstones();
         Message::Pong {
             wall_ms,
-            has_pending: sender.and_then(|node| self.has_dirty_slices_for(node)),
+            has_pending: sender
+                .and_then(|node| if is_unsettled { Some(true) } else { self.has_dirty_slices_for(node) }),
             missing_slices: missing.cloned().map(Box::new),
         }
     }

@@ -14,6 +14,8 @@
 //! The new marks are durable before `MEMBERS` gets the new list, and the old ones are dropped only after that. An
 //! interrupted start thus forgets nothing.
 
+use std::collections::BTreeSet;
+
 use super::list_start::{ListStart, slices_of};
 use super::members_file::SettledList;
 use crate::base::bugs::{self, Bug};
@@ -36,11 +38,13 @@ pub(crate) struct HandOver {
     recent_ms: u64,
     /// The last settled list, until the present one has settled.
     settled: Option<SettledList>,
+    /// True if this node replicated slices under that list which it does not replicate now.
+    has_given_up_settled_slices: bool,
 }
 
 struct LastStart {
-    /// The names of the other members.
-    others: Vec<String>,
+    /// The names of the other members. It includes those of the settled list, whose marks 0.13.0 has not passed on.
+    others: BTreeSet<String>,
     /// The slices that this node replicated.
     replicated: Slices,
 }
@@ -59,6 +63,11 @@ impl HandOver {
         } else if start.stored.settled.is_some() || start.stored.unconfirmed || start.newly_restored().is_some() {
             hand_over.settled = start.settled_list();
         }
+        if let Some(SettledList { list, .. }) = &hand_over.settled
+            && let Some(before) = Topology::of_fields(&list.topology)
+        {
+            hand_over.has_given_up_settled_slices = !start.change_from(&before, &list.me).given_up().is_empty();
+        }
         hand_over
     }
 
@@ -68,6 +77,7 @@ impl HandOver {
         let nodes = (0..start.config.topology.members().len() as u16).map(NodeId);
         self.to_send = nodes.map(|node| change.to_send(node)).collect();
 
+        let mut others = other_names(&last_list, &last_name);
         // Leftovers are counted from the settled list, so that the mistakes in between leave no trace.
         self.settled = start.settled_list();
         if let Some(SettledList { list, left_ms, .. }) = &self.settled
@@ -75,12 +85,11 @@ impl HandOver {
         {
             self.leftovers = list.leftovers.clone();
             self.leftovers.apply(&start.change_from(&before, &list.me), *left_ms, self.recent_ms);
+            others.extend(other_names(&before, &list.me));
         } else {
             self.leftovers.apply(&change, start.now_ms, self.recent_ms);
         }
 
-        let names = last_list.members().iter().map(|member| member.name.clone());
-        let others = names.filter(|name| *name != last_name).collect();
         let replicated = slices_of(&last_list, |name| name == last_name);
         self.last_start = Some(LastStart { others, replicated });
     }
@@ -90,16 +99,27 @@ impl HandOver {
         self.last_start.is_some()
     }
 
+    /// True if the settings differ from those of the last start, and this node has not replicated all slices before.
+    pub(crate) fn may_gain_slices(&self) -> bool {
+        self.last_start.as_ref().is_some_and(|last| last.replicated != Slices::ALL)
+    }
+
+    /// True if a further change would make this node use its rows of slices that it has given up, however old they are.
+    /// Their replicas must therefore purge no tombstone until the present list has settled.
+    pub(super) fn relies_on_tombstones(&self) -> bool {
+        self.settled.is_some() && self.has_given_up_settled_slices
+    }
+
     /// Returns the other members of the last start that are not among the `present` names.
     pub(crate) fn removed_members(&self, present: &[String]) -> Vec<String> {
         let others = self.last_start.iter().flat_map(|last| &last.others);
         others.filter(|name| !present.contains(name)).cloned().collect()
     }
 
-    /// True if the dirty slices that are stored under this name stem from an earlier list than the last. They have been
-    /// passed on since, and their rows may be stale by now.
+    /// True if the dirty slices that are stored under this name stem from a list that was left long ago. Their rows
+    /// may be stale by now.
     pub(crate) fn has_obsolete_marks(&self, name: &str) -> bool {
-        self.last_start.as_ref().is_some_and(|last| !last.others.iter().any(|other| other == name))
+        self.last_start.as_ref().is_some_and(|last| !last.others.contains(name))
     }
 
     /// Returns the owed slices that a shard must mark for all their present replicas at this start. `dirty` has its
@@ -154,6 +174,10 @@ impl HandOver {
     }
 }
 
+fn other_names(list: &Topology, me: &str) -> BTreeSet<String> {
+    list.members().iter().map(|member| member.name.clone()).filter(|name| name != me).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_changed_list_passes_on_the_dirty_slices_that_were_given_up() {
-        let others = vec!["b:1".to_owned(), "typo:1".to_owned()];
+        let others = ["b:1", "typo:1"].map(str::to_owned).into();
         let last_start = Some(LastStart { others, replicated: slices(&[1]) });
         let hand_over = HandOver { last_start, ..HandOver::default() };
         let present = ["a:1", "b:1", "c:1"].map(str::to_owned);

@@ -42,7 +42,8 @@ impl ListStart<'_> {
         list != self.config.topology || name != self.config.own_name()
     }
 
-    /// Returns the last list whose members this node has all met, or that of its backup.
+    /// Returns the last list whose members this node has all met, or that of its backup. If `MEMBERS` records none, as
+    /// after a single node, `-reform` or version 0.13.0, the last confirmed list stands in for it.
     pub(super) fn settled_list(&self) -> Option<SettledList> {
         if let Some(settled) = &self.stored.settled {
             return Some(settled.clone());
