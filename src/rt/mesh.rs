@@ -5,6 +5,9 @@
 //! wake-up only if the receiver is parked. The lock is held for the length of a `memcpy`, and cores are pinned, so the
 //! holder is not descheduled by its own process.
 //!
+//! A sender visits only the cores for which it has messages, and a receiver only the lanes that have some, so the cost
+//! of a message does not depend on the number of cores. What different cores write lies in different cache lines.
+//!
 //! Two alternatives were rejected. In glommio's shared channels each message is a slot write with fences, and a parked
 //! receiver costs a system call per sender. Lock-free rings have a cost per message, and gain nothing once messages are
 //! batched.
@@ -14,33 +17,79 @@
 
 #![expect(clippy::disallowed_types, reason = "one of the places where cores share memory")]
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+
+/// The number of senders that one word of [`Inbox::filled_lanes`] stands for.
+const LANES_PER_WORD: usize = u64::BITS as usize;
 
 /// One core's end of the mesh. Owned by that core; created for all cores at once by [`mesh`].
 pub struct Port<M> {
     core: usize,
-    hub: Arc<Hub<M>>,
+    /// The inboxes of all cores.
+    inboxes: Arc<[Inbox<M>]>,
     /// The messages that have not been flushed yet, by receiving core.
-    outbox: Vec<Vec<M>>,
+    outboxes: Vec<Padded<Outbox<M>>>,
+    /// The cores whose outboxes the next [`Port::ship`] flushes.
+    due: Vec<usize>,
 }
 
-struct Hub<M> {
-    cores: usize,
-    /// Lane from `f` to `t` at `f * cores + t`.
-    lanes: Vec<Mutex<Vec<M>>>,
-    inboxes: Vec<Inbox>,
+struct Outbox<M> {
+    messages: Vec<M>,
+    /// True if the receiver is listed in [`Port::due`].
+    is_due: bool,
 }
 
-/// The receiving state of one core. It has its own cache line, because every sender accesses it on each flush.
+/// The receiving state of one core.
+struct Inbox<M> {
+    /// The lane from each core.
+    lanes: Vec<Padded<Mutex<Vec<M>>>>,
+    /// One bit for each lane. The sender sets it after it has filled an empty lane, and the receiver clears it before
+    /// it empties the lane.
+    filled_lanes: Vec<Padded<AtomicU64>>,
+    /// Set when the receiver parks. The one sender that clears it takes the waker, so no other needs that lock.
+    is_parked: Padded<AtomicBool>,
+    waker: Padded<Mutex<Option<Waker>>>,
+}
+
+/// A value with cache lines of its own. Processors fetch lines of 64 bytes in pairs.
 #[repr(align(128))]
 #[derive(Default)]
-struct Inbox {
-    /// The number of messages that have been flushed to this core and not yet received.
-    waiting: AtomicUsize,
-    /// Set when the receiving core parks, taken by a sender.
-    parked: Mutex<Option<Waker>>,
+struct Padded<T>(T);
+
+impl<M> Inbox<M> {
+    fn new(cores: usize) -> Inbox<M> {
+        Inbox {
+            lanes: (0..cores).map(|_| Padded::default()).collect(),
+            filled_lanes: (0..cores.div_ceil(LANES_PER_WORD)).map(|_| Padded::default()).collect(),
+            is_parked: Padded::default(),
+            waker: Padded::default(),
+        }
+    }
+
+    /// Moves `messages` to the lane from core `from`, and wakes the receiver if it is parked.
+    fn deliver(&self, from: usize, messages: &mut Vec<M>) {
+        let mut lane = locked(&self.lanes[from].0);
+        if !lane.is_empty() {
+            // The receiver has been told of the earlier messages, and takes these with them.
+            return lane.append(messages);
+        }
+        std::mem::swap(&mut *lane, messages);
+        drop(lane);
+        // SeqCst on both sides: either the receiver's check after parking sees this bit, or this core sees its flag.
+        self.filled_lanes[from / LANES_PER_WORD].0.fetch_or(1 << (from % LANES_PER_WORD), Ordering::SeqCst);
+        if self.is_parked.0.load(Ordering::SeqCst) && self.is_parked.0.swap(false, Ordering::SeqCst) {
+            let waker = locked(&self.waker.0).take();
+            if let Some(waker) = waker {
+                waker.wake();
+            }
+        }
+    }
+
+    fn has_messages(&self) -> bool {
+        self.filled_lanes.iter().any(|word| word.0.load(Ordering::SeqCst) != 0)
+    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -50,86 +99,141 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The ports of `cores` cores, in order.
 #[must_use]
 pub fn mesh<M: Send>(cores: usize) -> Vec<Port<M>> {
-    let hub = Arc::new(Hub {
-        cores,
-        lanes: (0..cores * cores).map(|_| Mutex::new(Vec::new())).collect(),
-        inboxes: (0..cores).map(|_| Inbox::default()).collect(),
-    });
-    (0..cores)
-        .map(|core| Port { core, hub: Arc::clone(&hub), outbox: (0..cores).map(|_| Vec::new()).collect() })
-        .collect()
+    let inboxes: Arc<[Inbox<M>]> = (0..cores).map(|_| Inbox::new(cores)).collect();
+    let port = |core| Port {
+        core,
+        inboxes: Arc::clone(&inboxes),
+        outboxes: (0..cores).map(|_| Padded(Outbox { messages: Vec::new(), is_due: false })).collect(),
+        due: Vec::new(),
+    };
+    (0..cores).map(port).collect()
 }
 
 impl<M: Send> Port<M> {
     /// Cores in the mesh, this one included.
     #[must_use]
     pub fn cores(&self) -> usize {
-        self.hub.cores
+        self.outboxes.len()
     }
 
     /// Queues a message for core `to`. The next [`Port::ship`] delivers it.
     pub fn send(&mut self, to: usize, message: M) {
-        self.outbox[to].push(message);
+        let outbox = &mut self.outboxes[to].0;
+        outbox.messages.push(message);
+        if !outbox.is_due {
+            outbox.is_due = true;
+            self.due.push(to);
+        }
     }
 
     /// Flushes all queued messages to their lanes, and wakes the receivers that are parked.
     pub fn ship(&mut self) {
-        for (to, batch) in self.outbox.iter_mut().enumerate() {
-            if batch.is_empty() {
-                continue;
-            }
-            let count = batch.len();
-            let mut lane = locked(&self.hub.lanes[self.core * self.hub.cores + to]);
-            if lane.is_empty() {
-                std::mem::swap(&mut *lane, batch);
-            } else {
-                lane.append(batch);
-            }
-            // Counted under the lane's lock, so the receiver never takes what is not counted yet. SeqCst on both
-            // sides: either the receiver's check after registering sees the count, or we see its waker.
-            let inbox = &self.hub.inboxes[to];
-            inbox.waiting.fetch_add(count, Ordering::SeqCst);
-            drop(lane);
-            let parked = locked(&inbox.parked).take();
-            if let Some(waker) = parked {
-                waker.wake();
-            }
+        for &to in &self.due {
+            let outbox = &mut self.outboxes[to].0;
+            outbox.is_due = false;
+            self.inboxes[to].deliver(self.core, &mut outbox.messages);
         }
+        self.due.clear();
     }
 
     /// Appends every message that has arrived, lane by lane, each lane in the order it was sent.
     pub fn receive(&mut self, into: &mut impl Extend<(usize, M)>) {
-        let inbox = &self.hub.inboxes[self.core];
-        if inbox.waiting.load(Ordering::SeqCst) == 0 {
-            return;
-        }
-        for from in 0..self.hub.cores {
-            let mut lane = locked(&self.hub.lanes[from * self.hub.cores + self.core]);
-            let count = lane.len();
-            into.extend(lane.drain(..).map(|message| (from, message)));
-            drop(lane);
-            inbox.waiting.fetch_sub(count, Ordering::SeqCst);
+        let inbox = &self.inboxes[self.core];
+        for (index, word) in inbox.filled_lanes.iter().enumerate() {
+            // A load leaves the cache line shared, which a swap would not.
+            if word.0.load(Ordering::SeqCst) == 0 {
+                continue;
+            }
+            let mut filled = word.0.swap(0, Ordering::SeqCst);
+            while filled != 0 {
+                let from = index * LANES_PER_WORD + filled.trailing_zeros() as usize;
+                filled &= filled - 1;
+                into.extend(locked(&inbox.lanes[from].0).drain(..).map(|message| (from, message)));
+            }
         }
     }
 
     /// Ready when something has arrived; otherwise the task is woken by the next `ship` to this core.
     pub fn poll_arrived(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let inbox = &self.hub.inboxes[self.core];
-        if inbox.waiting.load(Ordering::SeqCst) > 0 {
+        let inbox = &self.inboxes[self.core];
+        if inbox.has_messages() {
             return Poll::Ready(());
         }
-        let mut parked = locked(&inbox.parked);
-        if !parked.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            *parked = Some(cx.waker().clone());
+        let mut waker = locked(&inbox.waker.0);
+        if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            *waker = Some(cx.waker().clone());
         }
-        drop(parked);
-        if inbox.waiting.load(Ordering::SeqCst) > 0 { Poll::Ready(()) } else { Poll::Pending }
+        drop(waker);
+        if !inbox.is_parked.0.load(Ordering::SeqCst) {
+            inbox.is_parked.0.store(true, Ordering::SeqCst);
+        }
+        if inbox.has_messages() { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::task::Wake;
+
     use super::*;
+
+    #[derive(Default)]
+    struct WakeCount(AtomicU64);
+
+    impl Wake for WakeCount {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn the_first_of_many_senders_wakes_the_receiver_each_time_it_parks() {
+        let mut ports = mesh::<usize>(2 * LANES_PER_WORD + 2);
+        let senders = [1, LANES_PER_WORD - 1, LANES_PER_WORD, 2 * LANES_PER_WORD + 1];
+        let wakes = Arc::new(WakeCount::default());
+        let waker = Waker::from(Arc::clone(&wakes));
+        for round in 1..4 {
+            assert!(ports[0].poll_arrived(&mut Context::from_waker(&waker)).is_pending());
+            for from in senders.into_iter().rev() {
+                ports[from].send(0, from);
+                ports[from].ship();
+                assert_eq!(wakes.0.load(Ordering::SeqCst), round);
+            }
+            let mut got = Vec::new();
+            ports[0].receive(&mut got);
+            assert_eq!(got, senders.map(|from| (from, from)));
+        }
+    }
+
+    /// Each thread sleeps until the other has sent, so a lost wake-up makes the test hang.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the mesh is what threads share")]
+    fn no_wake_up_is_lost_between_threads() {
+        struct Unpark(std::thread::Thread);
+        impl Wake for Unpark {
+            fn wake(self: Arc<Self>) {
+                self.0.unpark();
+            }
+        }
+        let exchange = |mut port: Port<u32>| {
+            let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+            let mut got = Vec::new();
+            for n in 0..2000 {
+                port.send(1 - port.core, n);
+                port.ship();
+                while got.len() <= n as usize {
+                    if port.poll_arrived(&mut Context::from_waker(&waker)).is_pending() {
+                        std::thread::park();
+                    }
+                    port.receive(&mut got);
+                }
+            }
+        };
+        let threads: Vec<_> = mesh(2).into_iter().map(|port| std::thread::spawn(move || exchange(port))).collect();
+        for thread in threads {
+            thread.join().expect("no thread panics");
+        }
+    }
 
     #[test]
     fn lanes_keep_order_and_wake_only_a_parked_receiver() {

@@ -45,3 +45,29 @@ impl Stop {
         if self.is_raised() { Poll::Ready(()) } else { Poll::Pending }
     }
 }
+
+/// One task's handle on a [`Stop`]. An event loop polls the flag whenever it parks, and [`Stop::poll_raised`] would
+/// each time take a lock that all cores share.
+pub(crate) struct StopListener {
+    stop: Stop,
+    /// The wakers that `stop` already has. It keeps them until it is raised.
+    registered: Vec<Waker>,
+}
+
+impl StopListener {
+    pub(crate) fn new(stop: &Stop) -> StopListener {
+        StopListener { stop: stop.clone(), registered: Vec::new() }
+    }
+
+    /// Like [`Stop::poll_raised`], but takes the lock only for a new waker.
+    pub(crate) fn poll_raised(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.stop.is_raised() {
+            return Poll::Ready(());
+        }
+        if self.registered.iter().any(|waker| waker.will_wake(cx.waker())) {
+            return Poll::Pending;
+        }
+        self.registered.push(cx.waker().clone());
+        self.stop.poll_raised(cx)
+    }
+}

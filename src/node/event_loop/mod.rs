@@ -59,6 +59,7 @@ use crate::rt::Rt;
 use crate::rt::core_loads::CoreLoads;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
+use crate::rt::stop::StopListener;
 use crate::store::completions::Completion;
 use crate::wire::secrets::Secrets;
 
@@ -97,6 +98,7 @@ pub(crate) struct EventLoop<'r> {
     bulk: Bulk,
     accepting: Accepting,
     startup: Startup,
+    stop: StopListener,
     shutdown: Shutdown,
     /// The failure that is ending the node, if any.
     pub(super) fault: Option<String>,
@@ -136,6 +138,7 @@ impl<'r> EventLoop<'r> {
             items_served: 0,
             bulk: Bulk::default(),
             accepting: Accepting::default(),
+            stop: StopListener::new(rt.stop()),
             shutdown: Shutdown::default(),
             fault: None,
         }
@@ -184,13 +187,13 @@ impl<'r> EventLoop<'r> {
         .min();
         self.due_at = until.map(|until| until.max(self.now));
         let stopping = self.shutdown.has_begun();
-        let rt = &self.rt;
+        let stop = &mut self.stop;
         let coordinator = &self.coordinator;
         let ready = &mut |cx: &mut std::task::Context<'_>| {
             // Every source must be polled, so that each registers the waker.
             let something = coordinator.poll_any(cx).is_ready();
-            let stop = !stopping && rt.stop().poll_raised(cx).is_ready();
-            something || stop
+            let must_stop = !stopping && stop.poll_raised(cx).is_ready();
+            something || must_stop
         };
         self.net.park(until, ready).await
     }

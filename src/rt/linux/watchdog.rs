@@ -45,7 +45,9 @@ const DIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an abort waits for its message to be written.
 const ABORT_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The heartbeat state of one core, shared with the watchdog.
+/// The heartbeat state of one core, shared with the watchdog. The core writes it whenever it parks, so it has cache
+/// lines of its own.
+#[repr(align(128))]
 #[derive(Default)]
 pub(super) struct Heartbeat {
     beats: AtomicU64,
