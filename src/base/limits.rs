@@ -245,6 +245,16 @@ pub(crate) const STALL_DELAY_MAX: Duration = STALL_MIN.saturating_sub(PARK_TIME_
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;
+/// The maximum number of requests in one batch for another core, which serves a batch without a pause.
+pub(crate) const MESH_BATCH_REQUESTS_MAX: usize = 128;
+/// The memory of keys and values at which the requests of such a batch, or its answers, take no more.
+pub(crate) const MESH_BATCH_BYTES_MAX: usize = 64 << 10;
+/// The length up to which a value is copied into a reused buffer, on its way between cores or while it waits for
+/// earlier responses. A longer one gets its own allocation, which costs little beside its copies.
+pub(crate) const REUSED_VALUE_BYTES_MAX: usize = 16 << 10;
+/// The memory that a core keeps in spare batches, and again in spare buffers for responses. It is less if the memory
+/// budget of requests is small.
+pub(crate) const SPARE_BYTES_MAX: usize = 1 << 20;
 /// The writers of a shard stall until a compaction when it has five times `MAX_L0_FILES` level-0 tables, but at least
 /// this many. Every read that is not served from memory must check each of these tables.
 pub const L0_FILES_WAIT_MIN: usize = 20;

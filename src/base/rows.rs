@@ -81,6 +81,12 @@ impl Rows {
         self.bytes.extend_from_slice(bytes);
     }
 
+    /// Removes all rows, and keeps the memory.
+    pub(crate) fn clear(&mut self) {
+        self.bytes.clear();
+        self.spans.clear();
+    }
+
     /// Removes the last row, and returns its version.
     pub(crate) fn pop(&mut self) -> Option<Version> {
         let span = self.spans.pop()?;

@@ -126,6 +126,18 @@ impl<M: Send> Port<M> {
         }
     }
 
+    /// Queues a message that is not worth waking core `to` for. It is delivered with the next one from [`Port::send`].
+    pub(crate) fn send_with_next(&mut self, to: usize, message: M) {
+        self.outboxes[to].0.messages.push(message);
+    }
+
+    /// Returns the last message for core `to`, unless it has been shipped. What is added to it keeps its place in the
+    /// order of the lane.
+    #[inline]
+    pub(crate) fn last_queued(&mut self, to: usize) -> Option<&mut M> {
+        self.outboxes[to].0.messages.last_mut()
+    }
+
     /// Flushes all queued messages to their lanes, and wakes the receivers that are parked.
     pub fn ship(&mut self) {
         for &to in &self.due {
@@ -203,6 +215,21 @@ mod tests {
             ports[0].receive(&mut got);
             assert_eq!(got, senders.map(|from| (from, from)));
         }
+    }
+
+    #[test]
+    fn a_message_that_waits_for_the_next_keeps_its_place() {
+        let mut ports = mesh::<u32>(2);
+        let mut got = Vec::new();
+        ports[0].send_with_next(1, 1);
+        ports[0].ship();
+        ports[1].receive(&mut got);
+        assert_eq!(got, []);
+        ports[0].send(1, 2);
+        ports[0].ship();
+        ports[1].receive(&mut got);
+        assert_eq!(got, [(0, 1), (0, 2)]);
+        assert_eq!(ports[0].last_queued(1), None);
     }
 
     /// Each thread sleeps until the other has sent, so a lost wake-up makes the test hang.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::{Coordinator, Pending};
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::record::OwnedEntry;
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
@@ -20,23 +20,37 @@ pub(super) struct LocalRead {
 }
 
 impl Coordinator {
-    /// Answers a read from the local replica.
-    pub(super) fn read_local(&mut self, client: ReplyTo, key: Box<[u8]>, hash: PlacementHash, after: Version) {
+    /// Answers a read from the local replica. An entry that is in memory and needs no further step is offered to
+    /// `answer`. Unless that returns true, the client gets a reply.
+    #[inline]
+    pub(super) fn read_local(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        hash: PlacementHash,
+        after: Version,
+        answer: impl FnOnce(Option<Entry<'_>>) -> bool,
+    ) {
         let shard = hash.shard(self.shards.owners.shards());
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
             let failure = self.shards.not_open_failure(shard);
             return self.reply(client, Reply::Got(Err(failure)));
         };
-        let got = store.get(&key, hash.whole_key(), |entry| entry.map(|entry| entry.to_owned()));
+        let got = store.get(key, hash.whole_key(), |entry| {
+            let version = entry.map(|entry| entry.version);
+            let is_final = entry.is_none_or(|entry| entry.intent().is_none()) && !is_stale(version, after);
+            if is_final && answer(entry) { Ok(version) } else { Err(entry.map(|entry| entry.to_owned())) }
+        });
         match got {
-            Ok(Lookup::Answer(entry)) => self.finish_local_read(client, &key, entry, after),
+            Ok(Lookup::Answer(Ok(version))) => self.shards.observe(version.unwrap_or(Version::ZERO)),
+            Ok(Lookup::Answer(Err(entry))) => self.finish_local_read(client, key, entry, after),
             Ok(Lookup::Disk(miss)) => {
-                let read = LocalRead { client, key, hash, after };
+                let read = LocalRead { client, key: key.into(), hash, after };
                 self.read_local_from_disk(read, store, miss.bytes())
             }
             Err(error) => {
                 let failure = self.shards.logger.unreadable(&error);
-                self.read_from_other_replicas(client, &key, hash, failure);
+                self.read_from_other_replicas(client, key, hash, failure);
             }
         }
     }

@@ -31,7 +31,8 @@ use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, PromiseCheck, Reply};
+use crate::node::shared::mesh::{CasRequest, Failure, PromiseCheck, Reply};
+use crate::node::shared::request_batch::{self, Answers};
 use crate::store::Lookup;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -243,23 +244,26 @@ impl Coordinator {
         }
         let core = self.shards.remote_owner(shard)?;
         self.waiting_reads.admit()?;
-        let core_request = CoreRequest::Get { key: key.into(), hash, needed: options.needed, after: options.after };
-        self.shards.send_request(core, client, core_request);
+        let kind = request_batch::RequestKind::Read { hash, needed: options.needed, after: options.after };
+        self.shards.send_read(core, client, kind, key);
         Ok(())
     }
 
-    /// Coordinates a read of one of this core's keys for a client of another core.
+    /// Coordinates a read of one of this core's keys for a client of another core. The result is added to `answers`
+    /// if it is known at once, and is otherwise sent as a reply.
     pub(super) fn coordinate_read(
         &mut self,
-        reply_to: ReplyTo,
-        key: Box<[u8]>,
+        (core, ticket): (usize, u64),
+        key: &[u8],
         hash: PlacementHash,
         options: ReadOptions,
+        answers: &mut Answers,
     ) {
-        if self.can_read_locally(hash, options) {
-            self.read_local(reply_to, key, hash, options.after);
+        let client = ReplyTo::Core { core, ticket };
+        if self.cluster.is_none() || self.can_read_locally(hash, options) {
+            self.read_local(client, key, hash, options.after, |entry| answers.try_push(ticket, entry));
         } else {
-            self.start_read(reply_to, &key, hash, ReadRequest::of_client(options));
+            self.start_read(client, key, hash, ReadRequest::of_client(options));
         }
     }
 

@@ -12,6 +12,7 @@ use super::write::WriteRequest;
 use super::{ClusterState, Coordinator, Pending, quorum_query, write};
 use crate::base::limits::LOOP_ITERATION_BUDGET;
 use crate::base::member::NodeId;
+use crate::base::prefetch::PREFETCH_KEYS_MAX;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::ReplicaOrder;
@@ -22,6 +23,7 @@ use crate::node::repair::RepairParts;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Reply};
+use crate::node::shared::request_batch::{self, RequestBatch};
 use crate::store::completions::Completion;
 
 impl Coordinator {
@@ -30,9 +32,6 @@ impl Coordinator {
     pub(crate) fn on_core_request(&mut self, core: usize, ticket: u64, request: CoreRequest) {
         let reply_to = ReplyTo::Core { core, ticket };
         match request {
-            CoreRequest::Get { key, hash, needed, after } => {
-                self.coordinate_read(reply_to, key, hash, ReadOptions { needed, after })
-            }
             CoreRequest::Write { shard, rows, needed, epoch } => self.coordinate_write(WriteRequest::new(
                 self.shards.partitioner(),
                 reply_to,
@@ -56,6 +55,37 @@ impl Coordinator {
                 self.reply(reply_to, Reply::Snapshot(snapshot));
             }
         }
+    }
+
+    /// Starts the requests in another core's batch, in their order, and returns the batch.
+    pub(crate) fn on_core_batch(&mut self, core: usize, mut batch: Box<RequestBatch>) {
+        let RequestBatch { requests, answers } = &mut *batch;
+        let prefetches = requests.as_slice().len() > 1 && self.shards.is_worth_prefetching();
+        for chunk in requests.as_slice().chunks(PREFETCH_KEYS_MAX) {
+            if prefetches {
+                self.shards.prefetch(chunk.iter().map(|read| requests.key(read)));
+            }
+            for request in chunk {
+                let ticket = request.ticket;
+                match request.kind {
+                    request_batch::RequestKind::Read { hash, needed, after } => {
+                        let options = ReadOptions { needed, after };
+                        self.coordinate_read((core, ticket), requests.key(request), hash, options, answers);
+                    }
+                }
+            }
+        }
+        self.shards.return_batch(core, batch);
+    }
+
+    /// Ends a read that another core has answered in its batch, and returns the request that gets the answer.
+    #[inline]
+    pub(crate) fn on_core_answer(&mut self, from: usize, ticket: u64) -> RequestId {
+        let Some(ReplyTo::Client(request_id)) = self.shards.on_answer(from, ticket) else {
+            unreachable!("only clients read through batches, and each read is answered once");
+        };
+        self.waiting_reads.release();
+        request_id
     }
 
     /// Handles a reply from another core.

@@ -21,6 +21,8 @@ use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
+use crate::node::shared::request_batch::RequestBatch;
+use crate::node::shared::spares::Spares;
 use crate::rt::net::Token;
 
 /// The shared output buffer keeps at most this much memory between iterations.
@@ -42,6 +44,8 @@ pub(super) struct Clients {
     out: Vec<u8>,
     /// Empty pipeline queues, kept for reuse.
     spare_queues: Vec<VecDeque<Slot>>,
+    /// Empty buffers for responses that are ready before their turn.
+    spare_buffers: Spares<Vec<u8>>,
     /// The outcomes that are being delivered.
     outcomes: Vec<(RequestId, Outcome)>,
     /// The connections that have got outcomes, or have other output to send.
@@ -57,6 +61,7 @@ impl Clients {
         counters: &Rc<Counters>,
         logger: Logger,
         wall_ms: u64,
+        spare_buffers: Spares<Vec<u8>>,
     ) -> Clients {
         Clients {
             conns: Map::default(),
@@ -75,6 +80,7 @@ impl Clients {
             sweep_at: None,
             out: Vec::new(),
             spare_queues: Vec::new(),
+            spare_buffers,
             outcomes: Vec::new(),
             touched: Vec::new(),
             next_touched: None,
@@ -90,6 +96,24 @@ impl Clients {
 }
 
 impl EventLoop<'_> {
+    /// Delivers the answers in a batch that another core has returned. [`EventLoop::deliver_outcomes`] sends them.
+    pub(super) fn deliver_answers(&mut self, from: usize, batch: Box<RequestBatch>) {
+        for (ticket, entry) in batch.answers.iter() {
+            let request_id = self.coordinator.on_core_answer(from, ticket);
+            let Some(conn) = self.clients.conns.get_mut(&request_id.token) else {
+                continue;
+            };
+            if let Some(since) = conn.since(request_id.seq) {
+                self.counters.add_read(self.rt.now().since(since));
+            }
+            conn.fill_found(request_id, entry, &mut self.clients.spare_buffers);
+            if self.coordinator.writable.last() != Some(&request_id.token) {
+                self.coordinator.writable.push(request_id.token);
+            }
+        }
+        self.coordinator.shards.reuse_batch(batch);
+    }
+
     /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
         self.resume_held_reads();
@@ -182,6 +206,7 @@ impl EventLoop<'_> {
             net: &mut self.net,
             coordinator: self.coordinator,
             out: &mut self.clients.out,
+            spare_buffers: &mut self.clients.spare_buffers,
             field_cache: &mut self.clients.field_cache,
             encoder: &self.clients.encoder,
             monitor: &mut self.clients.monitor,

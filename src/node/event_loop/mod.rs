@@ -52,8 +52,9 @@ use super::replica::link::InboundLink;
 use super::shared::cluster_view::Connectivity;
 use super::shared::counters::{Counters, WorkClass};
 use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Reply, Started};
+use super::shared::spares::Spares;
 use crate::base::hash::Map;
-use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
+use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES, REUSED_VALUE_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::core_loads::CoreLoads;
@@ -117,13 +118,15 @@ impl<'r> EventLoop<'r> {
         let counters = Rc::clone(&coordinator.shards.counters);
         let logger = coordinator.shards.logger.clone();
         let announce = (rt.core() == 0).then_some(announce);
+        let cores = coordinator.shards.owners.cores();
+        let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
         EventLoop {
             rt: rt.clone(),
             net,
-            startup: Startup::new(coordinator.shards.owners.cores(), announce),
+            startup: Startup::new(cores, announce),
             secrets: coordinator.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
             coordinator,
-            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
+            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms(), spare_buffers),
             counters,
             inbound_links: Map::default(),
             loads: rt.core_loads().clone(),
@@ -284,6 +287,8 @@ impl<'r> EventLoop<'r> {
                     self.bulk.arrived_pages.push_back((from, ticket, page))
                 }
                 MsgKind::Reply { ticket, reply } => self.coordinator.on_core_reply(from, ticket, reply),
+                MsgKind::Batch(batch) => self.coordinator.on_core_batch(from, batch),
+                MsgKind::ReturnedBatch(batch) => self.deliver_answers(from, batch),
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;

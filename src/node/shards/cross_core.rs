@@ -8,6 +8,7 @@ use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
+use crate::node::shared::request_batch::{RequestBatch, RequestKind, Requests};
 use crate::store::Lookup;
 
 impl Shards {
@@ -24,6 +25,44 @@ impl Shards {
         let touches_rows = matches!(&request, CoreRequest::Local(local) if !matches!(local, LocalRequest::Changes(_)));
         let ticket = self.tickets.insert(PendingOp::CoreRequest(reply_to, touches_rows));
         self.port.send(core, Msg(MsgKind::Request { ticket, request }));
+    }
+
+    /// Asks another core to read a key. The entry returns with the batch, or is delivered later as a reply.
+    #[inline]
+    pub(crate) fn send_read(&mut self, core: usize, reply_to: ReplyTo, kind: RequestKind, key: &[u8]) {
+        let (ticket, requests) = self.begin_batched_request(core, reply_to);
+        requests.push_read(ticket, kind, key);
+    }
+
+    /// Returns the ticket of a new request to `core`, and the batch to which it must be added. A batch takes requests
+    /// only while it is the last message for that core, so no request overtakes an earlier message.
+    #[inline]
+    fn begin_batched_request(&mut self, core: usize, reply_to: ReplyTo) -> (u64, &mut Requests) {
+        self.in_flight[core] += 1;
+        self.counters.count(Metric::Forwarded);
+        let ticket = self.tickets.insert(PendingOp::CoreRequest(reply_to, false));
+        if !matches!(self.port.last_queued(core), Some(Msg(MsgKind::Batch(batch))) if !batch.requests.is_full()) {
+            self.port.send(core, Msg(MsgKind::Batch(self.spare_batches.take())));
+        }
+        match self.port.last_queued(core) {
+            Some(Msg(MsgKind::Batch(batch))) => (ticket, &mut batch.requests),
+            _ => unreachable!("a batch has just been found or queued"),
+        }
+    }
+
+    /// Returns a batch to the core that has sent it. Without answers it is not worth a wake-up, and goes with the
+    /// first reply to its requests.
+    pub(crate) fn return_batch(&mut self, core: usize, batch: Box<RequestBatch>) {
+        if batch.answers.is_empty() {
+            self.port.send_with_next(core, Msg(MsgKind::ReturnedBatch(batch)));
+        } else {
+            self.port.send(core, Msg(MsgKind::ReturnedBatch(batch)));
+        }
+    }
+
+    /// Keeps a returned batch for later requests, after its answers have been delivered.
+    pub(crate) fn reuse_batch(&mut self, batch: Box<RequestBatch>) {
+        self.spare_batches.put_back(batch);
     }
 
     /// Sends a request to every core, including this one. Their replies are added to `initial`, and delivered as one.
@@ -50,8 +89,20 @@ impl Shards {
     pub(crate) fn on_reply(&mut self, from: usize, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
         let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
+        Some((self.take_recipient(ticket)?, reply))
+    }
+
+    /// Handles an answer in a batch that another core has returned, and returns its recipient.
+    #[inline]
+    pub(crate) fn on_answer(&mut self, from: usize, ticket: u64) -> Option<ReplyTo> {
+        self.in_flight[from] -= 1;
+        self.take_recipient(ticket)
+    }
+
+    #[inline]
+    fn take_recipient(&mut self, ticket: u64) -> Option<ReplyTo> {
         match self.tickets.remove(ticket) {
-            Some(PendingOp::CoreRequest(reply_to, _)) => Some((reply_to, reply)),
+            Some(PendingOp::CoreRequest(reply_to, _)) => Some(reply_to),
             _ => None,
         }
     }

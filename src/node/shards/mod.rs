@@ -42,10 +42,12 @@ use super::shared::logging::Logger;
 use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::memory::MemoryUsage;
 use super::shared::mesh::{Failure, FreeSpace, Msg, PromiseCheck, Reply};
+use super::shared::request_batch::RequestBatch;
+use super::shared::spares::Spares;
 use super::shared::task::Requests;
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::MEMORY_WAIT_TIMEOUT;
+use crate::base::limits::{MEMORY_WAIT_TIMEOUT, SPARE_BYTES_MAX};
 use crate::base::record::Row;
 use crate::base::slab::Slab;
 use crate::base::version::{Clock, Version};
@@ -94,6 +96,7 @@ pub(crate) struct Shards {
     log_waiters: Map<u64, Vec<ReplyTo>>,
     /// The number of unanswered requests to each core, not counting scan pages and change feed requests.
     in_flight: Vec<usize>,
+    spare_batches: Spares<Box<RequestBatch>>,
     pages: Pages,
     subscribers: Subscribers,
     /// True while this core is scanning a shard for a peer's anti-entropy request.
@@ -160,6 +163,7 @@ impl Shards {
         origin: u32,
         logger: Logger,
     ) -> Shards {
+        let memory = Rc::new(MemoryUsage::new(rt.memory_pool()));
         Shards {
             rt: rt.clone(),
             owners,
@@ -168,13 +172,14 @@ impl Shards {
             slots: Vec::new(),
             first: owners.shards_of(rt.core()).start,
             in_flight: vec![0; port.cores()],
+            spare_batches: Spares::new(&memory, port.cores(), SPARE_BYTES_MAX),
             port,
             clock: Clock::new(origin),
             wall_ms: rt.wall_ms(),
             skew_ms: None,
             serves_foreign_keys: false,
             counters: Rc::default(),
-            memory: Rc::new(MemoryUsage::new(rt.memory_pool())),
+            memory,
             logger,
             task_requests: Requests::new(),
             mailbox: Rc::default(),

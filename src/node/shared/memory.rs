@@ -7,12 +7,14 @@ use std::cell::Cell;
 
 use crate::base::limits::{
     COMPRESSED_PAYLOAD_BYTES_MAX, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGES_READING_MAX, SMALL_REQUEST_BYTES_MAX,
-    VALUE_BYTES_MAX,
+    SPARE_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::rt::memory_pool::MemoryPool;
 
 /// A page that is being read holds a block or blob from about this many tables.
 const ITEMS_PER_PAGE: usize = 4;
+/// The spare buffers of one kind, on all cores together, take at most one part in this many of the budget.
+const SPARES_SHARE: usize = 64;
 
 /// The bytes that requests hold on one core, by kind of holder. The core's tasks share it.
 pub(crate) struct MemoryUsage {
@@ -24,6 +26,8 @@ pub(crate) struct MemoryUsage {
     pub disk_reads: Cell<usize>,
     /// Unanswered requests to other members.
     pub peer_requests: Cell<usize>,
+    /// Empty buffers that are kept for later requests.
+    pub spares: Cell<usize>,
     /// The sum that was last reported to the shared pool.
     reported: Cell<usize>,
     pool: MemoryPool,
@@ -36,6 +40,7 @@ impl MemoryUsage {
             scans: Cell::new(0),
             disk_reads: Cell::new(0),
             peer_requests: Cell::new(0),
+            spares: Cell::new(0),
             reported: Cell::new(0),
             pool: pool.clone(),
         }
@@ -43,7 +48,7 @@ impl MemoryUsage {
 
     /// All bytes that requests hold on this core, except those that have their own reservation.
     fn bytes(&self) -> usize {
-        self.connections.get() + self.scans.get() + self.disk_reads.get() + self.peer_requests.get()
+        self.connections.get() + self.scans.get() + self.disk_reads.get() + self.peer_requests.get() + self.spares.get()
     }
 
     /// Updates the shared pool if the sum has changed enough. Called once per loop iteration.
@@ -69,6 +74,11 @@ impl MemoryUsage {
     /// The maximum number of bytes that the scans of a core may hold together.
     pub(crate) fn scan_bytes_max(&self) -> usize {
         SCAN_BYTES_PER_CORE_MAX.min(self.pool.size() as usize)
+    }
+
+    /// The maximum number of bytes that each of `cores` cores keeps in spare buffers of one kind.
+    pub(super) fn spare_bytes_max(&self, cores: usize) -> usize {
+        SPARE_BYTES_MAX.min(self.pool.size() as usize / SPARES_SHARE / cores)
     }
 
     /// The number of pages that a core reads from disk at once, if no block or blob is longer than `item_bytes` there.

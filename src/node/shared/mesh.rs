@@ -1,7 +1,8 @@
 //! The messages between the cores of a node. A message owns its bytes: nothing points into the sender's memory.
 //!
 //! A core that needs another core's shard sends a [`CoreRequest`] with a ticket. The owning core reads or writes its
-//! shard, and sends exactly one [`Reply`] with the same ticket.
+//! shard, and sends exactly one [`Reply`] with the same ticket. The most frequent requests travel in a [`RequestBatch`]
+//! instead, which brings back the answers that are known at once.
 //!
 //! The other kinds of [`Msg`] take all cores through startup and shutdown together (see `node::event_loop`), and share
 //! what one core has learned about the other members.
@@ -15,6 +16,7 @@ use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
 use super::prefix_usage::SizeMessage;
 use super::purge_status::PurgeMessage;
+use super::request_batch::RequestBatch;
 use super::send_buffer::SendBuffer;
 use super::top::Top;
 use super::waits::Waits;
@@ -57,6 +59,10 @@ pub(crate) enum MsgKind {
         ticket: u64,
         reply: Reply,
     },
+    /// Requests for the receiver's shards. The sender adds to them for as long as this is its last queued message.
+    Batch(Box<RequestBatch>),
+    /// A batch of the receiver, with the answers that were known at once.
+    ReturnedBatch(Box<RequestBatch>),
     /// To core 0: the sender has finished opening its shards, and this many of them are open.
     Opened(Started, usize),
     /// From core 0: all cores have opened their shards, so start to accept connections.
@@ -88,8 +94,6 @@ pub(crate) enum MsgKind {
 
 /// A request to another core, usually because that core owns the shard.
 pub(crate) enum CoreRequest {
-    /// Coordinate a read of this key.
-    Get { key: Box<[u8]>, hash: PlacementHash, needed: Required, after: Version },
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
     /// core assigns the version.
     Write {

@@ -14,6 +14,7 @@ use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::quota::Tenant;
+use crate::node::shared::spares::Spares;
 use crate::rt::net::{Net, Token};
 
 /// The core's shared state, which the event loop passes to one connection at a time.
@@ -25,6 +26,8 @@ pub(crate) struct Context<'a> {
     /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
     /// is served.
     pub out: &'a mut Vec<u8>,
+    /// Empty buffers for responses that are ready before their turn.
+    pub spare_buffers: &'a mut Spares<Vec<u8>>,
     pub monitor: &'a mut Monitor,
     pub policy: &'a AccessPolicy,
     pub prefix_rules: Option<&'a PrefixRules>,

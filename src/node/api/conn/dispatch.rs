@@ -244,24 +244,26 @@ impl Responder {
         tags: &mut Option<Box<TagLists>>,
     ) -> Result<(), Failure> {
         let first = self.pipeline.is_empty();
-        let mut encoded = Vec::new();
-        let out = if first { &mut *context.out } else { &mut encoded };
         let encoder = context.encoder;
         // Most reads finish within this loop iteration, so their latency cannot be measured with the iteration's cached
         // time.
         let since = encoder.counters.should_time_read().then(|| context.coordinator.now());
-        let found = context.coordinator.get(key, required, request_id, |entry| match &tags {
-            Some(tags) => encoder.found(out, tags.select(options, entry), entry),
-            None => encoder.found(out, options, entry),
+        let mut encoded = None;
+        let found = context.coordinator.get(key, required, request_id, |entry| {
+            let out = if first { &mut *context.out } else { encoded.insert(context.spare_buffers.take()) };
+            match &tags {
+                Some(tags) => encoder.found(out, tags.select(options, entry), entry),
+                None => encoder.found(out, options, entry),
+            }
         });
         if let (Some(since), Some(Ok(()))) = (since, &found) {
             encoder.counters.add_read(context.coordinator.now().since(since));
         }
-        let state = match found {
-            Some(Ok(())) if first => return Ok(()),
-            Some(Ok(())) => State::Encoded(encoded),
-            Some(Err(failure)) => return Err(failure),
-            None => tags.take().map_or(State::Read(since), State::ReadWithTagLists),
+        let state = match (found, encoded) {
+            (Some(Ok(())), None) => return Ok(()),
+            (Some(Ok(())), Some(encoded)) => State::Encoded(encoded),
+            (Some(Err(failure)), _) => return Err(failure),
+            (None, _) => tags.take().map_or(State::Read(since), State::ReadWithTagLists),
         };
         self.pipeline.push(Slot { options, state });
         Ok(())

@@ -22,6 +22,7 @@
 //! The hot path needs no task, timer or allocation per request. The core's periodic sweep checks the deadlines.
 
 mod body_reservation;
+mod buffered_entry;
 pub(in crate::node) mod context;
 mod dispatch;
 mod lookahead;
@@ -46,6 +47,7 @@ use crate::base::limits::{
     BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT,
     RESERVED_CONNECTION_TIMEOUT, WRITE_TIMEOUT,
 };
+use crate::base::record::Entry;
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};
 use crate::http::server::refused::RefusedHead;
@@ -55,7 +57,9 @@ use crate::node::coordinator::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
 use crate::node::shared::connection_limit::ConnectionLimit;
 use crate::node::shared::counters::Metric;
+use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::InboundPeer;
+use crate::node::shared::spares::Spares;
 use crate::rt::net::{Net, Token, Unread};
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -174,6 +178,13 @@ impl Conn {
     /// Records the outcome of request `seq`. [`Conn::advance`] sends its response after all earlier ones.
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
         self.responder.fill(seq, outcome);
+    }
+
+    /// Like [`Conn::fill`], for a read whose entry is borrowed.
+    #[inline]
+    pub(crate) fn fill_found(&mut self, id: RequestId, entry: Option<Entry<'_>>, spares: &mut Spares<Vec<u8>>) {
+        self.responder.note_found(entry);
+        self.responder.pipeline.fill_found(id, entry, spares);
     }
 
     /// Makes all progress that is possible: starts held requests, resumes parsing and sends the responses that are

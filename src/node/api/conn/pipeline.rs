@@ -12,8 +12,9 @@
 
 use std::collections::VecDeque;
 
+use super::buffered_entry::BufferedEntry;
 use crate::base::hash::KeyHash;
-use crate::base::record::OwnedEntry;
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::time::Instant;
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::endpoints::backup::BackupResponse;
@@ -30,6 +31,8 @@ use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::{Access, DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::spares::Spares;
 
 /// The request queue of one connection. Between requests it is empty and holds no memory.
 #[derive(Default)]
@@ -108,6 +111,8 @@ pub(crate) enum State {
     MultiGet(Box<MultiGet>),
     /// A finished request whose response waits for the slots in front of it.
     Finished(Outcome),
+    /// A read that another core has answered in a batch, and that waits for the slots in front of it.
+    Found(BufferedEntry),
     /// A finished request whose response is already encoded, and waits for the slots in front of it.
     Encoded(Vec<u8>),
 }
@@ -116,7 +121,8 @@ impl State {
     /// Returns the size of the response data that this slot holds. Small responses count as 0.
     fn bytes(&self) -> usize {
         match self {
-            State::Encoded(bytes) => bytes.len(),
+            State::Encoded(bytes) => bytes.capacity(),
+            State::Found(found) => found.value.capacity(),
             State::Finished(response) => response.value_bytes(),
             State::MultiGet(mget) => mget.bytes,
             State::Transaction(transaction) => transaction.outcome.as_ref().map_or(0, Outcome::value_bytes),
@@ -141,6 +147,7 @@ impl State {
         matches!(
             self,
             State::Finished(_)
+                | State::Found(_)
                 | State::Encoded(_)
                 | State::Scan(_)
                 | State::Past(_)
@@ -152,6 +159,16 @@ impl State {
                 | State::Terraform(_)
                 | State::Shrinking(_)
         )
+    }
+
+    /// Returns the buffer of a response that has been sent, so that another can use it.
+    #[inline]
+    pub(super) fn into_buffer(self) -> Option<Vec<u8>> {
+        match self {
+            State::Found(found) => Some(found.value),
+            State::Encoded(bytes) => Some(bytes),
+            _ => None,
+        }
     }
 
     /// Returns true if the request counts as an unanswered read until its slot is removed.
@@ -300,6 +317,26 @@ impl Pipeline {
         true
     }
 
+    /// Like [`Pipeline::fill`], for a read whose entry is borrowed. Its value is copied into one of `spares`.
+    #[inline]
+    pub(crate) fn fill_found(&mut self, id: RequestId, entry: Option<Entry<'_>>, spares: &mut Spares<Vec<u8>>) {
+        let index = id.seq.wrapping_sub(self.first) as usize;
+        let Some(slot) = self.slots.get_mut(index) else {
+            return;
+        };
+        match &slot.state {
+            State::Read(_) => {}
+            State::ReadWithTagLists(tags) => slot.options = tags.select(slot.options, entry),
+            _ => {
+                self.fill_part(index, Outcome::Found(entry.map(|entry| entry.to_owned())));
+                return;
+            }
+        }
+        self.reads -= 1;
+        slot.state = State::Found(BufferedEntry::new(entry, spares.take()));
+        self.buffered_bytes += slot.state.bytes();
+    }
+
     pub(crate) fn front(&mut self) -> Option<&mut Slot> {
         self.slots.front_mut()
     }
@@ -383,7 +420,8 @@ impl Pipeline {
     /// Returns true if a request for keys has started and will end by itself, so that a leaving node waits for it.
     pub(crate) fn delays_drain(&self) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            State::Admin(_) | State::Backup(_) | State::Held(_) | State::Finished(_) | State::Encoded(_) => false,
+            State::Admin(_) | State::Backup(_) | State::Held(_) => false,
+            State::Finished(_) | State::Found(_) | State::Encoded(_) => false,
             State::Watch(watch) => watch.is_long_poll(),
             _ => true,
         })

@@ -15,6 +15,7 @@ use super::read_hold::ReadHold;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
 };
+use crate::base::record::{Entry, OwnedEntry};
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
@@ -151,10 +152,16 @@ impl Responder {
     /// Records the outcome of request `seq`.
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
         if let Outcome::Found(found) = &outcome {
-            let value = found.as_ref().and_then(|entry| entry.as_entry().value());
-            self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN) as u32;
+            self.note_found(found.as_ref().map(OwnedEntry::as_entry));
         }
         self.pipeline.fill(seq, outcome);
+    }
+
+    /// Takes the size of an entry that a read has waited for as that of the next ones.
+    #[inline]
+    pub(super) fn note_found(&mut self, entry: Option<Entry<'_>>) {
+        let value = entry.and_then(|entry| entry.value());
+        self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN) as u32;
     }
 
     /// Returns the connection's stage if the sending half determines it, and `None` if the parser does.
@@ -248,7 +255,7 @@ impl Responder {
         if self.pipeline.is_empty() {
             write(context.out);
         } else {
-            let mut encoded = Vec::new();
+            let mut encoded = context.spare_buffers.take();
             write(&mut encoded);
             let state = State::Encoded(encoded);
             self.pipeline.push(Slot { options, state });
@@ -278,6 +285,7 @@ impl Responder {
             let from = context.out.len();
             match &mut slot.state {
                 State::Finished(outcome) => context.encoder.encode_outcome(context.out, options, outcome),
+                State::Found(found) => context.encoder.found(context.out, options, found.as_entry()),
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
                 State::Past(read) => progress = read.write_ready(context, options, bytes_max),
@@ -312,15 +320,23 @@ impl Responder {
             }
             context.trace_output(options.trace, from, progress == StreamProgress::Done);
             match progress {
-                StreamProgress::Done => self.pipeline.pop(),
+                StreamProgress::Done => self.remove_first(context),
                 StreamProgress::Aborted => return ConnAction::Close,
                 StreamProgress::Waiting | StreamProgress::OutputFull => {
                     self.has_more = progress == StreamProgress::OutputFull;
                     return ConnAction::Keep;
                 }
-            };
+            }
         }
         ConnAction::Keep
+    }
+
+    /// Removes the first request after its response has been written, and keeps its buffer for another.
+    #[inline(always)] // Saves a copy of the slot.
+    fn remove_first(&mut self, context: &mut Context<'_>) {
+        if let Some(buffer) = self.pipeline.pop().and_then(|slot| slot.state.into_buffer()) {
+            context.spare_buffers.put_back(buffer);
+        }
     }
 
     /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_memory`

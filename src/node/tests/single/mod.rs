@@ -24,6 +24,7 @@ mod balance;
 mod binary_values;
 mod connection_close;
 mod corruption;
+mod cross_core;
 mod held_reads;
 mod listing;
 mod mget;

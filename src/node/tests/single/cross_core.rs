@@ -1,0 +1,75 @@
+//! Tests of the requests that travel to another core in batches.
+
+use super::*;
+use crate::base::limits::{MESH_BATCH_BYTES_MAX, REUSED_VALUE_BYTES_MAX};
+
+/// Enough keys that each core owns some.
+const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+/// Long enough for the simulated network to deliver everything that has been sent.
+const DELIVERY: Duration = Duration::from_secs(1);
+
+/// Sends requests so that the node finds all of them in one iteration of its loop.
+async fn send_at_once(node: &TestNode, client: &mut Client, requests: &str) {
+    node.world.pause(SERVER);
+    client.send(requests.as_bytes()).await;
+    client.rt.sleep(DELIVERY).await;
+    node.world.resume(SERVER);
+}
+
+fn node_with_two_cores(seed: u64) -> TestNode {
+    let node = TestNode::new(seed, 2, 2);
+    node.world.widen_sockets();
+    node
+}
+
+#[test]
+fn values_of_any_length_return_in_the_order_of_their_requests() {
+    let lengths = [0, 1, 100, REUSED_VALUE_BYTES_MAX, REUSED_VALUE_BYTES_MAX + 1];
+    // The values of each core exceed one batch.
+    let count = 4 * lengths.len() * MESH_BATCH_BYTES_MAX / REUSED_VALUE_BYTES_MAX;
+    let values: Vec<String> = (0..count).map(|n| KEYS[n % KEYS.len()].repeat(lengths[n % lengths.len()])).collect();
+    let node = node_with_two_cores(1);
+    node.client(async |client: &mut Client| {
+        for (n, value) in values.iter().enumerate() {
+            assert_eq!(client.request(&put(&format!("k{n}"), value)).await, "200 OK");
+        }
+        assert_eq!(client.request(&post("/delete?key=k0", "")).await, "200 Deleted");
+        let gets: String = (0..=count).map(|n| get(&format!("/get?key=k{n}"))).collect();
+        // The second round reuses the buffers of the first.
+        for _ in 0..2 {
+            send_at_once(&node, client, &gets).await;
+            assert_eq!(client.read_response(Method::Get).await, "404 Not Found\n");
+            assert!(client.version.is_some(), "a tombstone has a version");
+            for (n, value) in values.iter().enumerate().skip(1) {
+                assert!(client.read_response(Method::Get).await == format!("200 {value}"), "k{n}");
+            }
+            assert_eq!(client.read_response(Method::Get).await, "404 Not Found\n");
+            assert_eq!(client.version, None);
+        }
+    });
+    assert!(node.stop(Duration::from_secs(3)));
+}
+
+#[test]
+fn an_answer_from_memory_does_not_wait_for_a_disk_read_of_its_batch() {
+    const DISK_DELAY: Duration = Duration::from_secs(5);
+    let node = node_with_two_cores(1);
+    let large = "v".repeat(1 << 20);
+    node.client(async |client: &mut Client| {
+        // Each of these values fills a memtable, and so ends up on disk.
+        for key in KEYS {
+            assert_eq!(client.request(&put(&format!("cold-{key}"), &large)).await, "200 OK");
+        }
+        client.rt.sleep(Duration::from_secs(5)).await;
+        assert_eq!(client.request(&put_all("", KEYS)).await, "200 Batch Processed");
+        node.world.disk(SERVER).slow_down(DISK_DELAY);
+        let hot = KEYS.map(|key| get(&format!("/get?key={key}"))).concat();
+        let cold = KEYS.map(|key| get(&format!("/get?key=cold-{key}"))).concat();
+        send_at_once(&node, client, &(hot + &cold)).await;
+        let received = client.receive_for(DISK_DELAY / 5).await;
+        assert_eq!(String::from_utf8_lossy(&received).matches("HTTP/1.1 200").count(), KEYS.len());
+        for key in KEYS {
+            assert!(client.read_response(Method::Get).await == format!("200 {large}"), "{key}");
+        }
+    });
+}
