@@ -245,8 +245,8 @@ pub(crate) const STALL_DELAY_MAX: Duration = STALL_MIN.saturating_sub(PARK_TIME_
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;
-/// The maximum number of requests in one batch for another core, which serves a batch without a pause.
-pub(crate) const MESH_BATCH_REQUESTS_MAX: usize = 128;
+/// The number of keys at which a batch for another core takes no more requests. It is served without a pause.
+pub(crate) const MESH_BATCH_KEYS_MAX: usize = 128;
 /// The memory of keys and values at which the requests of such a batch, or its answers, take no more.
 pub(crate) const MESH_BATCH_BYTES_MAX: usize = 64 << 10;
 /// The length up to which a value is copied into a reused buffer, on its way between cores or while it waits for

@@ -63,7 +63,7 @@ impl Coordinator {
         let prefetches = requests.as_slice().len() > 1 && self.shards.is_worth_prefetching();
         for chunk in requests.as_slice().chunks(PREFETCH_KEYS_MAX) {
             if prefetches {
-                self.shards.prefetch(chunk.iter().map(|read| requests.key(read)));
+                self.shards.prefetch(chunk.iter().filter(|request| request.is_read()).map(|read| requests.key(read)));
             }
             for request in chunk {
                 let ticket = request.ticket;
@@ -71,6 +71,14 @@ impl Coordinator {
                     request_batch::RequestKind::Read { hash, needed, after } => {
                         let options = ReadOptions { needed, after };
                         self.coordinate_read((core, ticket), requests.key(request), hash, options, answers);
+                    }
+                    request_batch::RequestKind::Write { shard, needed, epoch } => {
+                        let reply_to = ReplyTo::Core { core, ticket };
+                        let started = requests
+                            .with_rows(request, |rows| self.write_to_own_shard(reply_to, shard, rows, needed, epoch));
+                        if let Err(failure) = started {
+                            self.reply(reply_to, Reply::Written(Err(failure)));
+                        }
                     }
                 }
             }

@@ -45,7 +45,7 @@ use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, Reply};
+use crate::node::shared::mesh::{Failure, FreeSpace, Reply};
 use crate::wire::protocol::RefusalReason;
 use crate::wire::small_list::SmallList;
 
@@ -189,9 +189,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Routes rows of one shard to the core that owns it, where they are written with one common version. On a
-    /// standalone node, rows of a local shard usually go straight to the log, without being copied. After `Ok`, the
-    /// outcome is delivered later as a reply.
+    /// Routes rows of one shard to the core that owns it, where they are written with one common version. After
+    /// `Ok`, the outcome is delivered later as a reply.
     pub(super) fn route_write(
         &mut self,
         shard: u16,
@@ -199,32 +198,33 @@ impl Coordinator {
         rows: &mut [Row<'_>],
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
+        let epoch = self.replicas().epoch();
         // This core coordinates the writes of its shard even if the shard is closed, because other replicas can store
         // them.
-        let is_local = self.shards.owns(shard);
-        if is_local && self.cluster.is_none() && !self.cas.must_hold_write(rows.iter().map(|row| row.key)) {
-            return assign_version_and_log(&mut self.shards, shard, rows, reply_to);
-        }
-        if is_local {
-            let rows = rows.iter().map(OwnedRow::of).collect();
-            self.coordinate_write(WriteRequest::new(
-                self.shards.partitioner(),
-                reply_to,
-                shard,
-                rows,
-                needed,
-                self.replicas().epoch(),
-            ));
-            return Ok(());
+        if self.shards.owns(shard) {
+            return self.write_to_own_shard(reply_to, shard, rows, needed, epoch);
         }
         let core = self.shards.remote_owner(shard)?;
-        let core_request = CoreRequest::Write {
-            shard,
-            rows: rows.iter().map(OwnedRow::of).collect(),
-            needed,
-            epoch: self.replicas().epoch(),
-        };
-        self.shards.send_request(core, reply_to, core_request);
+        self.shards.send_write(core, reply_to, shard, rows, needed, epoch);
+        Ok(())
+    }
+
+    /// Like [`Coordinator::coordinate_write`], for borrowed rows. On a standalone node, they usually go straight to the
+    /// log, without being copied. After `Ok`, the outcome is delivered later as a reply.
+    #[inline]
+    pub(super) fn write_to_own_shard(
+        &mut self,
+        reply_to: ReplyTo,
+        shard: u16,
+        rows: &mut [Row<'_>],
+        needed: Required,
+        epoch: u64,
+    ) -> Result<(), Failure> {
+        if self.cluster.is_none() && !self.cas.must_hold_write(rows.iter().map(|row| row.key)) {
+            return assign_version_and_log(&mut self.shards, shard, rows, reply_to);
+        }
+        let rows = rows.iter().map(OwnedRow::of).collect();
+        self.coordinate_write(WriteRequest::new(self.shards.partitioner(), reply_to, shard, rows, needed, epoch));
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use super::{PendingOp, Shards};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::cluster::quorum::Required;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
@@ -32,6 +33,25 @@ impl Shards {
     pub(crate) fn send_read(&mut self, core: usize, reply_to: ReplyTo, kind: RequestKind, key: &[u8]) {
         let (ticket, requests) = self.begin_batched_request(core, reply_to);
         requests.push_read(ticket, kind, key);
+    }
+
+    /// Asks another core to coordinate a plain write; see [`CoreRequest::Write`]. The reply is delivered later.
+    pub(crate) fn send_write(
+        &mut self,
+        core: usize,
+        reply_to: ReplyTo,
+        shard: u16,
+        rows: &[Row<'_>],
+        needed: Required,
+        epoch: u64,
+    ) {
+        if Requests::takes_write(rows) {
+            let (ticket, requests) = self.begin_batched_request(core, reply_to);
+            requests.push_write(ticket, RequestKind::Write { shard, needed, epoch }, rows);
+        } else {
+            let rows = rows.iter().map(OwnedRow::of).collect();
+            self.send_request(core, reply_to, CoreRequest::Write { shard, rows, needed, epoch });
+        }
     }
 
     /// Returns the ticket of a new request to `core`, and the batch to which it must be added. A batch takes requests

@@ -95,7 +95,7 @@ pub(crate) enum MsgKind {
 /// A request to another core, usually because that core owns the shard.
 pub(crate) enum CoreRequest {
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
-    /// core assigns the version.
+    /// core assigns the version. Only rows that are too large for a [`RequestBatch`] are sent in this way.
     Write {
         shard: u16,
         rows: Vec<OwnedRow>,

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::spares::Reusable;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::{MESH_BATCH_BYTES_MAX, MESH_BATCH_REQUESTS_MAX, REUSED_VALUE_BYTES_MAX};
+use crate::base::limits::{MESH_BATCH_BYTES_MAX, MESH_BATCH_KEYS_MAX, REUSED_VALUE_BYTES_MAX};
 use crate::base::record::{Entry, Row, State};
 use crate::base::rows::Rows;
 use crate::base::version::Version;
@@ -45,6 +45,8 @@ pub(crate) struct Request {
 pub(crate) enum RequestKind {
     /// The read of one key.
     Read { hash: PlacementHash, needed: Required, after: Version },
+    /// A plain write, like `CoreRequest::Write`.
+    Write { shard: u16, needed: Required, epoch: u64 },
 }
 
 /// The entries that the reads of a batch have found at once.
@@ -60,7 +62,7 @@ impl Requests {
     /// True if the next request needs another batch.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.list.len() >= MESH_BATCH_REQUESTS_MAX || self.rows.byte_len() >= MESH_BATCH_BYTES_MAX
+        self.rows.len() >= MESH_BATCH_KEYS_MAX || self.rows.byte_len() >= MESH_BATCH_BYTES_MAX
     }
 
     #[inline]
@@ -68,6 +70,22 @@ impl Requests {
         let first = self.rows.len();
         self.rows.push(Row { key, entry: NO_ENTRY });
         self.list.push(Request { ticket, kind, rows: first..first + 1 });
+    }
+
+    /// True if the rows of a write are small enough for a batch.
+    #[inline]
+    pub(crate) fn takes_write(rows: &[Row<'_>]) -> bool {
+        let bytes = rows.iter().map(|row| row.key.len() + row.entry.value().map_or(0, <[u8]>::len));
+        bytes.sum::<usize>() <= REUSED_VALUE_BYTES_MAX
+    }
+
+    #[inline]
+    pub(crate) fn push_write(&mut self, ticket: u64, kind: RequestKind, rows: &[Row<'_>]) {
+        let first = self.rows.len();
+        for row in rows {
+            self.rows.push(*row);
+        }
+        self.list.push(Request { ticket, kind, rows: first..self.rows.len() });
     }
 
     pub(crate) fn as_slice(&self) -> &[Request] {
@@ -80,9 +98,25 @@ impl Requests {
         self.row(request.rows.start).key
     }
 
+    /// Calls `write` with the rows of a write. Only several rows need an allocation.
+    #[inline]
+    pub(crate) fn with_rows<R>(&self, request: &Request, write: impl FnOnce(&mut [Row<'_>]) -> R) -> R {
+        if request.rows.len() == 1 {
+            return write(&mut [self.row(request.rows.start)]);
+        }
+        let mut rows: Vec<Row<'_>> = request.rows.clone().map(|at| self.row(at)).collect();
+        write(&mut rows)
+    }
+
     #[inline]
     fn row(&self, at: usize) -> Row<'_> {
         self.rows.get(at).expect("the request belongs to this batch")
+    }
+}
+
+impl Request {
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.kind, RequestKind::Read { .. })
     }
 }
 

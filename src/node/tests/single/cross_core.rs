@@ -73,3 +73,23 @@ fn an_answer_from_memory_does_not_wait_for_a_disk_read_of_its_batch() {
         }
     });
 }
+
+/// The second write is too large for a batch. The third would overtake it if it joined the batch of the first.
+#[test]
+fn writes_keep_their_order_beside_one_that_travels_alone() {
+    let large = "v".repeat(REUSED_VALUE_BYTES_MAX + 1);
+    let node = node_with_two_cores(1);
+    node.client(async |client: &mut Client| {
+        for key in KEYS {
+            send_at_once(&node, client, &[put(key, "first"), put(key, &large), put(key, "last")].concat()).await;
+            let mut versions = Vec::new();
+            for _ in 0..3 {
+                assert_eq!(client.read_response(Method::Post).await, "200 OK");
+                versions.push(client.version.clone());
+            }
+            assert!(versions.is_sorted(), "{key}: {versions:?}");
+            assert!(client.request(&get(&format!("/get?key={key}"))).await == "200 last", "{key}");
+        }
+    });
+    assert!(node.stop(Duration::from_secs(3)));
+}
