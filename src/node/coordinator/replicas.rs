@@ -107,12 +107,12 @@ impl Replicas<'_> {
         signature.unwrap_or_default()
     }
 
-    /// Returns the indexes of `keys` in an order in which the keys with the same shard and replicas are neighbours.
+    /// Returns the indexes of `count` keys in an order in which those with the same shard and replicas are neighbours.
     /// Their reads then travel together, because a loop iteration sends its messages for a core or a link at once.
-    pub(crate) fn read_order(self, shards: &Shards, keys: &[Vec<u8>]) -> Vec<usize> {
-        let mut order: Vec<usize> = (0..keys.len()).collect();
+    pub(crate) fn read_order<'k>(self, shards: &Shards, count: usize, key: impl Fn(usize) -> &'k [u8]) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..count).collect();
         order.sort_by_cached_key(|at| {
-            let hash = shards.partitioner().hash(&keys[*at]);
+            let hash = shards.partitioner().hash(key(*at));
             (hash.shard(shards.owners.shards()), self.signature(hash))
         });
         order

@@ -152,7 +152,7 @@ impl EventLoop<'_> {
                     if is_large && !has_written && self.coordinator.shards.memory.is_over_budget() {
                         outcome = Outcome::Failed(Failure::Busy);
                     }
-                    conn.fill(request_id.seq, outcome);
+                    conn.fill(request_id, outcome);
                     if is_large {
                         // Account for the memory now, because the connection may be served much later.
                         let held = &self.coordinator.shards.memory.connections;

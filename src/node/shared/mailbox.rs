@@ -74,6 +74,8 @@ pub(crate) enum ReplyTo {
 pub(crate) struct RequestId {
     pub token: Token,
     pub seq: u32,
+    /// For a multi-get, the index of the key that is read. Otherwise 0.
+    pub part: u32,
 }
 
 /// The items of one part of a batch, as a range in the list of items to be written.

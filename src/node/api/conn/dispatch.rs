@@ -6,7 +6,6 @@ use super::responder::Responder;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::prefetch::PREFETCH_KEYS_MAX;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::cluster::change::ChangeRequest;
@@ -105,7 +104,7 @@ impl Responder {
                 let order = if keys.len() <= coordinator.waiting_reads.wave_max() {
                     (0..keys.len()).collect()
                 } else {
-                    coordinator.replicas().read_order(&coordinator.shards, &keys)
+                    coordinator.replicas().read_order(&coordinator.shards, keys.len(), |at| &keys[at])
                 };
                 let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
@@ -187,8 +186,7 @@ impl Responder {
         self.push_response(context, options, |out| encoder.ready(out, options, &reasons));
     }
 
-    /// Starts the next wave of reads of a multi-get. A read that has to wait gets its own slot, in front of the slot of
-    /// the multi-get.
+    /// Starts the next wave of reads of a multi-get, and gives it a slot in which they arrive.
     pub(super) fn start_mget_wave(
         &mut self,
         context: &mut Context<'_>,
@@ -199,30 +197,10 @@ impl Responder {
             Ok(needed) => ReadOptions::any_version(needed),
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
-        let slots_max = self.pipeline.len() + context.coordinator.waiting_reads.wave_max();
-        let prefetches = context.coordinator.shards.is_worth_prefetching();
-        let mut started = 0;
-        while self.pipeline.len() < slots_max
-            && let Some(&at) = mget.unread.last()
+        if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id())
+            && !self.try_hold_read(context, failure)
         {
-            if prefetches && started % PREFETCH_KEYS_MAX == 0 {
-                context.coordinator.shards.prefetch(mget.unread.iter().rev().map(|at| &mget.keys[*at][..]));
-            }
-            mget.unread.pop();
-            started += 1;
-            let found = context.coordinator.get(&mget.keys[at], required, self.next_request_id(), |entry| {
-                Outcome::Found(entry.map(|entry| entry.to_owned()))
-            });
-            match found {
-                Some(Err(failure)) if self.try_hold_read(context, failure) => {
-                    mget.unread.push(at);
-                    break;
-                }
-                Some(found) => mget.record(at, found.unwrap_or_else(Outcome::Failed)),
-                None => self
-                    .pipeline
-                    .push(Slot { options: ResponseOptions { trace: None, ..options }, state: State::MultiGetKey(at) }),
-            }
+            mget.fail(failure.into());
         }
         let state = State::MultiGet(mget);
         self.pipeline.push(Slot { options, state });
@@ -230,7 +208,7 @@ impl Responder {
 
     /// Returns the id by which the outcome of the next request finds its pipeline slot.
     fn next_request_id(&self) -> RequestId {
-        RequestId { token: self.token, seq: self.pipeline.next_seq() }
+        RequestId { token: self.token, seq: self.pipeline.next_seq(), part: 0 }
     }
 
     /// Reads one key. After an error, nothing has been answered and `tags` is unchanged.

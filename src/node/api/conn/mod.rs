@@ -175,9 +175,9 @@ impl Conn {
         &mut self.responder.pipeline
     }
 
-    /// Records the outcome of request `seq`. [`Conn::advance`] sends its response after all earlier ones.
-    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
-        self.responder.fill(seq, outcome);
+    /// Records the outcome of a request. [`Conn::advance`] sends its response after all earlier ones.
+    pub(crate) fn fill(&mut self, id: RequestId, outcome: Outcome) {
+        self.responder.fill(id, outcome);
     }
 
     /// Like [`Conn::fill`], for a read whose entry is borrowed.

@@ -7,8 +7,7 @@
 //! ```
 //!
 //! A sequence number (`seq`) identifies a request within its connection, so that an outcome finds its slot even if
-//! earlier slots have been removed. The numbers wrap around. At most `PIPELINE_REQUESTS_MAX` are in use at once, plus
-//! those for one wave of the keys of a `/mget`.
+//! earlier slots have been removed. The numbers wrap around. At most `PIPELINE_REQUESTS_MAX` are in use at once.
 
 use std::collections::VecDeque;
 
@@ -32,6 +31,7 @@ use crate::node::api::request::op::{Access, DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
 use crate::node::shared::spares::Spares;
 
 /// The request queue of one connection. Between requests it is empty and holds no memory.
@@ -45,6 +45,8 @@ pub(crate) struct Pipeline {
     /// The number of unanswered reads and scans. Writes wait for them, because a read could otherwise see a later
     /// write.
     reads: u32,
+    /// The number of keys for which multi-gets wait.
+    waiting_keys: u16,
     /// True if one of the unanswered writes may have a [`KeyBarrier`].
     has_barrier: bool,
     /// The bytes of finished responses that wait for earlier slots.
@@ -103,11 +105,7 @@ pub(crate) enum State {
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
     Watch(Box<WatchResponse>),
-    /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `MultiGet` slot behind
-    /// it.
-    MultiGetKey(usize),
-    /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it. While it has unread
-    /// keys it is the last slot, because it is pushed again behind the reads of each wave.
+    /// A multi-get. While it has unread keys it is the last slot, because it is pushed again for each wave of reads.
     MultiGet(Box<MultiGet>),
     /// A finished request whose response waits for the slots in front of it.
     Finished(Outcome),
@@ -124,7 +122,7 @@ impl State {
             State::Encoded(bytes) => bytes.capacity(),
             State::Found(found) => found.value.capacity(),
             State::Finished(response) => response.value_bytes(),
-            State::MultiGet(mget) => mget.bytes,
+            State::MultiGet(mget) => mget.bytes(),
             State::Transaction(transaction) => transaction.outcome.as_ref().map_or(0, Outcome::value_bytes),
             State::Write(..)
             | State::Read(_)
@@ -137,8 +135,7 @@ impl State {
             | State::Backup(_)
             | State::Watch(_)
             | State::Terraform(_)
-            | State::Shrinking(_)
-            | State::MultiGetKey(_) => 0,
+            | State::Shrinking(_) => 0,
         }
     }
 
@@ -197,6 +194,11 @@ impl Pipeline {
         self.reads as usize
     }
 
+    /// Returns the number of keys for which multi-gets wait. Each may bring a value, like a request of its own.
+    pub(crate) fn waiting_keys(&self) -> usize {
+        self.waiting_keys.into()
+    }
+
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
@@ -244,6 +246,9 @@ impl Pipeline {
             matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_))
                 || slot.state.is_read_until_removed(),
         );
+        if let State::MultiGet(mget) = &slot.state {
+            self.waiting_keys += mget.waiting();
+        }
         self.buffered_bytes += slot.state.bytes();
         self.slots.push_back(slot);
     }
@@ -260,9 +265,9 @@ impl Pipeline {
         }
     }
 
-    /// Stores an outcome in the slot of request `seq`. Returns false if no such request is waiting.
-    pub(crate) fn fill(&mut self, seq: u32, mut outcome: Outcome) -> bool {
-        let index = seq.wrapping_sub(self.first) as usize;
+    /// Stores an outcome in the slot of its request. Returns false if no such request is waiting.
+    pub(crate) fn fill(&mut self, id: RequestId, mut outcome: Outcome) -> bool {
+        let index = id.seq.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(index) else {
             return false;
         };
@@ -280,6 +285,13 @@ impl Pipeline {
                 if let Outcome::Found(found) = &outcome {
                     slot.options = tags.select(slot.options, found.as_ref().map(OwnedEntry::as_entry));
                 }
+            }
+            State::MultiGet(_) => {
+                return match &outcome {
+                    Outcome::Found(found) => self.fill_key(id, Ok(found.as_ref().map(OwnedEntry::as_entry))),
+                    Outcome::Failed(failure) => self.fill_key(id, Err(*failure)),
+                    _ => false,
+                };
             }
             _ => return self.fill_part(index, outcome),
         }
@@ -301,17 +313,6 @@ impl Pipeline {
                 self.buffered_bytes += outcome.value_bytes();
                 transaction.outcome = Some(outcome);
             }
-            (&mut State::MultiGetKey(at), outcome) => {
-                self.slots[index].state = State::Encoded(Vec::new());
-                for slot in self.slots.range_mut(index..) {
-                    if let State::MultiGet(mget) = &mut slot.state {
-                        self.buffered_bytes -= mget.bytes;
-                        mget.record(at, outcome);
-                        self.buffered_bytes += mget.bytes;
-                        break;
-                    }
-                }
-            }
             _ => return false,
         }
         true
@@ -319,22 +320,35 @@ impl Pipeline {
 
     /// Like [`Pipeline::fill`], for a read whose entry is borrowed. Its value is copied into one of `spares`.
     #[inline]
-    pub(crate) fn fill_found(&mut self, id: RequestId, entry: Option<Entry<'_>>, spares: &mut Spares<Vec<u8>>) {
+    pub(crate) fn fill_found(&mut self, id: RequestId, entry: Option<Entry<'_>>, spares: &mut Spares<Vec<u8>>) -> bool {
         let index = id.seq.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(index) else {
-            return;
+            return false;
         };
         match &slot.state {
             State::Read(_) => {}
             State::ReadWithTagLists(tags) => slot.options = tags.select(slot.options, entry),
-            _ => {
-                self.fill_part(index, Outcome::Found(entry.map(|entry| entry.to_owned())));
-                return;
-            }
+            State::MultiGet(_) => return self.fill_key(id, Ok(entry)),
+            _ => return self.fill_part(index, Outcome::Found(entry.map(|entry| entry.to_owned()))),
         }
         self.reads -= 1;
         slot.state = State::Found(BufferedEntry::new(entry, spares.take()));
         self.buffered_bytes += slot.state.bytes();
+        true
+    }
+
+    /// Passes the result for one key to its multi-get. Returns false if no such request is waiting.
+    #[inline]
+    fn fill_key(&mut self, id: RequestId, result: Result<Option<Entry<'_>>, Failure>) -> bool {
+        let index = id.seq.wrapping_sub(self.first) as usize;
+        let Some(Slot { state: State::MultiGet(mget), .. }) = self.slots.get_mut(index) else {
+            return false;
+        };
+        self.waiting_keys -= 1;
+        self.buffered_bytes -= mget.bytes();
+        mget.on_read(id.part as usize, result);
+        self.buffered_bytes += mget.bytes();
+        true
     }
 
     pub(crate) fn front(&mut self) -> Option<&mut Slot> {
@@ -357,7 +371,7 @@ impl Pipeline {
     pub(crate) fn is_held(&self) -> bool {
         self.slots.back().is_some_and(|slot| match &slot.state {
             State::Held(_) => true,
-            State::MultiGet(mget) => !mget.unread.is_empty(),
+            State::MultiGet(mget) => mget.has_unread(),
             _ => false,
         })
     }
@@ -466,7 +480,12 @@ mod tests {
     use crate::node::api::request::op::NodeOp;
     use crate::node::api::response::row_format::RowFormat;
     use crate::node::coordinator::batch::Content;
+    use crate::rt::net::Token;
     use std::borrow::Cow;
+
+    fn id(seq: u32) -> RequestId {
+        RequestId { token: Token(0), seq, part: 0 }
+    }
 
     fn slot(state: State) -> Slot {
         Slot { options: ResponseOptions::CLOSE, state }
@@ -479,12 +498,12 @@ mod tests {
         pipeline.push(slot(State::Read(None)));
         pipeline.push(slot(State::Read(None)));
         assert_eq!((a, b), (u32::MAX, 0));
-        assert!(pipeline.fill(b, Outcome::Found(None)));
-        assert!(!pipeline.fill(b, Outcome::Found(None)), "answered once");
+        assert!(pipeline.fill(id(b), Outcome::Found(None)));
+        assert!(!pipeline.fill(id(b), Outcome::Found(None)), "answered once");
         assert!(matches!(pipeline.front(), Some(slot) if matches!(slot.state, State::Read(_))));
-        assert!(pipeline.fill(a, Outcome::Found(None)));
+        assert!(pipeline.fill(id(a), Outcome::Found(None)));
         assert!(pipeline.pop().is_some());
-        assert!(!pipeline.fill(a, Outcome::Found(None)), "it has left");
+        assert!(!pipeline.fill(id(a), Outcome::Found(None)), "it has left");
         assert!(matches!(pipeline.front(), Some(slot) if matches!(slot.state, State::Finished(_))));
     }
 
@@ -500,7 +519,7 @@ mod tests {
         let delete = Op::write(key, Content::Deleted, write_options);
         assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Node(NodeOp::Health)));
         pipeline.push(slot(State::Held(delete)));
-        assert!(pipeline.fill(read, Outcome::Found(None)) && pipeline.take_startable(|_| false).is_none());
+        assert!(pipeline.fill(id(read), Outcome::Found(None)) && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_some());
     }
@@ -516,7 +535,7 @@ mod tests {
         let after = Version::ZERO;
         pipeline.push(slot(State::Held(Op::Data(DataOp::Get { key, level, after, tags: None }))));
         assert!(pipeline.is_held() && pipeline.take_startable(|_| false).is_none());
-        assert!(pipeline.fill(write, Outcome::Found(None)));
+        assert!(pipeline.fill(id(write), Outcome::Found(None)));
         assert!(pipeline.take_startable(|_| false).is_some());
         assert!(!pipeline.is_held());
         assert_eq!(pipeline.next_seq(), held, "it keeps its number");

@@ -24,6 +24,7 @@ use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 
@@ -139,7 +140,7 @@ impl Responder {
     pub(crate) fn is_blocked(&self, context: &Context<'_>) -> bool {
         !self.is_open()
             || self.pipeline.is_held()
-            || self.pipeline.len() >= PIPELINE_REQUESTS_MAX
+            || self.pipeline.len() + self.pipeline.waiting_keys() >= PIPELINE_REQUESTS_MAX
             || self.held_bytes() + context.out.len() >= OUTPUT_BYTES_HIGH
             || self.pipeline.reads() * self.read_estimate as usize >= OUTPUT_BYTES_HIGH
     }
@@ -149,12 +150,12 @@ impl Responder {
         self.output.len() + self.pipeline.buffered_bytes()
     }
 
-    /// Records the outcome of request `seq`.
-    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
+    /// Records the outcome of a request.
+    pub(crate) fn fill(&mut self, id: RequestId, outcome: Outcome) {
         if let Outcome::Found(found) = &outcome {
             self.note_found(found.as_ref().map(OwnedEntry::as_entry));
         }
-        self.pipeline.fill(seq, outcome);
+        self.pipeline.fill(id, outcome);
     }
 
     /// Takes the size of an entry that a read has waited for as that of the next ones.
@@ -298,7 +299,8 @@ impl Responder {
                 }
                 State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
-                State::MultiGet(mget) if mget.unread.is_empty() => {
+                State::MultiGet(mget) if mget.waiting() > 0 => progress = StreamProgress::Waiting,
+                State::MultiGet(mget) if !mget.has_unread() => {
                     mget.encode(context.encoder, context.out, options, context.encoder.now_ms)
                 }
                 State::MultiGet(_) if self.read_hold.is_waiting() => return ConnAction::Keep,
@@ -309,12 +311,7 @@ impl Responder {
                     }
                     continue;
                 }
-                State::Write(..)
-                | State::Read(_)
-                | State::ReadWithTagLists(_)
-                | State::Admin(_)
-                | State::Held(_)
-                | State::MultiGetKey(_) => {
+                State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) | State::Held(_) => {
                     return ConnAction::Keep;
                 }
             }

@@ -1,56 +1,130 @@
-//! Pure. `/mget`, the multi-get. The keys are read in waves, and the response is written
-//! when the last read has finished.
+//! `/mget`, the multi-get. The keys are read in waves, and the response is written when the last read has finished.
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BYTES_MAX;
-use crate::base::record::{OwnedEntry, Row};
+use crate::base::prefetch::PREFETCH_KEYS_MAX;
+use crate::base::record::{Entry, Row};
+use crate::base::rows::Rows;
 use crate::http::server::status::Status;
+use crate::node::api::request::key_list::KeyList;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::read::ReadOptions;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+
+/// The length of a value for which memory is reserved in advance.
+const VALUE_BYTES_GUESS: usize = 128;
+/// The quotes and separators that a row has in a JSON object.
+const ROW_SYNTAX_BYTES: usize = 6;
 
 /// The state of one multi-get.
 pub(crate) struct MultiGet {
-    /// The keys in byte order, without duplicates.
-    pub keys: Vec<Vec<u8>>,
+    keys: KeyList,
     /// The indexes of the keys whose reads have not been started. The last is read first.
-    pub unread: Vec<usize>,
+    unread: Vec<usize>,
+    /// The number of reads that have been started and have not finished.
+    waiting: u16,
     pub level: ConsistencyLevel,
     format: RowFormat,
-    /// The entries read so far, at the indexes of their keys. One failed read fails the entire request, because
-    /// omitting a key from the response would mean that it has no value.
-    found: Result<Vec<Option<OwnedEntry>>, ApiError>,
-    /// The total length of the values in `found`.
-    pub bytes: usize,
+    /// One failed read fails the entire request, because omitting a key from the response would mean that it has no
+    /// value.
+    found: Result<Found, ApiError>,
+}
+
+/// The entries that a multi-get has read so far.
+struct Found {
+    /// The entries without their keys, in the order of their arrival.
+    entries: Rows,
+    /// For each key that has an entry, the index of that in `entries`.
+    places: Vec<Option<usize>>,
 }
 
 impl MultiGet {
     pub(in crate::node::api) fn new(
-        keys: Vec<Vec<u8>>,
+        keys: KeyList,
         unread: Vec<usize>,
         level: ConsistencyLevel,
         format: RowFormat,
     ) -> MultiGet {
-        MultiGet { found: Ok(vec![None; keys.len()]), keys, unread, level, format, bytes: 0 }
+        let mut entries = Rows::default();
+        entries.reserve(keys.len(), keys.len() * VALUE_BYTES_GUESS);
+        let found = Ok(Found { entries, places: vec![None; keys.len()] });
+        MultiGet { keys, unread, waiting: 0, level, format, found }
     }
 
-    /// Records the outcome of the read of the key at index `at`.
-    pub(in crate::node::api) fn record(&mut self, at: usize, outcome: Outcome) {
+    /// True if a further wave of reads must be started.
+    pub(in crate::node::api) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Returns the number of reads that have been started and have not finished.
+    pub(in crate::node::api) fn waiting(&self) -> u16 {
+        self.waiting
+    }
+
+    /// Returns the total length of the values that have been read.
+    pub(in crate::node::api) fn bytes(&self) -> usize {
+        self.found.as_ref().map_or(0, |found| found.entries.byte_len())
+    }
+
+    /// Reads keys until none is left, or as many reads wait as one wave allows. The outcomes of those are delivered to
+    /// `request_id`, with the index of the key as the part. After an error, the key that has failed is still unread.
+    pub(in crate::node::api) fn start_wave(
+        &mut self,
+        coordinator: &mut Coordinator,
+        options: ReadOptions,
+        request_id: RequestId,
+    ) -> Result<(), Failure> {
+        let waiting_max = coordinator.waiting_reads.wave_max();
+        let prefetches = coordinator.shards.is_worth_prefetching();
+        let mut started = 0;
+        while usize::from(self.waiting) < waiting_max
+            && let Some(&at) = self.unread.last()
+            && let Ok(found) = &mut self.found
+        {
+            if prefetches && started % PREFETCH_KEYS_MAX == 0 {
+                coordinator.shards.prefetch(self.unread.iter().rev().map(|at| &self.keys[*at]));
+            }
+            let request_id = RequestId { part: at as u32, ..request_id };
+            let read = coordinator.get(&self.keys[at], options, request_id, |entry| found.try_insert(at, entry));
+            match read.transpose()? {
+                Some(true) => {}
+                Some(false) => self.fail(ApiError::TooManyValueBytes),
+                None => self.waiting += 1,
+            }
+            self.unread.pop();
+            started += 1;
+        }
+        Ok(())
+    }
+
+    /// Handles the result of a read that has waited.
+    #[inline]
+    pub(in crate::node::api) fn on_read(&mut self, at: usize, result: Result<Option<Entry<'_>>, Failure>) {
+        self.waiting -= 1;
+        self.record(at, result);
+    }
+
+    /// Records the result of the read of the key at index `at`.
+    #[inline]
+    pub(in crate::node::api) fn record(&mut self, at: usize, result: Result<Option<Entry<'_>>, Failure>) {
         let Ok(found) = &mut self.found else {
             return;
         };
-        self.bytes += outcome.value_bytes();
-        let error = match outcome {
-            Outcome::Found(entry) if self.bytes <= MGET_BYTES_MAX => {
-                found[at] = entry;
-                return;
-            }
-            Outcome::Failed(failure) => failure.into(),
-            _ => ApiError::TooManyValueBytes,
-        };
+        match result.map(|entry| found.try_insert(at, entry)) {
+            Ok(true) => {}
+            Ok(false) => self.fail(ApiError::TooManyValueBytes),
+            Err(failure) => self.fail(failure.into()),
+        }
+    }
+
+    /// Makes `error` the response, which is still sent only after the waiting reads have finished.
+    #[cold]
+    pub(in crate::node::api) fn fail(&mut self, error: ApiError) {
         self.found = Err(error);
-        self.bytes = 0;
         self.unread.clear();
     }
 
@@ -67,11 +141,12 @@ impl MultiGet {
             Err(error) => return encoder.error(out, options, error),
         };
         let writer = self.format.writer();
-        let mut body = Vec::new();
+        let syntax_bytes = (self.keys.len() + 1) * ROW_SYNTAX_BYTES;
+        let mut body = Vec::with_capacity(self.keys.byte_len() + self.bytes() + syntax_bytes);
         let mut rows = 0;
         let mut binary_values = 0;
-        for (key, entry) in self.keys.iter().zip(found) {
-            if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
+        for (at, key) in self.keys.iter().enumerate() {
+            if let Some(entry) = found.get(at)
                 && entry.is_live(time_ms)
             {
                 (writer.row)(&mut body, Row { key, entry }, rows == 0);
@@ -85,5 +160,26 @@ impl MultiGet {
         let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), (ALTERED_FIELD, altered.as_bytes())];
         let extra = &extra[..1 + usize::from(is_altered)];
         options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), extra, &body);
+    }
+}
+
+impl Found {
+    /// Copies the entry of the key at index `at`. Returns false if the values would exceed `MGET_BYTES_MAX`.
+    #[inline]
+    fn try_insert(&mut self, at: usize, entry: Option<Entry<'_>>) -> bool {
+        let Some(entry) = entry else {
+            return true;
+        };
+        let fits = self.entries.byte_len() + entry.value().map_or(0, <[u8]>::len) <= MGET_BYTES_MAX;
+        if fits {
+            self.places[at] = Some(self.entries.len());
+            self.entries.push(Row { key: &[], entry });
+        }
+        fits
+    }
+
+    #[inline]
+    fn get(&self, at: usize) -> Option<Entry<'_>> {
+        Some(self.entries.get(self.places[at]?)?.entry)
     }
 }

@@ -14,7 +14,7 @@ use crate::node::api::request::op::{DataOp, PastRequest};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
-use crate::node::coordinator::outcome::{Outcome, PastFailure, PastRows};
+use crate::node::coordinator::outcome::{PastFailure, PastRows};
 use crate::node::coordinator::past::PastQuery;
 use crate::node::coordinator::readers::{Readers, SkipReason};
 use crate::node::shared::counters::Metric;
@@ -44,7 +44,7 @@ impl PastRead {
                 (PastQuery::Changes { key: key.to_vec(), entries_max: page.entries_max }, level)
             }
             (DataOp::Get { key, level, .. }, None) => (PastQuery::Keys(vec![key.to_vec()]), level),
-            (DataOp::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.clone()), level),
+            (DataOp::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.iter().map(Vec::from).collect()), level),
             (DataOp::Scan { from, to, level, .. }, _) => {
                 (PastQuery::Range([from, to].map(|bound| bound.as_deref().map(Vec::from))), level)
             }
@@ -126,10 +126,9 @@ impl PastRead {
                 context.encoder.found_at(context.out, options, entry, at.wall_ms());
             }
             DataOp::MultiGet { keys, level, row_format } => {
-                debug_assert!(keys.is_sorted_by(|key, next| key < next), "decoding sorts the keys, and drops repeats");
                 let mut mget = MultiGet::new(std::mem::take(keys), Vec::new(), *level, *row_format);
-                for (index, row) in rows.into_iter().enumerate() {
-                    mget.record(index, Outcome::Found(row));
+                for (index, row) in rows.iter().enumerate() {
+                    mget.record(index, Ok(row.as_ref().map(OwnedEntry::as_entry)));
                 }
                 mget.encode(context.encoder, context.out, options, at.wall_ms());
             }

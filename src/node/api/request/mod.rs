@@ -41,6 +41,7 @@ pub mod body;
 mod checksum;
 mod delete_query;
 pub(super) mod etags;
+pub(super) mod key_list;
 mod multi_row_query;
 pub(super) mod op;
 mod past_query;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::body::parse_keys;
+use super::key_list::KeyList;
 use super::op::{DataOp, Op};
 use super::past_query::{read_at, thorough_scan};
 use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
@@ -117,10 +118,8 @@ pub(super) fn mget_body(
 pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let taken = query::take_many(request.query, &MGET_PARAMS);
     let (keys, [_, format, consistency, replicas, at]) = taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
-    let keys = keys.into_iter().map(|key| validate_key(key, NO_KEY).map(Cow::into_owned));
-    let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
-    keys.sort_unstable();
-    keys.dedup();
+    let keys = keys.into_iter().map(|key| validate_key(key, NO_KEY));
+    let keys = KeyList::new(keys.collect::<Result<_, _>>()?);
     match keys.len() {
         0 => Err(ApiError::MissingKey(NO_KEY)),
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),

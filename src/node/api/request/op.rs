@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::etags::TagLists;
+use super::key_list::KeyList;
 use super::write_options::WriteOptions;
 use crate::base::changefeed::WatchedKeys;
 use crate::base::condition::proposal::Effect;
@@ -55,9 +56,8 @@ pub(crate) enum DataOp<'a> {
         delimiter: Option<Box<Delimiter>>,
         tenant: Tenant,
     },
-    /// A multi-get. The keys are sorted in byte order, without duplicates.
     MultiGet {
-        keys: Vec<Vec<u8>>,
+        keys: KeyList,
         level: ConsistencyLevel,
         row_format: RowFormat,
     },

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::base::limits::{KEY_BYTES_MAX, MGET_BODY_KEYS_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX};
 use crate::base::test_size::seeds;
 
 fn keys(count: usize) -> Vec<String> {
@@ -90,4 +90,21 @@ fn many_large_requests_at_once_are_all_answered() {
             assert!(response == response_for(&all), "{response:.100}");
         }
     });
+}
+
+/// The reads that are still waiting when the limit is exceeded must not reach the requests behind.
+#[test]
+fn values_beyond_the_limit_fail_only_their_own_request() {
+    let value = "v".repeat(MGET_BYTES_MAX / 16);
+    let all = keys(20);
+    let node = TestNode::new(1, 3, 3);
+    node.world.widen_sockets();
+    let mut cases: Vec<_> = all.iter().map(|key| (put(key, &value), "200 OK")).collect();
+    cases.extend([
+        (put_all("", ["a", "b", "c"]), "200 "),
+        (mget(&all), "400 one request reads up to 16 MiB of values"),
+        (get("/mget?key=c&key=b&key=a"), r#"200 {"a":"v","b":"v","c":"v"}"#),
+        (get("/get?key=a"), "200 v"),
+    ]);
+    node.assert_pipelined(&cases);
 }

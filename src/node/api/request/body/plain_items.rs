@@ -1,8 +1,9 @@
-//! Pure. A fast path for the usual put and batch, whose items are `{"key":"a","value":"x"}` without escapes.
+//! Pure. A fast path for the usual put and batch, whose items are `{"key":"a","value":"x"}` without escapes, and for
+//! the usual multi-get.
 //!
 //! This parser reports no errors: it leaves every other body to the full parser.
 
-use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::node::api::response::json::find_escaped;
 use crate::node::coordinator::batch::{BatchItem, Content};
 
@@ -27,6 +28,19 @@ pub(super) fn parse_one(body: &[u8]) -> Option<BatchItem<'_>> {
     rest.0.is_empty().then_some(item)
 }
 
+/// Returns the keys of a valid multi-get in the usual form, `{"keys":["a","b"]}`, and `None` for any other body.
+pub(super) fn parse_keys(body: &[u8]) -> Option<Vec<&str>> {
+    let mut rest = Rest(str::from_utf8(body).ok()?);
+    rest.skip(["{", "\"keys\"", ":", "["])?;
+    let mut keys = vec![rest.key()?];
+    while keys.len() < MGET_BODY_KEYS_MAX && rest.skip([","]).is_some() {
+        keys.push(rest.key()?);
+    }
+    rest.skip(["]", "}"])?;
+    rest.skip_space();
+    rest.0.is_empty().then_some(keys)
+}
+
 /// The text that has not been parsed yet.
 struct Rest<'a>(&'a str);
 
@@ -34,12 +48,17 @@ impl<'a> Rest<'a> {
     #[inline(always)]
     fn item(&mut self) -> Option<BatchItem<'a>> {
         self.skip(["{", "\"key\"", ":"])?;
-        let key = self.string()?;
+        let key = self.key()?;
         self.skip([",", "\"value\"", ":"])?;
         let value = self.string()?;
         self.skip(["}"])?;
-        let is_valid = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+        let is_valid = value.len() <= VALUE_BYTES_MAX;
         is_valid.then(|| BatchItem { key: key.into(), content: Content::Text(value.into()), expiry: None })
+    }
+
+    #[inline]
+    fn key(&mut self) -> Option<&'a str> {
+        self.string().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()))
     }
 
     fn string(&mut self) -> Option<&'a str> {
@@ -70,6 +89,7 @@ impl<'a> Rest<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::items::parse_any_batch;
+    use super::super::keys::{self, parse_any_keys};
     use super::super::{parse_any_put, parse_put};
     use super::*;
     use crate::node::api::request::write_options::WriteOptions;
@@ -79,6 +99,10 @@ mod tests {
         if parse_one(body).is_some() {
             let text = body.escape_ascii();
             assert_eq!(parse_put(body), parse_any_put(body), "{text}");
+            return true;
+        }
+        if parse_keys(body).is_some() {
+            assert_eq!(keys::parse_keys(body), parse_any_keys(body), "{}", body.escape_ascii());
             return true;
         }
         let Some(items) = parse(body) else {
@@ -93,6 +117,7 @@ mod tests {
     fn the_fast_path_agrees_with_the_full_parser_after_any_change_of_one_byte() {
         for body in [
             r#"{"key":"é", "value":"n"}"#,
+            r#"{"keys": ["n","é", "n"]}"#,
             r#"{"items":[{"key":"a","value":""},{"key":"é","value":"0123456789n0123456789t0123456789]}"}]}"#,
             " {\r\n\t\"items\" : [ {\"key\": \"a\", \"value\": \" \"} ] }\n",
         ] {
