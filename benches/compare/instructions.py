@@ -3,9 +3,12 @@
 
     benches/compare/instructions.py target/release/kvstore [OTHER_PROGRAM..]
 
-The nodes run on one core and the epoll backend, under callgrind. The client sends the headers of `hey`, in rounds.
+The nodes run on the epoll backend, under callgrind. The client sends the headers of `hey`, in rounds.
 The counts repeat because a node finds the same batches in every run: all nodes are paused while a round is sent, then
 they run one at a time, and their clocks are virtual (virtual_clock.c). Periodic work is therefore not counted.
+
+With -cores, the table is that of a node with 1, 2 and 8 cores. Its threads run in no fixed order, so those counts vary
+a little.
 """
 
 import argparse
@@ -19,8 +22,8 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from processes import Failed, Process, free_ports, output_of, running, wait_until_listening
@@ -29,28 +32,7 @@ KEYS = 10_000
 VALUE = "v" * 100
 HEADERS = "Host: localhost\r\nUser-Agent: hey/0.0.1\r\nContent-Type: text/html\r\nAccept-Encoding: gzip\r\n"
 TIMEOUT_S = 120
-
-# What -check compares the pipelined GET with. Lower the count after a gain, and record it again for a new compiler.
-RECORDED_COUNT = 2586
-RECORDED_BUILD = "rustc 1.95.0 on x86_64"
-RISE_MAX = 0.05
-
-
-@dataclass(frozen=True)
-class Workload:
-    name: str
-    nodes: int
-    writes: bool
-    connections: int = 64
-    pipelined: int = 1
-
-
-WORKLOADS = [
-    Workload("GET, 16 pipelined", nodes=1, writes=False, connections=4, pipelined=16),
-    Workload("durable PUT, 64 connections", nodes=1, writes=True),
-    Workload("GET with R = 2, sum of three nodes", nodes=3, writes=False),
-    Workload("PUT with W = 2, sum of three nodes", nodes=3, writes=True),
-]
+MGET_KEYS = 50
 
 
 def get(target: str) -> bytes:
@@ -70,6 +52,57 @@ def item(number: int) -> str:
     return f'{{"key":"{key(number)}","value":"{VALUE}"}}'
 
 
+def get_key(number: int) -> bytes:
+    return get(f"/get?key={key(number)}")
+
+
+def put_key(number: int) -> bytes:
+    return post("/put", item(number))
+
+
+def mget_keys(first: int) -> bytes:
+    keys = ",".join(f'"{key(number)}"' for number in range(first, first + MGET_KEYS))
+    return post("/mget", f'{{"keys":[{keys}]}}')
+
+
+@dataclass(frozen=True)
+class Workload:
+    name: str
+    # Returns a request, given the number of its first key.
+    request: Callable[[int], bytes]
+    keys: int = 1
+    connections: int = 64
+    pipelined: int = 1
+    nodes: int = 1
+    cores: int = 1
+
+
+WORKLOADS = [
+    Workload("GET, 16 pipelined", get_key, connections=4, pipelined=16),
+    Workload("durable PUT, 64 connections", put_key),
+    Workload("GET with R = 2, sum of three nodes", get_key, nodes=3),
+    Workload("PUT with W = 2, sum of three nodes", put_key, nodes=3),
+]
+CORE_WORKLOADS = [
+    Workload("GET, 64 pipelined", get_key, connections=16, pipelined=64),
+    Workload(f"`/mget`, for each of {MGET_KEYS} keys", mget_keys, keys=MGET_KEYS, connections=16),
+    Workload("PUT, 64 pipelined", put_key, connections=16, pipelined=64),
+    Workload("GET, not pipelined", get_key, connections=16),
+    Workload("PUT, not pipelined", put_key, connections=16),
+]
+CORE_COUNTS = [1, 2, 8]
+
+# What -check compares with. Lower a count after a gain, and record all again for a new compiler.
+RECORDED_COUNTS = {
+    WORKLOADS[0]: 2586,
+    replace(CORE_WORKLOADS[0], name="GET, 64 pipelined, 8 cores", cores=8): 4540,
+}
+RECORDED_BUILD = "rustc 1.95.0 on x86_64"
+# The rise that fails the check, for one core and for several.
+RISE_MAX = 0.05
+RISE_MAX_OF_CORES = 0.10
+
+
 class Connection:
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
@@ -85,6 +118,11 @@ class Connection:
         if b" 200 " not in status:
             raise Failed(f"the node answered {status!r} {body!r}")
         return body
+
+    def has_answers(self, count: int) -> bool:
+        """True if this many responses have begun to arrive. None may have been read yet."""
+        is_readable = bool(select.select([self.socket], [], [], 0)[0])
+        return is_readable and self.socket.recv(1 << 20, socket.MSG_PEEK).count(b"HTTP/1.1 ") >= count
 
     def request(self, request: bytes) -> bytes:
         self.socket.sendall(request)
@@ -102,11 +140,11 @@ def wait_until_healthy(port: int) -> None:
 
 
 @contextlib.contextmanager
-def cluster(program: Path, ports: Sequence[int], folder: Path) -> Iterator[list[Process]]:
+def cluster(program: Path, ports: Sequence[int], cores: int, folder: Path) -> Iterator[list[Process]]:
     """Runs nodes that hold all keys."""
     clock, source = folder / "virtual_clock.so", Path(__file__).with_name("virtual_clock.c")
     output_of(["cc", "-O2", "-shared", "-fPIC", "-ftls-model=initial-exec", "-o", str(clock), str(source)])
-    settings = ["IO_BACKEND=epoll", "NETWORK_TIMEOUT=30s", f"LD_PRELOAD={clock}"]
+    settings = ["IO_BACKEND=epoll", "NETWORK_TIMEOUT=30s", "KVSTORE_SHARED_CPUS=true", f"LD_PRELOAD={clock}"]
     if len(ports) > 1:
         peers = ",".join(f"localhost:{port}" for port in ports)
         settings += [f"KVSTORE_PEERS={peers}", "CLUSTER_WRITE_QUORUM=2", "CLUSTER_READ_QUORUM=2"]
@@ -114,7 +152,7 @@ def cluster(program: Path, ports: Sequence[int], folder: Path) -> Iterator[list[
         nodes = []
         for port in ports:
             log = folder / f"{port}.log"
-            flags = ["-port", str(port), "-dir", str(port), "-cores", "1"]
+            flags = ["-port", str(port), "-dir", str(port), "-cores", str(cores)]
             command = ["env", *settings, "valgrind", "--tool=callgrind", str(program), *flags]
             nodes.append(stack.enter_context(running(command, log)))
             wait_until_listening(nodes[-1], port, log)
@@ -148,10 +186,10 @@ def pause_when_idle(node: Process) -> None:
     wait_for_state(node, "T")
 
 
-def run_until_answered(nodes: Sequence[Process], connections: Sequence[Connection]) -> None:
+def run_until_answered(nodes: Sequence[Process], connections: Sequence[Connection], pipelined: int) -> None:
     """Runs the paused nodes in turn, each until it is idle."""
-    sockets, deadline = [connection.socket for connection in connections], time.monotonic() + TIMEOUT_S
-    while len(select.select(sockets, [], [], 0)[0]) < len(sockets):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not all(connection.has_answers(pipelined) for connection in connections):
         if time.monotonic() > deadline:
             raise Failed(f"a request has no answer after {TIMEOUT_S} s")
         for node in nodes:
@@ -159,18 +197,17 @@ def run_until_answered(nodes: Sequence[Process], connections: Sequence[Connectio
             pause_when_idle(node)
 
 
-def send_rounds(workload: Workload, nodes: Sequence[Process], connections: Sequence[Connection], requests: int) -> int:
-    """Sends at least this many requests, and returns their number."""
+def send_rounds(workload: Workload, nodes: Sequence[Process], connections: Sequence[Connection], keys: int) -> int:
+    """Sends requests for at least this many keys, and returns the number of those."""
     for node in nodes:
         pause_when_idle(node)
     sent = 0
-    while sent < requests:
+    while sent < keys:
         for connection in connections:
-            numbers = range(sent, sent + workload.pipelined)
-            batch = (post("/put", item(n)) if workload.writes else get(f"/get?key={key(n)}") for n in numbers)
-            connection.socket.sendall(b"".join(batch))
-            sent += workload.pipelined
-        run_until_answered(nodes, connections)
+            end = sent + workload.pipelined * workload.keys
+            connection.socket.sendall(b"".join(map(workload.request, range(sent, end, workload.keys))))
+            sent = end
+        run_until_answered(nodes, connections, workload.pipelined)
         for connection in connections:
             for _ in range(workload.pipelined):
                 connection.answer()
@@ -188,10 +225,10 @@ def dump_profile(node: Process, folder: Path) -> int:
 
 def measure(program: Path, workloads: Sequence[Workload], requests: int, folder: Path) -> dict[Workload, float]:
     counts = {}
-    for size in sorted({workload.nodes for workload in workloads}):
+    for size, cores in sorted({(workload.nodes, workload.cores) for workload in workloads}):
         ports = free_ports(size)
-        with cluster(program, ports, folder) as nodes:
-            for workload in (workload for workload in workloads if workload.nodes == size):
+        with cluster(program, ports, cores, folder) as nodes:
+            for workload in (workload for workload in workloads if (workload.nodes, workload.cores) == (size, cores)):
                 connections = [Connection(ports[0]) for _ in range(workload.connections)]
                 # The first pass grows the buffers, and its count is overwritten.
                 for count in (requests // 10 + 1, requests):
@@ -200,30 +237,43 @@ def measure(program: Path, workloads: Sequence[Workload], requests: int, folder:
     return counts
 
 
-def check(program: Path, count: float) -> None:
+def check(program: Path, counts: dict[Workload, float]) -> None:
     version = re.search(rb"rustc version ([\w.-]+)", program.read_bytes())
     build = f"rustc {version[1].decode() if version else 'unknown'} on {platform.machine()}"
-    rise = count / RECORDED_COUNT - 1
-    print(f"{rise:+.1%} against the {RECORDED_COUNT:,} that were recorded with {RECORDED_BUILD}")
-    if build != RECORDED_BUILD:
-        print(f"skipped: the limit does not apply to {build}")
-    elif rise > RISE_MAX:
-        raise Failed(f"the count has risen by more than {RISE_MAX:.0%}; -profiles shows where")
+    for workload, recorded in RECORDED_COUNTS.items():
+        rise = counts[workload] / recorded - 1
+        rise_max = RISE_MAX if workload.cores == 1 else RISE_MAX_OF_CORES
+        print(f"{workload.name}: {rise:+.1%} against the {recorded:,} that were recorded with {RECORDED_BUILD}")
+        if build != RECORDED_BUILD:
+            print(f"skipped: the limit does not apply to {build}")
+        elif rise > rise_max:
+            raise Failed(f"the count has risen by more than {rise_max:.0%}; -profiles shows where")
+
+
+def print_table(titles: Sequence[str], rows: dict[str, list[float]]) -> None:
+    print("| Request |", " | ".join(titles), "|")
+    print("|---|" + "---:|" * len(titles))
+    for name, counts in rows.items():
+        print(f"| {name} |", " | ".join(f"{count:,.0f}" for count in counts), "|")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs="+", type=Path, help="release builds of kvstore")
-    parser.add_argument("-requests", type=int, default=KEYS, help="of each workload")
+    parser.add_argument("-requests", type=int, default=KEYS, help="of each workload; a key of /mget counts as one")
     parser.add_argument("-profiles", type=Path, help="a folder that gets the profiles, for callgrind_annotate")
-    parser.add_argument("-check", action="store_true", help="fail if the pipelined GET exceeds its recorded count")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("-check", action="store_true", help="fail if a pipelined GET exceeds its recorded count")
+    mode.add_argument("-cores", action="store_true", help="count on one node with more and more cores")
     args = parser.parse_args()
     if args.requests < 1:
         parser.error("-requests must be at least 1")
     for program in ["valgrind", "cc", *(path.resolve() for path in args.programs)]:
         if not shutil.which(program):
             parser.error(f"{program} is not a program")
-    workloads = WORKLOADS[:1] if args.check else WORKLOADS
+    workloads = list(RECORDED_COUNTS) if args.check else WORKLOADS
+    if args.cores:
+        workloads = [replace(workload, cores=cores) for workload in CORE_WORKLOADS for cores in CORE_COUNTS]
     columns = []
     for program in args.programs:
         with tempfile.TemporaryDirectory(prefix="kvstore-instructions.") as folder:
@@ -232,13 +282,17 @@ def main() -> None:
                 args.profiles.mkdir(parents=True, exist_ok=True)
                 for profile in Path(folder).glob("callgrind.out.*.*"):
                     shutil.copy(profile, args.profiles)
-    print("| Request |", " | ".join(map(str, args.programs)), "|")
-    print("|---|" + "---:|" * len(columns))
-    for workload in workloads:
-        print(f"| {workload.name} |", " | ".join(f"{column[workload]:,.0f}" for column in columns), "|")
+    titles = [str(program) for program in args.programs]
+    if args.cores:
+        titles = [f"{title}, {cores} core{'s' * (cores > 1)}" for title in titles for cores in CORE_COUNTS]
+    rows: dict[str, list[float]] = {}
+    for column in columns:
+        for workload in workloads:
+            rows.setdefault(workload.name, []).append(column[workload])
+    print_table(titles, rows)
     if args.check:
         for program, column in zip(args.programs, columns, strict=True):
-            check(program, column[WORKLOADS[0]])
+            check(program, column)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,195 @@
+#!/usr/bin/env python3
+"""Measures what a second core adds to the rate of a node.
+
+    benches/compare/scaling.py target/release/kvstore [OTHER_PROGRAM..]
+
+A node with two cores is compared with a node of one core, and with a control: two separate nodes of one core each,
+which share the connections and tell each other nothing. All run on CPUs 0 and 1. So does the client, which is why it
+only sends prepared bytes and counts those that return. The setups take turns, and the table has the medians.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import random
+import select
+import socket
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from processes import Failed, free_ports, http_request, running, wait_until_listening
+
+KEYS = 100_000
+VALUE = "v" * 100
+MGET_KEYS = 50
+# The number of different rounds that are prepared. A round is what a connection sends before it waits for responses.
+ROUNDS = 4096
+TIMEOUT_S = 30
+CPUS = {0, 1}
+
+# The CPUs of each node.
+SETUPS = {"two cores": [[0, 1]], "one core": [[0]], "control": [[0], [1]]}
+
+
+def key(number: int) -> str:
+    return f"key:{number:05}"
+
+
+def request(method: str, target: str, body: str = "") -> bytes:
+    length = f"Content-Length: {len(body)}\r\n" if body else ""
+    return f"{method} {target} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n{body}".encode()
+
+
+def get() -> bytes:
+    return request("GET", f"/kv/{key(random.randrange(KEYS))}")
+
+
+def put() -> bytes:
+    return request("PUT", f"/kv/{key(random.randrange(KEYS))}", VALUE)
+
+
+def mget() -> bytes:
+    keys = [key(number) for number in random.sample(range(KEYS), MGET_KEYS)]
+    return request("POST", "/mget", json.dumps({"keys": keys}, separators=(",", ":")))
+
+
+@dataclass(frozen=True)
+class Workload:
+    name: str
+    # Returns a random request. All successful responses must have the same length.
+    request: Callable[[], bytes]
+    connections: int
+    pipelined: int = 1
+
+
+WORKLOADS = [
+    Workload("GETs, 32 connections with 32 pipelined", get, connections=32, pipelined=32),
+    Workload(f"`/mget` of {MGET_KEYS} keys, 32 connections", mget, connections=32),
+    Workload("PUTs, 32 connections with 32 pipelined", put, connections=32, pipelined=32),
+]
+
+
+class Connection:
+    """Sends one round after the other. A round is answered when the expected number of bytes has arrived."""
+
+    def __init__(self, port: int, response_bytes: int, pipelined: int) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.round_bytes = response_bytes * pipelined
+        self.missing_bytes = 0
+
+    def send(self, requests: bytes) -> None:
+        self.socket.sendall(requests)
+        self.missing_bytes = self.round_bytes
+
+    def receive(self, buffer: bytearray) -> bool:
+        """Reads what has arrived, and returns true if that completes the round."""
+        received = self.socket.recv_into(buffer)
+        is_first = self.missing_bytes == self.round_bytes
+        self.missing_bytes -= received
+        if received == 0 or self.missing_bytes < 0 or (is_first and not buffer.startswith(b"HTTP/1.1 200")):
+            raise Failed(f"an unexpected response: {bytes(buffer[: min(received, 200)])!r}")
+        return self.missing_bytes == 0
+
+
+def response_length(port: int, workload: Workload) -> int:
+    """Returns the length of one response, including its head."""
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as probe, probe.makefile("rb") as response:
+        probe.sendall(workload.request())
+        head = b""
+        while not head.endswith(b"\r\n\r\n") and (line := response.readline()):
+            head += line
+        if not head.startswith(b"HTTP/1.1 200"):
+            raise Failed(f"the node answered {head!r}")
+        return len(head) + int(head.partition(b"Content-Length:")[2].split()[0])
+
+
+def measure_rate(ports: Sequence[int], workload: Workload, rounds: Sequence[bytes], seconds: float) -> float:
+    """Returns the requests per second that the nodes answer together."""
+    length = response_length(ports[0], workload)
+    buffer = bytearray(1 << 20)
+    with contextlib.ExitStack() as stack:
+        poller = stack.enter_context(select.epoll())
+        connections = {}
+        for index in range(workload.connections):
+            connection = Connection(ports[index % len(ports)], length, workload.pipelined)
+            poller.register(stack.enter_context(connection.socket), select.EPOLLIN)
+            connections[connection.socket.fileno()] = connection
+        began, sent, answered = time.monotonic(), 0, 0
+        for connection in connections.values():
+            connection.send(rounds[sent % ROUNDS])
+            sent += 1
+        while answered < sent:
+            events = poller.poll(TIMEOUT_S)
+            if not events:
+                raise Failed("a round has too few bytes, so one of its requests has failed")
+            is_running = time.monotonic() < began + seconds
+            for descriptor, _ in events:
+                if connections[descriptor].receive(buffer):
+                    answered += 1
+                    if is_running:
+                        connections[descriptor].send(rounds[sent % ROUNDS])
+                        sent += 1
+        return answered * workload.pipelined / (time.monotonic() - began)
+
+
+@contextlib.contextmanager
+def nodes(program: Path, setup: Sequence[Sequence[int]]) -> Iterator[list[int]]:
+    """Runs nodes that each hold all keys, and yields their ports."""
+    ports = free_ports(len(setup))
+    with contextlib.ExitStack() as stack:
+        # The system's temporary directory may be in memory, where a sync costs nothing.
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scaling.", dir=program.parent)))
+        for port, cpus in zip(ports, setup, strict=True):
+            log = folder / f"{port}.log"
+            flags = ["-port", str(port), "-dir", str(port), "-cores", str(len(cpus))]
+            command = ["taskset", "-c", ",".join(map(str, cpus)), str(program), *flags]
+            wait_until_listening(stack.enter_context(running(command, log)), port, log)
+            for first in range(0, KEYS, 1000):
+                items = [{"key": key(number), "value": VALUE} for number in range(first, first + 1000)]
+                http_request(port, "POST", "/batch", json.dumps({"items": items}).encode(), TIMEOUT_S)
+        yield ports
+
+
+def median_rates(program: Path, workload: Workload, turns: int, seconds: float) -> dict[str, float]:
+    rounds = [b"".join(workload.request() for _ in range(workload.pipelined)) for _ in range(ROUNDS)]
+    rates: dict[str, list[float]] = {name: [] for name in SETUPS}
+    for _ in range(turns):
+        for name, setup in SETUPS.items():
+            with nodes(program, setup) as ports:
+                rates[name].append(measure_rate(ports, workload, rounds, seconds))
+    return {name: statistics.median(samples) for name, samples in rates.items()}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("programs", nargs="+", type=Path, help="release builds of kvstore")
+    parser.add_argument("-turns", type=int, default=5, help="of each setup")
+    parser.add_argument("-seconds", type=float, default=2, help="of each turn")
+    args = parser.parse_args()
+    if args.turns < 1 or args.seconds <= 0:
+        parser.error("-turns and -seconds must be positive")
+    if not CPUS.issubset(os.sched_getaffinity(0)):
+        parser.error("CPUs 0 and 1 must be available")
+    os.sched_setaffinity(0, CPUS)
+    for program in args.programs:
+        print(f"| {program} with two cores | Requests per second | Against one core | Against the control |")
+        print("|---|---:|---:|---:|")
+        for workload in WORKLOADS:
+            rates = median_rates(program.resolve(), workload, args.turns, args.seconds)
+            rate = rates["two cores"]
+            print(f"| {workload.name} | {rate:,.0f} | {rate / rates['one core']:.2f} | {rate / rates['control']:.2f} |")
+        print()
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (Failed, OSError) as error:
+        sys.exit(f"error: {error}")
