@@ -52,13 +52,15 @@ use super::replica::link::InboundLink;
 use super::shared::cluster_view::Connectivity;
 use super::shared::counters::{Counters, WorkClass};
 use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Reply, Started};
+use super::shared::spares::Spares;
 use crate::base::hash::Map;
-use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
+use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES, REUSED_VALUE_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::core_loads::CoreLoads;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
+use crate::rt::stop::StopListener;
 use crate::store::completions::Completion;
 use crate::wire::secrets::Secrets;
 
@@ -97,6 +99,7 @@ pub(crate) struct EventLoop<'r> {
     bulk: Bulk,
     accepting: Accepting,
     startup: Startup,
+    stop: StopListener,
     shutdown: Shutdown,
     /// The failure that is ending the node, if any.
     pub(super) fault: Option<String>,
@@ -115,13 +118,15 @@ impl<'r> EventLoop<'r> {
         let counters = Rc::clone(&coordinator.shards.counters);
         let logger = coordinator.shards.logger.clone();
         let announce = (rt.core() == 0).then_some(announce);
+        let cores = coordinator.shards.owners.cores();
+        let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
         EventLoop {
             rt: rt.clone(),
             net,
-            startup: Startup::new(coordinator.shards.owners.cores(), announce),
+            startup: Startup::new(cores, announce),
             secrets: coordinator.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
             coordinator,
-            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
+            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms(), spare_buffers),
             counters,
             inbound_links: Map::default(),
             loads: rt.core_loads().clone(),
@@ -136,6 +141,7 @@ impl<'r> EventLoop<'r> {
             items_served: 0,
             bulk: Bulk::default(),
             accepting: Accepting::default(),
+            stop: StopListener::new(rt.stop()),
             shutdown: Shutdown::default(),
             fault: None,
         }
@@ -184,13 +190,13 @@ impl<'r> EventLoop<'r> {
         .min();
         self.due_at = until.map(|until| until.max(self.now));
         let stopping = self.shutdown.has_begun();
-        let rt = &self.rt;
+        let stop = &mut self.stop;
         let coordinator = &self.coordinator;
         let ready = &mut |cx: &mut std::task::Context<'_>| {
             // Every source must be polled, so that each registers the waker.
             let something = coordinator.poll_any(cx).is_ready();
-            let stop = !stopping && rt.stop().poll_raised(cx).is_ready();
-            something || stop
+            let must_stop = !stopping && stop.poll_raised(cx).is_ready();
+            something || must_stop
         };
         self.net.park(until, ready).await
     }
@@ -281,6 +287,8 @@ impl<'r> EventLoop<'r> {
                     self.bulk.arrived_pages.push_back((from, ticket, page))
                 }
                 MsgKind::Reply { ticket, reply } => self.coordinator.on_core_reply(from, ticket, reply),
+                MsgKind::Batch(batch) => self.coordinator.on_core_batch(from, batch),
+                MsgKind::ReturnedBatch(batch) => self.deliver_answers(from, batch),
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;

@@ -15,6 +15,7 @@ use super::read_hold::ReadHold;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
 };
+use crate::base::record::{Entry, OwnedEntry};
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
@@ -23,6 +24,7 @@ use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 
@@ -138,7 +140,7 @@ impl Responder {
     pub(crate) fn is_blocked(&self, context: &Context<'_>) -> bool {
         !self.is_open()
             || self.pipeline.is_held()
-            || self.pipeline.len() >= PIPELINE_REQUESTS_MAX
+            || self.pipeline.len() + self.pipeline.waiting_keys() >= PIPELINE_REQUESTS_MAX
             || self.held_bytes() + context.out.len() >= OUTPUT_BYTES_HIGH
             || self.pipeline.reads() * self.read_estimate as usize >= OUTPUT_BYTES_HIGH
     }
@@ -148,13 +150,19 @@ impl Responder {
         self.output.len() + self.pipeline.buffered_bytes()
     }
 
-    /// Records the outcome of request `seq`.
-    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
+    /// Records the outcome of a request.
+    pub(crate) fn fill(&mut self, id: RequestId, outcome: Outcome) {
         if let Outcome::Found(found) = &outcome {
-            let value = found.as_ref().and_then(|entry| entry.as_entry().value());
-            self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN) as u32;
+            self.note_found(found.as_ref().map(OwnedEntry::as_entry));
         }
-        self.pipeline.fill(seq, outcome);
+        self.pipeline.fill(id, outcome);
+    }
+
+    /// Takes the size of an entry that a read has waited for as that of the next ones.
+    #[inline]
+    pub(super) fn note_found(&mut self, entry: Option<Entry<'_>>) {
+        let value = entry.and_then(|entry| entry.value());
+        self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN) as u32;
     }
 
     /// Returns the connection's stage if the sending half determines it, and `None` if the parser does.
@@ -248,7 +256,7 @@ impl Responder {
         if self.pipeline.is_empty() {
             write(context.out);
         } else {
-            let mut encoded = Vec::new();
+            let mut encoded = context.spare_buffers.take();
             write(&mut encoded);
             let state = State::Encoded(encoded);
             self.pipeline.push(Slot { options, state });
@@ -278,6 +286,7 @@ impl Responder {
             let from = context.out.len();
             match &mut slot.state {
                 State::Finished(outcome) => context.encoder.encode_outcome(context.out, options, outcome),
+                State::Found(found) => context.encoder.found(context.out, options, found.as_entry()),
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
                 State::Past(read) => progress = read.write_ready(context, options, bytes_max),
@@ -290,7 +299,8 @@ impl Responder {
                 }
                 State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
-                State::MultiGet(mget) if mget.unread.is_empty() => {
+                State::MultiGet(mget) if mget.waiting() > 0 => progress = StreamProgress::Waiting,
+                State::MultiGet(mget) if !mget.has_unread() => {
                     mget.encode(context.encoder, context.out, options, context.encoder.now_ms)
                 }
                 State::MultiGet(_) if self.read_hold.is_waiting() => return ConnAction::Keep,
@@ -301,26 +311,29 @@ impl Responder {
                     }
                     continue;
                 }
-                State::Write(..)
-                | State::Read(_)
-                | State::ReadWithTagLists(_)
-                | State::Admin(_)
-                | State::Held(_)
-                | State::MultiGetKey(_) => {
+                State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) | State::Held(_) => {
                     return ConnAction::Keep;
                 }
             }
             context.trace_output(options.trace, from, progress == StreamProgress::Done);
             match progress {
-                StreamProgress::Done => self.pipeline.pop(),
+                StreamProgress::Done => self.remove_first(context),
                 StreamProgress::Aborted => return ConnAction::Close,
                 StreamProgress::Waiting | StreamProgress::OutputFull => {
                     self.has_more = progress == StreamProgress::OutputFull;
                     return ConnAction::Keep;
                 }
-            };
+            }
         }
         ConnAction::Keep
+    }
+
+    /// Removes the first request after its response has been written, and keeps its buffer for another.
+    #[inline(always)] // Saves a copy of the slot.
+    fn remove_first(&mut self, context: &mut Context<'_>) {
+        if let Some(buffer) = self.pipeline.pop().and_then(|slot| slot.state.into_buffer()) {
+            context.spare_buffers.put_back(buffer);
+        }
     }
 
     /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_memory`
