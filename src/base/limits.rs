@@ -249,6 +249,9 @@ pub const MESH_IN_FLIGHT_MAX: usize = 4096;
 pub(crate) const MESH_BATCH_KEYS_MAX: usize = 128;
 /// The memory of keys and values at which the requests of such a batch, or its answers, take no more.
 pub(crate) const MESH_BATCH_BYTES_MAX: usize = 64 << 10;
+/// The length of the values that the reads of such a batch copy at once for replies of their own. Further ones wait for
+/// the memory budget, because a batch is not interrupted, and could otherwise copy gigabytes.
+pub(crate) const MESH_BATCH_COPIED_BYTES_MAX: usize = 1 << 20;
 /// The length up to which a value is copied into a reused buffer, on its way between cores or while it waits for
 /// earlier responses. A longer one gets its own allocation, which costs little beside its copies.
 pub(crate) const REUSED_VALUE_BYTES_MAX: usize = 16 << 10;

@@ -5,10 +5,11 @@ use std::rc::Rc;
 
 use super::{Coordinator, Pending};
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::record::{Entry, OwnedEntry};
+use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
+use crate::node::shared::request_batch::Answers;
 use crate::store::{Lookup, Store};
 
 /// A pending disk read that the local replica answers alone.
@@ -19,18 +20,29 @@ pub(super) struct LocalRead {
     pub after: Version,
 }
 
+/// What has become of a read in a batch whose entry is in memory.
+enum InMemory {
+    /// It is answered in the batch, with an entry of this version.
+    Answered(Option<Version>),
+    /// It gets a reply of its own, with this entry.
+    Copied(Option<OwnedEntry>),
+    /// The batch has copied enough, so this value first reserves its memory.
+    MustWait { bytes: usize },
+}
+
 impl Coordinator {
-    /// Answers a read from the local replica. An entry that is in memory and needs no further step is offered to
-    /// `answer`. Unless that returns true, the client gets a reply.
+    /// Answers a read in another core's batch from the local replica. An entry that is in memory and needs no further
+    /// step is added to `answers` if it fits. Otherwise the client gets a reply.
     #[inline]
     pub(super) fn read_local(
         &mut self,
-        client: ReplyTo,
+        (core, ticket): (usize, u64),
         key: &[u8],
         hash: PlacementHash,
         after: Version,
-        answer: impl FnOnce(Option<Entry<'_>>) -> bool,
+        answers: &mut Answers,
     ) {
+        let client = ReplyTo::Core { core, ticket };
         let shard = hash.shard(self.shards.owners.shards());
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
             let failure = self.shards.not_open_failure(shard);
@@ -39,11 +51,23 @@ impl Coordinator {
         let got = store.get(key, hash.whole_key(), |entry| {
             let version = entry.map(|entry| entry.version);
             let is_final = entry.is_none_or(|entry| entry.intent().is_none()) && !is_stale(version, after);
-            if is_final && answer(entry) { Ok(version) } else { Err(entry.map(|entry| entry.to_owned())) }
+            if is_final && answers.try_push(ticket, entry) {
+                return InMemory::Answered(version);
+            }
+            let bytes = entry.and_then(|entry| entry.value()).map_or(0, <[u8]>::len);
+            if answers.try_count_copy(bytes) {
+                InMemory::Copied(entry.map(|entry| entry.to_owned()))
+            } else {
+                InMemory::MustWait { bytes }
+            }
         });
         match got {
-            Ok(Lookup::Answer(Ok(version))) => self.shards.observe(version.unwrap_or(Version::ZERO)),
-            Ok(Lookup::Answer(Err(entry))) => self.finish_local_read(client, key, entry, after),
+            Ok(Lookup::Answer(InMemory::Answered(version))) => self.shards.observe(version.unwrap_or(Version::ZERO)),
+            Ok(Lookup::Answer(InMemory::Copied(entry))) => self.finish_local_read(client, key, entry, after),
+            Ok(Lookup::Answer(InMemory::MustWait { bytes })) => {
+                let read = LocalRead { client, key: key.into(), hash, after };
+                self.read_local_from_disk(read, store, bytes)
+            }
             Ok(Lookup::Disk(miss)) => {
                 let read = LocalRead { client, key: key.into(), hash, after };
                 self.read_local_from_disk(read, store, miss.bytes())

@@ -259,11 +259,10 @@ impl Coordinator {
         options: ReadOptions,
         answers: &mut Answers,
     ) {
-        let client = ReplyTo::Core { core, ticket };
         if self.cluster.is_none() || self.can_read_locally(hash, options) {
-            self.read_local(client, key, hash, options.after, |entry| answers.try_push(ticket, entry));
+            self.read_local((core, ticket), key, hash, options.after, answers);
         } else {
-            self.start_read(client, key, hash, ReadRequest::of_client(options));
+            self.start_read(ReplyTo::Core { core, ticket }, key, hash, ReadRequest::of_client(options));
         }
     }
 

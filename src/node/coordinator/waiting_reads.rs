@@ -40,6 +40,11 @@ impl WaitingReads {
         self.count >= READS_WAITING_MAX
     }
 
+    /// Returns the number of further reads that may wait.
+    pub(crate) fn free(&self) -> usize {
+        READS_WAITING_MAX - self.count
+    }
+
     pub(crate) fn hold(&mut self, read: HeldRead) {
         self.held.push_back(read);
     }

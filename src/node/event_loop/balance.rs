@@ -74,7 +74,7 @@ impl EventLoop<'_> {
 
     /// Starts to serve a connection that another core has accepted.
     pub(super) fn on_moved_client(&mut self, moved: MovedClient) {
-        // A core is drained in spite of arrivals only when the time for its shutdown has run out.
+        // A stopping core waits for the connections on their way to it. If its time has run out, they are closed.
         if !self.shutdown.is_drained() {
             match self.net.adopt(moved.connection) {
                 Ok(token) => {

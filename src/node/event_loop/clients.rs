@@ -114,7 +114,8 @@ impl EventLoop<'_> {
         self.coordinator.shards.reuse_batch(batch);
     }
 
-    /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
+    /// Resumes the held reads whose turn has come, and delivers outcomes to their connections. Each connection sends
+    /// once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
         self.resume_held_reads();
         for (token, grant) in self.coordinator.admitted.drain(..) {

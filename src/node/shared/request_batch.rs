@@ -7,7 +7,9 @@ use std::ops::Range;
 
 use super::spares::Reusable;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::{MESH_BATCH_BYTES_MAX, MESH_BATCH_KEYS_MAX, REUSED_VALUE_BYTES_MAX};
+use crate::base::limits::{
+    MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, MESH_BATCH_KEYS_MAX, REUSED_VALUE_BYTES_MAX,
+};
 use crate::base::record::{Entry, Row, State};
 use crate::base::rows::Rows;
 use crate::base::version::Version;
@@ -56,6 +58,8 @@ pub(crate) struct Answers {
     tickets: Vec<(u64, bool)>,
     /// One row for each ticket, without its key.
     entries: Rows,
+    /// The length of the values that were copied for replies of their own.
+    copied_bytes: usize,
 }
 
 impl Requests {
@@ -137,6 +141,13 @@ impl Answers {
         fits
     }
 
+    /// Counts a value that is to be copied for a reply of its own. Returns false if the batch has copied enough.
+    pub(crate) fn try_count_copy(&mut self, bytes: usize) -> bool {
+        let is_allowed = self.copied_bytes < MESH_BATCH_COPIED_BYTES_MAX;
+        self.copied_bytes += bytes;
+        is_allowed
+    }
+
     /// Iterates over the ticket and the entry of each answered read.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Option<Entry<'_>>)> {
         let answers = self.tickets.iter().zip(self.entries.iter());
@@ -150,6 +161,7 @@ impl Reusable for Box<RequestBatch> {
         self.requests.rows.clear();
         self.answers.tickets.clear();
         self.answers.entries.clear();
+        self.answers.copied_bytes = 0;
     }
 
     fn memory_bytes(&self) -> usize {
@@ -175,6 +187,17 @@ mod tests {
             assert!(answers.try_push(ticket, entry));
         }
         assert_eq!(answers.iter().collect::<Vec<_>>(), given);
+    }
+
+    #[test]
+    fn a_batch_copies_one_value_beyond_its_limit_each_time_it_is_used() {
+        let mut batch = Box::<RequestBatch>::default();
+        for _ in 0..2 {
+            let allowed =
+                [MESH_BATCH_COPIED_BYTES_MAX - 1, 8 << 20, 1].map(|bytes| batch.answers.try_count_copy(bytes));
+            assert_eq!(allowed, [true, true, false]);
+            batch.clear();
+        }
     }
 
     #[test]

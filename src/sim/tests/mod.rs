@@ -14,8 +14,6 @@
 //! A failure prints the command that repeats it: with `SEED` set, only that seed is run. `SIM_SEEDS=n` runs n seeds
 //! instead of the usual number (overnight, say), and `SIM_SEEDS=a..b` runs that range.
 
-#![expect(clippy::print_stderr, reason = "seeds and sums are told on the terminal, whatever else a panic says")]
-
 mod large_values;
 mod model;
 mod plan;

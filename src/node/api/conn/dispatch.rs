@@ -197,7 +197,10 @@ impl Responder {
             Ok(needed) => ReadOptions::any_version(needed),
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
-        if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id())
+        // A multi-get that has waited for its turn would otherwise have to queue again for each key.
+        let reads = &context.coordinator.waiting_reads;
+        let waiting_max = if self.read_hold.has_had_turn() { reads.free().max(1) } else { reads.wave_max() };
+        if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id(), waiting_max)
             && !self.try_hold_read(context, failure)
         {
             mget.fail(failure.into());

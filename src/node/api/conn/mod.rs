@@ -205,7 +205,7 @@ impl Conn {
                 return ConnAction::Close;
             }
             if let Some((options, mut op)) = self.responder.pipeline.take_startable(|op| {
-                self.responder.read_hold.is_waiting() || context.must_hold(self.responder.token, op)
+                self.responder.read_hold.is_queued() || context.must_hold(self.responder.token, op)
             }) {
                 self.responder.execute_held(context, options, &mut op);
                 continue;

@@ -86,8 +86,8 @@ pub(crate) enum State {
     /// A request for the status of the node or the cluster, or for a membership change. It counts as a read, so that a
     /// later write does not show in its response. With a scope, the status leaves out what concerns other tokens.
     Admin(Option<Box<Scope>>),
-    /// A request that has not started: a read behind writes, a write behind reads, a read that has found no room, or a
-    /// request to a node that has not reached its peers yet. It is always the last slot.
+    /// A request that has not started: a read behind writes, a write behind reads, a read beyond `READS_WAITING_MAX`,
+    /// or a request to a node that has not reached its peers yet. It is always the last slot.
     Held(Op<'static>),
     /// A scan. It sends its response in pieces once it is the first slot.
     Scan(ScanResponse),
@@ -122,7 +122,7 @@ impl State {
             State::Encoded(bytes) => bytes.capacity(),
             State::Found(found) => found.value.capacity(),
             State::Finished(response) => response.value_bytes(),
-            State::MultiGet(mget) => mget.bytes(),
+            State::MultiGet(mget) => mget.memory_bytes(),
             State::Transaction(transaction) => transaction.outcome.as_ref().map_or(0, Outcome::value_bytes),
             State::Write(..)
             | State::Read(_)
@@ -293,7 +293,7 @@ impl Pipeline {
                     _ => false,
                 };
             }
-            _ => return self.fill_part(index, outcome),
+            _ => return self.fill_intermediate(index, outcome),
         }
         slot.state = State::Finished(outcome);
         self.buffered_bytes += slot.state.bytes();
@@ -301,7 +301,7 @@ impl Pipeline {
     }
 
     /// Like [`Pipeline::fill`], for an outcome that is only a part of what its request waits for.
-    fn fill_part(&mut self, index: usize, outcome: Outcome) -> bool {
+    fn fill_intermediate(&mut self, index: usize, outcome: Outcome) -> bool {
         match (&mut self.slots[index].state, outcome) {
             (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
             (State::Past(read), Outcome::Past(result)) => read.result = Some(*result),
@@ -329,7 +329,7 @@ impl Pipeline {
             State::Read(_) => {}
             State::ReadWithTagLists(tags) => slot.options = tags.select(slot.options, entry),
             State::MultiGet(_) => return self.fill_key(id, Ok(entry)),
-            _ => return self.fill_part(index, Outcome::Found(entry.map(|entry| entry.to_owned()))),
+            _ => return self.fill_intermediate(index, Outcome::Found(entry.map(|entry| entry.to_owned()))),
         }
         self.reads -= 1;
         slot.state = State::Found(BufferedEntry::new(entry, spares.take()));
@@ -345,9 +345,9 @@ impl Pipeline {
             return false;
         };
         self.waiting_keys -= 1;
-        self.buffered_bytes -= mget.bytes();
+        self.buffered_bytes -= mget.memory_bytes();
         mget.on_read(id.part as usize, result);
-        self.buffered_bytes += mget.bytes();
+        self.buffered_bytes += mget.memory_bytes();
         true
     }
 

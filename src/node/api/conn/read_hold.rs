@@ -30,17 +30,21 @@ enum HoldStage {
     #[default]
     Never,
     /// A read waits for its turn.
-    Waiting,
+    Queued,
     /// A read has had its turn.
     Resumed,
-    /// A read has timed out, so those behind it are not held again.
+    /// A read has timed out, so those behind it are not held until the core has room again.
     TimedOut,
 }
 
 impl ReadHold {
     #[inline]
-    pub(super) fn is_waiting(self) -> bool {
-        self.stage == HoldStage::Waiting
+    pub(super) fn is_queued(self) -> bool {
+        self.stage == HoldStage::Queued
+    }
+
+    pub(super) fn has_had_turn(self) -> bool {
+        self.stage == HoldStage::Resumed
     }
 }
 
@@ -59,7 +63,7 @@ impl Responder {
         let deadline = context.now + coordinator.replicas().timeout();
         coordinator.waiting_reads.hold(HeldRead { connection: self.token, since: context.now, deadline });
         context.encoder.counters.uncount(Metric::Reads);
-        self.read_hold.stage = HoldStage::Waiting;
+        self.read_hold.stage = HoldStage::Queued;
         true
     }
 
@@ -95,11 +99,15 @@ impl Conn {
     /// Forgets the earlier holds once all requests that have arrived behind them have been started.
     #[inline]
     pub(super) fn end_read_hold(&mut self, context: &mut Context<'_>) {
-        if matches!(self.responder.read_hold.stage, HoldStage::Resumed | HoldStage::TimedOut)
-            && !self.stalled
-            && context.net.unread(self.responder.token) == Unread::Nothing
-        {
-            self.responder.read_hold = ReadHold::default();
+        let hold = &mut self.responder.read_hold;
+        if matches!(hold.stage, HoldStage::Never | HoldStage::Queued) {
+            return;
+        }
+        if !self.stalled && context.net.unread(self.responder.token) == Unread::Nothing {
+            *hold = ReadHold::default();
+        } else if !context.coordinator.waiting_reads.is_full() {
+            // A client that never pauses must not be refused for ever because of one timeout.
+            hold.stage = HoldStage::Resumed;
         }
     }
 }

@@ -158,7 +158,7 @@ impl Responder {
         self.pipeline.fill(id, outcome);
     }
 
-    /// Takes the size of an entry that a read has waited for as that of the next ones.
+    /// Updates `read_estimate` from the entry that a waiting read has found.
     #[inline]
     pub(super) fn note_found(&mut self, entry: Option<Entry<'_>>) {
         let value = entry.and_then(|entry| entry.value());
@@ -303,7 +303,7 @@ impl Responder {
                 State::MultiGet(mget) if !mget.has_unread() => {
                     mget.encode(context.encoder, context.out, options, context.encoder.now_ms)
                 }
-                State::MultiGet(_) if self.read_hold.is_waiting() => return ConnAction::Keep,
+                State::MultiGet(_) if self.read_hold.is_queued() => return ConnAction::Keep,
                 State::MultiGet(_) => {
                     if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state) {
                         self.start_mget_wave(context, options, mget);

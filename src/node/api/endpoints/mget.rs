@@ -65,20 +65,23 @@ impl MultiGet {
         self.waiting
     }
 
-    /// Returns the total length of the values that have been read.
-    pub(in crate::node::api) fn bytes(&self) -> usize {
-        self.found.as_ref().map_or(0, |found| found.entries.byte_len())
+    /// Returns the memory that the keys and the entries take.
+    pub(in crate::node::api) fn memory_bytes(&self) -> usize {
+        // Each key has its end in `keys`, and an index in `unread` and in `Found::places`.
+        let index_bytes = 2 * size_of::<usize>() + size_of::<Option<usize>>();
+        let key_bytes = self.keys.byte_len() + self.keys.len() * index_bytes;
+        key_bytes + self.found.as_ref().map_or(0, |found| found.entries.memory_bytes())
     }
 
-    /// Reads keys until none is left, or as many reads wait as one wave allows. The outcomes of those are delivered to
+    /// Reads keys until none is left, or `waiting_max` reads wait. The outcomes of those are delivered to
     /// `request_id`, with the index of the key as the part. After an error, the key that has failed is still unread.
     pub(in crate::node::api) fn start_wave(
         &mut self,
         coordinator: &mut Coordinator,
         options: ReadOptions,
         request_id: RequestId,
+        waiting_max: usize,
     ) -> Result<(), Failure> {
-        let waiting_max = coordinator.waiting_reads.wave_max();
         let prefetches = coordinator.shards.is_worth_prefetching();
         let mut started = 0;
         while usize::from(self.waiting) < waiting_max
@@ -142,7 +145,7 @@ impl MultiGet {
         };
         let writer = self.format.writer();
         let syntax_bytes = (self.keys.len() + 1) * ROW_SYNTAX_BYTES;
-        let mut body = Vec::with_capacity(self.keys.byte_len() + self.bytes() + syntax_bytes);
+        let mut body = Vec::with_capacity(self.keys.byte_len() + found.entries.byte_len() + syntax_bytes);
         let mut rows = 0;
         let mut binary_values = 0;
         for (at, key) in self.keys.iter().enumerate() {

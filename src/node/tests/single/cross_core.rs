@@ -1,7 +1,7 @@
 //! Tests of the requests that travel to another core in batches.
 
 use super::*;
-use crate::base::limits::{MESH_BATCH_BYTES_MAX, REUSED_VALUE_BYTES_MAX};
+use crate::base::limits::{MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, REUSED_VALUE_BYTES_MAX};
 
 /// Enough keys that each core owns some.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -70,6 +70,21 @@ fn an_answer_from_memory_does_not_wait_for_a_disk_read_of_its_batch() {
         assert_eq!(String::from_utf8_lossy(&received).matches("HTTP/1.1 200").count(), KEYS.len());
         for key in KEYS {
             assert!(client.read_response(Method::Get).await == format!("200 {large}"), "{key}");
+        }
+    });
+}
+
+#[test]
+fn more_long_values_than_a_batch_copies_at_once_are_all_answered() {
+    let long = "v".repeat(MESH_BATCH_COPIED_BYTES_MAX / 2);
+    let node = node_with_two_cores(1);
+    node.client(async |client: &mut Client| {
+        for key in KEYS {
+            assert_eq!(client.request(&put(key, &long)).await, "200 OK");
+        }
+        send_at_once(&node, client, &KEYS.map(|key| get(&format!("/get?key={key}"))).concat().repeat(2)).await;
+        for _ in 0..2 * KEYS.len() {
+            assert!(client.read_response(Method::Get).await == format!("200 {long}"));
         }
     });
 }
