@@ -123,6 +123,8 @@ fn a_forwarded_write_is_sent_again_if_its_proposer_stops_waiting_for_an_intent()
         let cluster = with_majorities(1).started();
         cluster.world.end_stalls();
         interrupt_apply(&cluster, "k", "none");
+        // A write that was forwarded to A before its links are seen to close would rightly be `unknown`.
+        cluster.world.run_for(Duration::from_millis(20));
         // The intent cannot be resolved before the proposer stops waiting, after three quarters of the timeout.
         let slow_down = |by| cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(by));
         let responses = start_client(&cluster, node, vec![put_with("if=present", "k95", "v")]);
