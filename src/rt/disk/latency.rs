@@ -200,11 +200,13 @@ impl DiskLatency {
     }
 
     fn learn_usual(&mut self, observed: &Observations) {
+        // A saturated disk has some windows that are barely on time. Each would make the next one's latency look usual.
+        let rise = USUAL_RISE * (1.0 - self.waiting_share);
         for (latencies, usual) in observed.latencies.into_iter().zip(&mut self.usual) {
             let Some(latency) = latencies.mean() else { continue };
             let latency = latency.min(USUAL_MAX);
             let usual = usual.get_or_insert(latency);
-            let weight = if latency < *usual { USUAL_FALL } else { USUAL_RISE };
+            let weight = if latency < *usual { USUAL_FALL } else { rise };
             *usual = usual.mul_f64(1.0 - weight) + latency.mul_f64(weight);
         }
     }

@@ -118,6 +118,11 @@ impl Estimator {
             self.risen_for = Duration::ZERO;
             self.trial = Trial { queue_before: queue, rate_before: self.delivered, ..Trial::default() };
         } else if age > TRIAL_WINDOWS {
+            // The transfers that end until then were queued before the limit, and say nothing about it.
+            let drained_at = self.set_at + self.trial.queue_before;
+            if now < drained_at {
+                return Some(Finding::Queue(drained_at - now));
+            }
             return self.judge(now, window, queue);
         }
         Some(Finding::Queue(queue))

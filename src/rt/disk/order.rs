@@ -137,6 +137,8 @@ struct Queue {
 pub(super) struct DiskOrder {
     /// The times until which the two budgets of a [`Cost`] are spent.
     spent_until: [Instant; 2],
+    /// The time until which not even guaranteed shares apply, because the disk has enough to do.
+    paused_until: Instant,
     queues: [Queue; Priority::ALL.len()],
     /// The time until which the logs have spent their share.
     log_share_until: Instant,
@@ -191,8 +193,9 @@ impl DiskOrder {
         }
     }
 
-    /// Holds transfers to their guaranteed shares until the disk has emptied a queue of this length.
+    /// Begins no transfer that may be held until the disk has emptied a queue of this length, or for `DEBT_MAX`.
     pub(super) fn pause(&mut self, now: Instant, queue: Duration) {
+        self.paused_until = now + queue.min(DEBT_MAX);
         self.spent_until = [now + (READ_LEAD + queue).min(DEBT_MAX); 2];
     }
 
@@ -262,6 +265,7 @@ impl DiskOrder {
         };
         let within_limit = self.busy_until().earlier_by(priority.lead());
         let within_share = queue.begun_at + limit.duration(1, bytes).div_f64(self.guaranteed_share(priority));
-        Some(yields_until.min(within_limit).min(within_share).max(arrived_at).max(queue.begun_at))
+        let allowed_at = within_limit.min(within_share).max(self.paused_until);
+        Some(yields_until.min(allowed_at).max(arrived_at).max(queue.begun_at))
     }
 }

@@ -92,6 +92,16 @@ fn logs_that_could_fill_the_disk_do_not_crowd_out_reads() {
 }
 
 #[test]
+fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
+    // A few multi-gets make hundreds of reads at once.
+    for readers in [400, 1000] {
+        let setup = setup(disks::VOLUME, 1, Work { readers, writes: 3000.0, ..Work::default() }, 6.0);
+        let (on, off) = (schedule(setup, None), run(setup, None));
+        assert!(is_harmless(on, off) && on.writes.mean < off.writes.mean / 4.0, "{readers}\n on: {on:?}\noff: {off:?}");
+    }
+}
+
+#[test]
 fn saturation_is_reported_if_requests_wait_for_the_disk_and_not_for_the_cpu() {
     for (disk, cpu_delay, is_saturated) in [
         (disks::FEW_OPERATIONS, 0.0, true),
