@@ -14,7 +14,7 @@ use crate::base::time::Instant;
 const DECREASE: f64 = 0.9;
 /// The time over which the delivered rate is averaged.
 const RATE_PERIOD: Duration = Duration::from_millis(500);
-/// A queue must show in this many windows in a row to set a limit.
+/// A queue must show in this many windows in a row to change a limit. One suffices to set the first.
 const QUEUE_WINDOWS: u32 = 2;
 /// A limit has this many windows to shorten the queue: first without holding reads back, and then with that.
 const TRIAL_WINDOWS: u32 = 12;
@@ -109,7 +109,10 @@ impl Estimator {
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
         self.queue_rate += (window.delivered - self.queue_rate) / f64::from(self.queue_windows.min(TRIAL_WINDOWS));
-        let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
+        if self.rate.is_some() && self.queue_windows < QUEUE_WINDOWS {
+            return None;
+        }
+        let age = self.queue_windows.saturating_sub(QUEUE_WINDOWS);
         self.holds_reads |= age >= TRIAL_WINDOWS;
         // A limit that holds nothing back cannot be judged, so it follows the disk.
         if age == 0 || age == TRIAL_WINDOWS || !has_held {
