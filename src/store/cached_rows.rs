@@ -38,9 +38,9 @@ impl CachedRows {
         CachedRows { cache: Rc::clone(cache), owner: Cell::new(owner), expired_ms: Cell::new(0) }
     }
 
-    /// Invalidates the row of a key that is being flushed.
-    pub(super) fn invalidate(&self, key: &[u8]) {
-        self.cache.invalidate_row(key);
+    /// Invalidates the row of a key that is being flushed. Returns true if it was in use.
+    pub(super) fn invalidate(&self, key: &[u8]) -> bool {
+        self.cache.invalidate_row(key)
     }
 
     /// Records that a compaction drops a value because it has expired by `expired_ms`.

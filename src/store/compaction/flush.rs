@@ -43,6 +43,9 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let bytes: u64 = memtables.iter().map(|memtable| memtable.borrow().bytes()).sum();
     store.repair_state_mut().on_flush();
     store.save_repair_state();
+    if let Some(output) = &job.new_tables.cache {
+        output.inherit(bytes);
+    }
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
     for displaced in memtables.iter().filter_map(|memtable| memtable.borrow().displaced.clone()) {
@@ -89,15 +92,18 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
     let mut steps = 0;
     while let Some((key, stored)) = merge.head() {
         // The key cannot be cached again before the table is installed, because its memtable stays until then.
-        let is_skipped = stored.late && bugs::is_active(Bug::LateFlushKeepsCachedRow);
-        if !is_skipped && !bugs::is_active(Bug::FlushKeepsCachedRow) {
-            job.store.cached_rows.invalidate(key);
-        }
+        let is_kept =
+            bugs::is_active(Bug::FlushKeepsCachedRow) || stored.late && bugs::is_active(Bug::LateFlushKeepsCachedRow);
+        let was_used = !is_kept && job.store.cached_rows.invalidate(key);
         if separator.takes(&stored.entry) {
             let added = separator.add(&mut writer, Row { key, entry: stored.entry }, stored.late);
             added.await.map_err(JobError::Disk)?;
         } else {
             writer.add(key, stored.entry, stored.late);
+        }
+        if was_used {
+            // The next read of the key needs this block to cache the row again.
+            writer.mark_hot();
         }
         if archive.wants(&merge, Newest::Kept) {
             archive.add_dropped(&merge, Newest::Kept).await;

@@ -224,8 +224,9 @@ impl Cache {
         }
     }
 
-    pub(in crate::store) fn invalidate_row(&self, key: &[u8]) {
-        self.rows.borrow_mut().invalidate(key);
+    /// Returns true if the row was in use.
+    pub(in crate::store) fn invalidate_row(&self, key: &[u8]) -> bool {
+        self.rows.borrow_mut().invalidate(key)
     }
 
     pub(in crate::store) fn add_row_owner(&self) -> Owner {

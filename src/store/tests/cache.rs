@@ -116,6 +116,31 @@ fn a_cached_row_survives_compactions_and_may_be_used_while_the_cache_shrinks() {
 }
 
 #[test]
+fn a_flush_into_a_full_cache_keeps_the_blocks_whose_rows_were_cached_and_in_use() {
+    with_data(async |_, world, mut shard| {
+        let (unread, hot) = (0..40, 300..340);
+        for number in hot.clone().chain(hot.clone()) {
+            assert_eq!(shard.get(&key(number)).await, Some(value(number)));
+        }
+        for number in unread.clone().chain(hot.clone()) {
+            shard.write(&[(&key(number), Some("new"))]).await;
+        }
+        let other_shard = shard.shared.table_memory.output_cache(1).expect("the cache may grow");
+        for offset in (0..AMPLE).step_by(2000) {
+            other_shard.add(1, offset, &[0; 2000], false);
+        }
+        shard.store.flush().await;
+        for (numbers, is_cached) in [(hot, true), (unread, false)] {
+            let before = reads(world);
+            for number in numbers {
+                assert_eq!(shard.get(&key(number)).await.as_deref(), Some("new"));
+            }
+            assert_eq!(reads(world) == before, is_cached);
+        }
+    });
+}
+
+#[test]
 fn a_cold_cache_is_filled_by_a_few_large_reads() {
     with_data(async |rt, world, shard| {
         shard.store.close().await;

@@ -21,7 +21,12 @@ impl OutputCache {
 
     /// Records that the output replaces this table.
     pub(crate) fn inherit_from(&self, table: u64) {
-        self.inherited_bytes.update(|bytes| bytes + self.cache.bytes_of(self.shard, table));
+        self.inherit(self.cache.bytes_of(self.shard, table));
+    }
+
+    /// Records that the output replaces this much memory, such as that of a memtable.
+    pub(crate) fn inherit(&self, bytes: u64) {
+        self.inherited_bytes.update(|inherited| inherited + bytes);
     }
 
     /// Caches a block if there is free room. The inputs serve reads until the job ends, so a block with hot rows takes

@@ -205,12 +205,17 @@ impl RowCache {
     }
 
     /// Invalidates the row of a key. It stays in the index until a sweep, so that its successor is admitted at once.
-    pub(super) fn invalidate(&mut self, key: &[u8]) {
-        if self.entries > 0
-            && let Some(place) = self.place(KeyHash::of(key))
-        {
-            self.bytes_at(place)[..4].copy_from_slice(&NOBODY.0.to_le_bytes());
+    /// Returns true if the row was in use.
+    pub(super) fn invalidate(&mut self, key: &[u8]) -> bool {
+        if self.entries == 0 {
+            return false;
         }
+        let Some(place) = self.place(KeyHash::of(key)) else {
+            return false;
+        };
+        let bytes = self.bytes_at(place);
+        bytes[..4].copy_from_slice(&NOBODY.0.to_le_bytes());
+        std::mem::take(&mut bytes[USES_OFFSET]) > 0
     }
 
     /// Returns the memory that a row would take, or `None` if it is too long.
