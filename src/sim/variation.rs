@@ -25,6 +25,8 @@ pub(super) struct Variation {
     pub(super) history: Option<Retention>,
     /// The limits of each disk, which end together with the other limits that make requests fail.
     disk_limits: Option<Limits>,
+    /// A node that has a cache and no blob files, whatever the others have, so that it caches rows.
+    row_caching_node: Option<u16>,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -98,7 +100,9 @@ const OVERLOADING: [Limit; 7] = [
 ];
 
 /// The share of seeds that shrink [`Limit::MemtableAge`].
-const MEMTABLE_AGE_PERCENT: u8 = 75;
+const MEMTABLE_AGE_PERCENT: u8 = 80;
+/// The cache of [`Variation::row_caching_node`].
+const ROW_CACHING_BYTES: u64 = 256 << 10;
 
 /// Draws the plan of a seed and, with a separate generator, its variation.
 pub(super) fn draw(seed: u64) -> (Plan, Variation) {
@@ -133,9 +137,11 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         disk_limits: rng
             .bool()
             .then(|| Limits { operations_per_second: rng.u64(250..1000), bytes_per_second: 20 << 20 }),
+        row_caching_node: None,
     };
     if rng.u8(..100) < MEMTABLE_AGE_PERCENT {
         variation.shrunk.push(Limit::MemtableAge);
+        variation.row_caching_node = (plan.nodes > 1).then_some(1);
     }
     (plan, variation)
 }
@@ -165,10 +171,15 @@ impl Variation {
     }
 
     /// Sets the limits of a node that has been started `starts` times before.
-    pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
+    pub(super) fn apply(&self, config: &mut NodeConfig, node: u16, starts: u32, is_healed: bool) {
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
         for limit in self.shrunk.iter().chain(overloading) {
             limit.shrink(config, starts);
+        }
+        if self.row_caching_node == Some(node) {
+            config.cache_bytes = ROW_CACHING_BYTES;
+            config.cache_growth = CacheGrowth { bytes_max: ROW_CACHING_BYTES, node_bytes: u64::MAX };
+            config.blob_threshold = None;
         }
     }
 

@@ -325,7 +325,7 @@ impl SimCluster {
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
             let mut config = self.config(node, cores);
-            self.variation().apply(&mut config, self.node(node).starts, self.is_healed);
+            self.variation().apply(&mut config, node, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));

@@ -353,15 +353,14 @@ fn injected_bugs_are_caught_by_watchers() {
     assert_clients_catch(WATCH_BUGS);
 }
 
-/// The other clusters have no cache, so that their reads find corrupt blocks, or keep their values in blob files.
 #[test]
 #[ignore = "long run"]
-fn many_clusters_use_cached_rows() {
+fn most_clusters_use_cached_rows() {
     let seeds = seeds(100);
     bugs::inject(Some(Bug::CachedRowLosesVersion));
     let caught = seeds.clone().filter(|seed| first_failing_seed(*seed..seed + 1, sim::run_seed).is_some()).count();
     bugs::inject(None);
-    assert!(caught > seeds.count() / 6, "only {caught} seeds use a cached row");
+    assert!(caught > seeds.count() / 2, "only {caught} seeds use a cached row");
 }
 
 fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
