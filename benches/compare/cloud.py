@@ -4,55 +4,15 @@
 benches/README.md describes the rows, and -help lists the flags. The exit code is 1 if a measurement has failed.
 """
 
-import contextlib
-import os
 import sys
-import time
+from pathlib import Path
 
-from cloud_rows import ROWS
-from cloud_servers import PEAK_RSS, on_volumes
-from cloud_settings import Settings, parse
-from processes import Failed, peak_memory_mib
-from results import Results, at_most, exit_code, print_table, say
-from volume import Volume, mounted
+sys.path.append(str(Path(__file__).parent.parent))
 
-
-def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
-    """Measures one system after the other. Returns whether all have succeeded."""
-    row = ROWS[name]
-    systems = [system for system in settings.systems if system != "kvrocks" or row.has_kvrocks]
-    results = Results()
-    for system in systems:
-        say(f"{name}: {system}")
-        began = time.monotonic()
-        with results.measuring(system, [name]), on_volumes(settings, system, row.setup, volumes, name) as store:
-            figures = row.measure(store)
-            figures.setdefault(PEAK_RSS, max(peak_memory_mib(server.process) for server in store.servers))
-            results.add_all(system, list(figures), list(figures.values()))
-        say(f"done in {time.monotonic() - began:.0f} s")
-    if targets := {figure: "" for _, figure in [*results.samples, *results.failed]}:
-        for figure, bound in row.bounds.items():
-            targets[figure] = at_most("kvstore", results.median("kvstore", figure), bound)
-        print_table(name, results, systems, list(targets.items()))
-    is_within_bounds = all((results.median("kvstore", figure) or 0) <= bound for figure, bound in row.bounds.items())
-    return is_within_bounds and not results.failed
-
-
-def measure(settings: Settings) -> bool:
-    if os.geteuid() != 0:
-        raise Failed("mounting the volume needs root")
-    for folder in ("data", "logs"):
-        (settings.dir / folder).mkdir(parents=True, exist_ok=True)
-    succeeded = True
-    with mounted(settings.volume_mb) as first:
-        for name in settings.only:
-            with contextlib.ExitStack() as stack:
-                volumes = [first]
-                while len(volumes) < ROWS[name].setup.members:
-                    volumes.append(stack.enter_context(mounted(settings.volume_mb // 2)))
-                succeeded &= measure_row(settings, name, volumes)
-    return succeeded
-
+from cloud_volume.rows import ROWS
+from cloud_volume.run import measure
+from cloud_volume.settings import parse
+from results import exit_code
 
 if __name__ == "__main__":
     sys.exit(exit_code(lambda: measure(parse(list(ROWS)))))

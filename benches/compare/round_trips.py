@@ -18,14 +18,16 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).parent.parent))
+
 import kvstore_nodes
+from cloud_volume.volume import COMMON, mounted
 from origin import machine, version_of
 from processes import Failed, exchange, free_ports, output_of, require
 from relay import HOST, Cluster, Relay, kvstore_cluster, measured_round_trip_ms
 from results import Results, Run, exit_code, markdown_table, rounded, say
 from servers import ETCD_VALUE, VALUE, EtcdMember, start_etcd
 from settings import positive, program, selected
-from volume import COMMON, mounted
 
 MEMBERS, VOLUME_MIB, TIMEOUT_S = 3, 1024, 60
 LINK_MS = 1

@@ -11,8 +11,6 @@ from pathlib import Path
 
 import cgroup
 import kvrocks
-from cloud_client import TIMEOUT_S, Client
-from cloud_settings import Settings
 from kvstore_nodes import wait_for_all_replicas
 from processes import (
     IDLE_TIMEOUT_S,
@@ -27,8 +25,11 @@ from processes import (
     wait_until_listening,
 )
 from results import say
-from volume import UNLIMITED, Volume
 from ycsb import QUIET_S, VALUE_BYTES, client_program
+
+from cloud_volume.client import TIMEOUT_S, Client
+from cloud_volume.settings import Settings
+from cloud_volume.volume import UNLIMITED, Volume
 
 # A worker blocks while it waits for the disk, so a slow disk needs more of them.
 KVROCKS_SETTINGS = ["workers=32", "rocksdb.write_buffer_size=64"]

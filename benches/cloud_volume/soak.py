@@ -8,9 +8,10 @@ from collections.abc import Callable
 from functools import partial
 
 import cgroup
-from cloud_servers import PEAK_RSS, Server, Setup, Store
 from processes import Failed, last_line, peak_memory_mib, running
 from results import say
+
+from cloud_volume.servers import PEAK_RSS, Server, Setup, Store
 
 MEMORY_MIB = 256
 SETUP = Setup(1000, memory_mb=MEMORY_MIB, members=3, env=("CLUSTER_CONSISTENCY=quorum",), starts_empty=True)

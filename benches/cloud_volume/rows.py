@@ -5,13 +5,14 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-import cloud_soak
-from cloud_client import TIMEOUT_S, Report
-from cloud_servers import Setup, Store
 from kvstore_nodes import wait_for_all_replicas
 from processes import output_of
 from results import say
 from ycsb import WORKLOADS
+
+from cloud_volume import soak
+from cloud_volume.client import TIMEOUT_S, Report
+from cloud_volume.servers import Setup, Store
 
 # The number of keys in a /mget of benches/ycsb.rs.
 MGET_KEYS = 100
@@ -270,5 +271,5 @@ ROWS = {
     "load": Row(load, Setup(1500, memory_mb=512, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "load4g": Row(load, Setup(1500, memory_mb=4096, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "burst": Row(burst, Setup(0, starts_empty=True, starts_limited=True)),
-    "soak": Row(cloud_soak.measure, cloud_soak.SETUP, bounds=cloud_soak.BOUNDS),
+    "soak": Row(soak.measure, soak.SETUP, bounds=soak.BOUNDS),
 }

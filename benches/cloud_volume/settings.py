@@ -5,7 +5,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from settings import positive, program, selected
-from volume import COMMON, Limits
+
+from cloud_volume.volume import COMMON, Limits
 
 
 @dataclass(frozen=True)
