@@ -310,7 +310,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "MEMORY_LIMIT",
         flag: Some("memory-limit"),
         default: "",
-        help: "memory limit of the node; default: three quarters of the host's memory or of the cgroup limit",
+        help: "memory limit of the node; default: three quarters of the host's memory, or the cgroup limit less a reserve",
         set: |settings, text| store_valid(&mut settings.memory_limit, size(text, 1 << 20, 1 << 50).map(Some)),
     },
     Setting {
