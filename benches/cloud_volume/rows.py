@@ -29,6 +29,15 @@ IMPORT_DIVISOR = 3
 Figures = dict[str, float]
 
 
+def saved_row(row: str) -> str:
+    """Returns the name that a row has in a file of samples, and in benches/compare.sh."""
+    return f"cloud{row}"
+
+
+def saved_figure(row: str, figure: str) -> str:
+    return f"{saved_row(row)} {figure}"
+
+
 class DiskUse:
     """Counts the transfers of a store from now on. Rates are those of its first volume."""
 

@@ -3,17 +3,26 @@
 import contextlib
 import os
 import time
+from pathlib import Path
 
+import journal
+from origin import Origin
 from processes import Failed, peak_memory_mib
 from results import Results, at_most, print_table, say
 
-from cloud_volume.rows import ROWS
+from cloud_volume.rows import ROWS, saved_figure, saved_row
 from cloud_volume.servers import PEAK_RSS, on_volumes
 from cloud_volume.settings import Settings
 from cloud_volume.volume import Volume, mounted
 
 
-def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
+def save(path: Path, name: str, results: Results, origin: Origin) -> None:
+    with journal.recording(path, [saved_row(name)], origin) as saved:
+        for (system, figure), (value,) in results.samples.items():
+            saved.add(system, saved_figure(name, figure), value)
+
+
+def measure_row(settings: Settings, name: str, volumes: list[Volume], origin: Origin) -> bool:
     """Measures one system after the other. Returns whether all have succeeded."""
     row = ROWS[name]
     systems = [system for system in settings.systems if system != "kvrocks" or row.has_kvrocks]
@@ -26,6 +35,8 @@ def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
             figures.setdefault(PEAK_RSS, max(peak_memory_mib(server.process) for server in store.servers))
             results.add_all(system, list(figures), list(figures.values()))
         say(f"done in {time.monotonic() - began:.0f} s")
+    if settings.results and not results.failed:
+        save(settings.results, name, results, origin)
     if targets := {figure: "" for _, figure in [*results.samples, *results.failed]}:
         for figure, bound in row.bounds.items():
             targets[figure] = at_most("kvstore", results.median("kvstore", figure), bound)
@@ -34,7 +45,7 @@ def measure_row(settings: Settings, name: str, volumes: list[Volume]) -> bool:
     return is_within_bounds and not results.failed
 
 
-def measure(settings: Settings) -> bool:
+def measure(settings: Settings, origin: Origin) -> bool:
     if os.geteuid() != 0:
         raise Failed("mounting the volume needs root")
     for folder in ("data", "logs"):
@@ -46,5 +57,5 @@ def measure(settings: Settings) -> bool:
                 volumes = [first]
                 while len(volumes) < ROWS[name].setup.members:
                     volumes.append(stack.enter_context(mounted(settings.volume_mb // 2)))
-                succeeded &= measure_row(settings, name, volumes)
+                succeeded &= measure_row(settings, name, volumes, origin)
     return succeeded

@@ -21,11 +21,12 @@ from processes import (
     output_of,
     require,
     running,
+    rust_program,
     wait_until_idle,
     wait_until_listening,
 )
 from results import say
-from ycsb import QUIET_S, VALUE_BYTES, client_program
+from ycsb import QUIET_S, VALUE_BYTES
 
 from cloud_volume.client import TIMEOUT_S, Client
 from cloud_volume.settings import Settings
@@ -149,7 +150,7 @@ def started(settings: Settings, system: str, setup: Setup, folders: list[Path], 
     ports = free_ports(len(folders))
     records = settings.scaled(setup.data_mb * 1_000_000 // setup.value_bytes)
     protocol = "resp" if system == "kvrocks" else "http"
-    client = Client(client_program(settings.dir), protocol, ports, records, setup.value_bytes)
+    client = Client(rust_program("ycsb", settings.dir), protocol, ports, records, setup.value_bytes)
     peers = ["-peers", ",".join(f"127.0.0.1:{port}" for port in ports)] if len(ports) > 1 else []
     affinity = SERVER_CORE if setup.cores == 1 else ["env", "KVSTORE_SHARED_CPUS=true"]
     with contextlib.ExitStack() as stack:

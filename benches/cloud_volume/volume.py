@@ -14,6 +14,7 @@ from typing import IO
 from processes import CLIENT_CORE, IDLE_TIMEOUT_S, Failed, output_of
 from results import say_once
 
+FUSE_HEADERS = Path("/usr/include/fuse3")
 SECTOR_BYTES = 512
 REAL_TIME_PRIORITY = 10
 # A volume is idle once it has transferred less than QUIET_MB in QUIET_S.
@@ -89,10 +90,14 @@ class Volume:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def can_mount() -> bool:
+    return os.geteuid() == 0 and FUSE_HEADERS.exists()
+
+
 def start_model(program: Path, mount_point: Path, mib: int, stack: contextlib.ExitStack) -> IO[bytes]:
     """Builds and starts volume.c, and returns its input."""
     source = Path(__file__).with_suffix(".c")
-    output_of(["cc", "-O2", str(source), "-I/usr/include/fuse3", "-lfuse3", "-lm", "-o", str(program)])
+    output_of(["cc", "-O2", str(source), f"-I{FUSE_HEADERS}", "-lfuse3", "-lm", "-o", str(program)])
     command = [*CLIENT_CORE, str(program), str(mount_point), str(mib)]
     # Ctrl-C must not reach the model, because unmounting ext4 needs it.
     model = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True))

@@ -15,7 +15,7 @@ AMPLE_IO_MB = 500
 
 
 def configuration(port: int, data: Path, memory_mb: int, overrides: Sequence[str]) -> str:
-    """Returns the settings that were fastest in short trials, which benches/README.md lists, and the overrides."""
+    """Returns the settings that suit this work, and the overrides. benches/README.md says how far they are tuned."""
     options: dict[str, str | int] = {
         "bind": "127.0.0.1",
         "port": port,

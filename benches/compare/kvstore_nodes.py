@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from processes import (
+    BOTH_CORES,
     CLIENT_CORE,
     SERVER_CORE,
     START_TIMEOUT_S,
@@ -66,18 +67,21 @@ class Cluster:
 
 @contextlib.contextmanager
 def cluster(
-    settings: Settings, program: str, nodes: int = 1, cores: int = 1, launcher: Sequence[str] = ()
+    settings: Settings, program: str, nodes: int = 1, cores: int | None = 1, launcher: Sequence[str] = ()
 ) -> Iterator[Cluster]:
     """Runs nodes in new directories that are removed at the end of the block. Nodes with one core share the same."""
     ports = free_ports(nodes)
     peers = ["-peers", ",".join(f"127.0.0.1:{port}" for port in ports)] if nodes > 1 else []
     if cores == 1:
         launcher = [*launcher, *SERVER_CORE]
+    elif cores is None:
+        launcher = [*launcher, *BOTH_CORES]
+    core_flags = ["-cores", str(cores)] if cores else []
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=settings.dir)))
         processes = []
         for port in ports:
-            command = [*launcher, program, "-port", str(port), "-dir", str(port), "-cores", str(cores), *peers]
+            command = [*launcher, program, "-port", str(port), "-dir", str(port), *core_flags, *peers]
             processes.append(stack.enter_context(running(command, home / f"{port}.log")))
         for process, port in zip(processes, ports):
             wait_until_listening(process, port, home / f"{port}.log")

@@ -16,20 +16,32 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).parent.parent))
+
 import journal
 import large
 import mixed
 import origin
 import publish
+import published
 import rounds
 import rows
+import scaling
 import scans
 import ycsb
+from cloud_volume import rows as cloud_rows
+from cloud_volume import run as cloud_run
+from cloud_volume import settings as cloud_settings
+from cloud_volume import volume
 from processes import Failed, output_of
 from results import Results, exit_code, say
 from settings import GROUPS, Settings, parse
 
-NEEDED_TO_PUBLISH = ["valkey-server", "valkey-cli", "valkey-benchmark", "etcd", "db_bench"]
+# The rows that are compared with each of these programs.
+OTHER_PROGRAMS = {
+    "kvrocks": GROUPS["ycsb"] + GROUPS["cloud"],
+    **{name: list(published.REQUESTS) for name in ["valkey-server", "valkey-cli", "valkey-benchmark", "etcd"]},
+}
 
 
 @dataclass(frozen=True)
@@ -45,6 +57,7 @@ class Part:
 PARTS = [
     Part(rows.READS, partial(rounds.run, rows.READS)),
     Part(rows.WRITES, partial(rounds.run, rows.WRITES)),
+    Part(["scaling"], scaling.run, is_slow=True),
     Part(GROUPS["queue"] + GROUPS["newest"], scans.run, is_slow=True),
     Part(GROUPS["mixed"], mixed.run, is_slow=True),
     Part(GROUPS["large"], large.run, is_slow=True),
@@ -52,17 +65,39 @@ PARTS = [
 ]
 
 
+def measure_on_cloud_volume(settings: Settings, source: origin.Origin) -> bool:
+    """Runs the selected rows of the group cloud, as cloud.py would. Their data sets are loaded anew."""
+    names = [name for name in cloud_rows.ROWS if cloud_rows.saved_row(name) in settings.rows]
+    if not names:
+        return True
+    if not volume.can_mount():
+        say("skipped: the modelled volume needs root and libfuse3-dev")
+        with journal.recording(settings.results, list(map(cloud_rows.saved_row, names)), source):
+            return True
+    flags = [
+        f"-only={','.join(names)}",
+        f"-bin={settings.bin}",
+        f"-old={'' if settings.publish else settings.old}",
+        f"-dir={settings.dir}",
+        f"-results={settings.results}",
+        f"-seconds={settings.cloud_seconds}",
+        f"-percent={settings.cloud_percent}",
+        *(f"-kvrocks={setting}" for setting in settings.kvrocks),
+    ]
+    return cloud_run.measure(cloud_settings.parse(list(cloud_rows.ROWS), flags), source)
+
+
 def measure(settings: Settings) -> bool:
     """Runs the selected rows. Returns whether all measurements have succeeded."""
     if len(os.sched_getaffinity(0)) < 2:
         raise Failed("needs a core for the server and one for the client")
-    needed = ["kvrocks"] if settings.has_only_ycsb else NEEDED_TO_PUBLISH
+    needed = [name for name, compared in OTHER_PROGRAMS.items() if set(compared) & set(settings.rows)]
     if settings.publish and (missing := [name for name in needed if not shutil.which(name)]):
         raise Failed(f"-publish needs {', '.join(missing)}")
     if not settings.bin:
         output_of(["cargo", "build", "--release", "--quiet"])
         settings = replace(settings, bin=str(Path("target/release/kvstore").resolve()))
-    source = origin.describe(settings)
+    source = origin.describe(settings.bin, needed, settings.dir, settings.flags())
     print(f"{source.machine}. `{shlex.join(['benches/compare.sh', *sys.argv[1:]])}`\n", flush=True)
     say(f"saving the samples in {settings.results}")
     succeeded = True
@@ -75,7 +110,7 @@ def measure(settings: Settings) -> bool:
             part.run(replace(settings, old="") if settings.publish and part.is_slow else settings, results)
         say(f"done in {time.monotonic() - began:.0f} s: {','.join(selected)}")
         succeeded = succeeded and not results.failed
-    return succeeded
+    return measure_on_cloud_volume(settings, source) and succeeded
 
 
 def main() -> bool:
@@ -83,7 +118,8 @@ def main() -> bool:
     target = Path("target").resolve()
     target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="compare.", dir=target) as folder:
-        settings = parse(Path(folder), [row for part in PARTS for row in part.rows], publish.ROWS)
+        all_rows = [row for part in PARTS for row in part.rows] + GROUPS["cloud"]
+        settings = parse(Path(folder), all_rows, published.ROWS)
         succeeded = measure(settings) if settings.rows else True
     if settings.publish:
         saved = journal.read(settings.results)

@@ -6,13 +6,13 @@ import re
 import shutil
 import subprocess
 import time
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
 from processes import output_of
-from settings import Settings
 
-OTHER_PROGRAMS = {"Kvrocks": "kvrocks", "Valkey": "valkey-server", "etcd": "etcd", "RocksDB": "db_bench"}
+OTHER_PROGRAMS = {"Kvrocks": "kvrocks", "Valkey": "valkey-server", "etcd": "etcd"}
 
 
 @dataclass(frozen=True)
@@ -20,6 +20,16 @@ class Origin:
     machine: str
     versions: str
     flags: str
+    command: str = "benches/compare.sh -publish ."
+
+    @property
+    def kvstore(self) -> str:
+        """Returns the first of the versions, which is that of kvstore."""
+        return self.versions.partition(", ")[0]
+
+    @property
+    def command_line(self) -> str:
+        return f"{self.command} {self.flags}".strip()
 
 
 def version_of(program: str) -> str:
@@ -40,8 +50,9 @@ def machine(disk: str) -> str:
     return ", ".join(parts)
 
 
-def describe(settings: Settings) -> Origin:
-    file_system = output_of(["df", "--output=fstype", str(settings.dir)]).split()[-1]
-    programs = {"kvstore": settings.bin} | ({"Kvrocks": "kvrocks"} if settings.has_only_ycsb else OTHER_PROGRAMS)
+def describe(kvstore: str, others: Collection[str], folder: Path, flags: str) -> Origin:
+    """Describes a run of the program `kvstore` beside the programs `others`, with their data in `folder`."""
+    file_system = output_of(["df", "--output=fstype", str(folder)]).split()[-1]
+    programs = {"kvstore": kvstore} | {name: program for name, program in OTHER_PROGRAMS.items() if program in others}
     versions = [f"{name} {version_of(program)}" for name, program in programs.items() if shutil.which(program)]
-    return Origin(machine(file_system), ", ".join(versions), settings.flags())
+    return Origin(machine(file_system), ", ".join(versions), flags)

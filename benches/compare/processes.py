@@ -12,6 +12,7 @@ from pathlib import Path
 
 SERVER_CORE = ["taskset", "-c", "0"]
 CLIENT_CORE = ["taskset", "-c", "1"]
+BOTH_CORES = ["taskset", "-c", "0,1"]
 START_TIMEOUT_S = 30
 IDLE_TIMEOUT_S = 600
 
@@ -127,3 +128,13 @@ def output_of(command: Sequence[str], exit_codes: Sequence[int] = (0,)) -> str:
     if ended.returncode not in exit_codes:
         raise Failed(f"the client exited with {ended.returncode}: {' '.join(ended.stderr.split())[:200]}")
     return ended.stdout
+
+
+def rust_program(name: str, folder: Path) -> str:
+    """Builds a file of benches that needs only the standard library, unless `folder` has it. Returns its path."""
+    program = folder / name
+    source = Path(__file__).parent.parent / f"{name}.rs"
+    if not program.exists() or program.stat().st_mtime < source.stat().st_mtime:
+        require("rustc")
+        output_of(["rustc", "--edition", "2024", "-O", str(source), "-o", str(program)])
+    return str(program)

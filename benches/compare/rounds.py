@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 
+import published
 import valkey
 from clients import Client, Round
 from processes import Failed, Skipped, cpu_seconds, wait_until_idle
@@ -48,11 +49,12 @@ class Servers:
 
 
 def turns_of(row: Row, settings: Settings) -> Turns:
+    turns = {name: turn for name, turn in row.turns.items() if name in published.SERVERS or not settings.publish}
     if not (settings.old and row.with_old):
-        return row.turns
+        return turns
     server, client = row.turns["kvstore"]
     assert isinstance(server, Kvstore)
-    return {"kvstore": (server, client), "old": (replace(server, build="old"), client), **row.turns}
+    return {"kvstore": (server, client), "old": (replace(server, build="old"), client), **turns}
 
 
 def measure(server: Started, client: Client, current: Round) -> dict[str, float]:

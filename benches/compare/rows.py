@@ -57,6 +57,7 @@ class Row:
 
 
 NODE, CLUSTER = Kvstore(), Kvstore(nodes=3)
+DEFAULTS = Kvstore(cores=None)
 HISTORY = Kvstore(env=("HISTORY=1h",))
 EPOLL, IO_URING = Kvstore(env=("IO_BACKEND=epoll",)), Kvstore(needs_io_uring=True)
 # These three have keys of the same length.
@@ -206,6 +207,7 @@ READS = {
         turns(replace(GET, threads=2), kvstore=Kvstore(cores=2)),
         [HopTime("any1", 2.5)],
     ),
+    "defaultget": Row("GET, default settings on two cores", turns(replace(GET, threads=2), kvstore=DEFAULTS)),
 }
 
 WRITES = {
@@ -222,6 +224,7 @@ WRITES = {
         {**turns(AWAKE_PUT, kvstore=NODE, nginx=Nginx()), "fio": (Disk(), Fio())},
         [Ratio("p50", "fio", 1.3)],
     ),
+    "defaultput": Row("durable PUT, default settings on two cores", turns(replace(PUT, threads=2), kvstore=DEFAULTS)),
     "put64e": Row("durable PUT, 64 connections, beside etcd", puts_beside_etcd(64), [Ratio("rate", "etcd", 15)]),
     "put1e": Row("durable PUT, 1 connection, beside etcd", puts_beside_etcd(1)),
     "epollput": Row(

@@ -6,6 +6,8 @@
 A node with two cores is compared with a node of one core, and with a control: two separate nodes of one core each,
 which share the connections and tell each other nothing. All run on CPUs 0 and 1. So does the client, which is why it
 only sends prepared bytes and counts those that return. The setups take turns, and the table has the medians.
+
+This is also the row `scaling` of benches/compare.sh.
 """
 
 import argparse
@@ -15,15 +17,17 @@ import os
 import random
 import select
 import socket
-import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from processes import Failed, free_ports, http_request, running, wait_until_listening
+from results import Results, markdown_table, rounded
+from settings import Settings
 
 KEYS = 100_000
 VALUE = "v" * 100
@@ -66,6 +70,9 @@ class Workload:
     request: Callable[[], bytes]
     connections: int
     pipelined: int = 1
+
+    def figure(self, setup: str) -> str:
+        return f"{self.name}: {setup}"
 
 
 WORKLOADS = [
@@ -140,12 +147,11 @@ def measure_rate(ports: Sequence[int], workload: Workload, rounds: Sequence[byte
 
 
 @contextlib.contextmanager
-def nodes(program: Path, setup: Sequence[Sequence[int]]) -> Iterator[list[int]]:
-    """Runs nodes that each hold all keys, and yields their ports."""
+def nodes(program: Path, home: Path, setup: Sequence[Sequence[int]]) -> Iterator[list[int]]:
+    """Runs nodes that each hold all keys, with their data below `home`, and yields their ports."""
     ports = free_ports(len(setup))
     with contextlib.ExitStack() as stack:
-        # The system's temporary directory may be in memory, where a sync costs nothing.
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scaling.", dir=program.parent)))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scaling.", dir=home)))
         for port, cpus in zip(ports, setup, strict=True):
             log = folder / f"{port}.log"
             flags = ["-port", str(port), "-dir", str(port), "-cores", str(len(cpus))]
@@ -157,14 +163,39 @@ def nodes(program: Path, setup: Sequence[Sequence[int]]) -> Iterator[list[int]]:
         yield ports
 
 
-def median_rates(program: Path, workload: Workload, turns: int, seconds: float) -> dict[str, float]:
-    rounds = [b"".join(workload.request() for _ in range(workload.pipelined)) for _ in range(ROUNDS)]
-    rates: dict[str, list[float]] = {name: [] for name in SETUPS}
-    for _ in range(turns):
-        for name, setup in SETUPS.items():
-            with nodes(program, setup) as ports:
-                rates[name].append(measure_rate(ports, workload, rounds, seconds))
-    return {name: statistics.median(samples) for name, samples in rates.items()}
+def measure(program: Path, home: Path, turns: int, seconds: float, add: Callable[[str, float], None]) -> None:
+    """Passes the figure and the rate of each turn to `add`."""
+    allowed_cpus = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, CPUS)
+    try:
+        for workload in WORKLOADS:
+            rounds = [b"".join(workload.request() for _ in range(workload.pipelined)) for _ in range(ROUNDS)]
+            for _ in range(turns):
+                for name, setup in SETUPS.items():
+                    with nodes(program, home, setup) as ports:
+                        add(workload.figure(name), measure_rate(ports, workload, rounds, seconds))
+    finally:
+        os.sched_setaffinity(0, allowed_cpus)
+
+
+def table(title: str, results: Results, build: str) -> str:
+    def ratios(setup: str) -> list[str]:
+        values = [results.ratio((build, it.figure("two cores")), (build, it.figure(setup))) for it in WORKLOADS]
+        return [f"{value:.2f}" if value else "" for value in values]
+
+    columns = {
+        "Requests per second": [results.cell(build, it.figure("two cores"), rounded) for it in WORKLOADS],
+        "Against one core": ratios("one core"),
+        "Against two separate nodes": ratios("control"),
+    }
+    return markdown_table(title, [it.name for it in WORKLOADS], columns)
+
+
+def run(settings: Settings, results: Results) -> None:
+    for build, program in settings.builds().items():
+        with results.measuring(build, [workload.figure(setup) for workload in WORKLOADS for setup in SETUPS]):
+            measure(Path(program), settings.dir, settings.rounds, settings.seconds, partial(results.add, build))
+        print(table(f"{build} with two cores", results, build), end="\n\n", flush=True)
 
 
 def main() -> None:
@@ -177,15 +208,11 @@ def main() -> None:
         parser.error("-turns and -seconds must be positive")
     if not CPUS.issubset(os.sched_getaffinity(0)):
         parser.error("CPUs 0 and 1 must be available")
-    os.sched_setaffinity(0, CPUS)
     for program in args.programs:
-        print(f"| {program} with two cores | Requests per second | Against one core | Against the control |")
-        print("|---|---:|---:|---:|")
-        for workload in WORKLOADS:
-            rates = median_rates(program.resolve(), workload, args.turns, args.seconds)
-            rate = rates["two cores"]
-            print(f"| {workload.name} | {rate:,.0f} | {rate / rates['one core']:.2f} | {rate / rates['control']:.2f} |")
-        print()
+        results, path = Results(), program.resolve()
+        # The system's temporary directory may be in memory, where a sync costs nothing.
+        measure(path, path.parent, args.turns, args.seconds, partial(results.add, "kvstore"))
+        print(table(f"{program} with two cores", results, "kvstore"), end="\n\n", flush=True)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import re
 import tempfile
 import threading
 from contextlib import ExitStack
@@ -21,6 +20,7 @@ from processes import (
     output_of,
     require,
     running,
+    rust_program,
     wait_until_listening,
 )
 from results import say
@@ -35,6 +35,8 @@ ETCD_VALUE = base64.b64encode(VALUE.encode()).decode()
 ETCD_PUTS_PER_TXN = 125
 # A shard looks every 10 s whether it has had a write.
 KEEP_ACTIVE_INTERVAL_S = 5
+# This many keys reach both shards of a node with two cores.
+KEEP_ACTIVE_KEYS = 16
 
 
 @dataclass(frozen=True)
@@ -67,16 +69,17 @@ def certificate(settings: Settings) -> tuple[Path, Path]:
 
 
 def keep_active(cluster: kvstore_nodes.Cluster, stack: ExitStack) -> None:
-    """Writes a key now and then, until the stack closes.
+    """Writes a few keys now and then, until the stack closes.
 
     An idle node flushes its memtable and shrinks its log, so its figures would depend on the time between its turns.
     """
     stopped = threading.Event()
+    items = [{"key": f"active{number}", "value": "yes"} for number in range(KEEP_ACTIVE_KEYS)]
 
     def write() -> None:
         while not stopped.wait(KEEP_ACTIVE_INTERVAL_S):
             try:
-                cluster.request("PUT", "/kv/active?consistency=all", b"yes")
+                cluster.request("POST", "/batch?consistency=all", json.dumps({"items": items}).encode())
             except (Failed, OSError) as error:
                 say(f"warning: a node may become idle: {error}")
 
@@ -90,7 +93,8 @@ def keep_active(cluster: kvstore_nodes.Cluster, stack: ExitStack) -> None:
 class Kvstore:
     build: str = "kvstore"
     nodes: int = 1
-    cores: int = 1
+    # None leaves the number to the node, which may use two CPUs.
+    cores: int | None = 1
     key_format: str = KEY_FORMAT
     # Settings of the nodes, each as NAME=VALUE.
     env: tuple[str, ...] = ()
@@ -187,8 +191,6 @@ class Nginx:
     tls: bool = False
 
     def start(self, settings: Settings, stack: ExitStack) -> Started:
-        if settings.publish:
-            raise Skipped("nginx has no published figures")
         require("nginx")
         home = new_folder(settings, stack)
         (port,) = free_ports(1)
@@ -213,18 +215,9 @@ class Bare:
     """The server of benches/bare.rs. It sends one response for each recv, so it cannot serve pipelined requests."""
 
     def start(self, settings: Settings, stack: ExitStack) -> Started:
-        program = settings.bare or self.build()
+        program = settings.bare or rust_program("bare", settings.dir)
         (port,) = free_ports(1)
         return start_on_server_core([program, str(port)], port, new_folder(settings, stack), stack)
-
-    @staticmethod
-    def build() -> str:
-        require("cargo")
-        messages = output_of(["cargo", "bench", "--quiet", "--no-run", "--bench", "bare", "--message-format", "json"])
-        found = re.search(r'"kind":\["bench"\].*"executable":"([^"]*)"', messages)
-        if not found:
-            raise Failed("cargo did not name the program of benches/bare.rs")
-        return found[1]
 
 
 @dataclass(frozen=True)

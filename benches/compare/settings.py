@@ -15,6 +15,9 @@ JOBS_MIN = 100
 
 GROUPS = {
     "ycsb": ["ycsbload", "ycsba", "ycsbb", "ycsbc", "ycsbp99"],
+    "cloud": ["clouduniform", "cloudycsb", "cloudactive", "cloudbackground"],
+    "reads": ["get64", "get16x", "mget1", "scan", "get3", "defaultget"],
+    "writes": ["put64", "put1", "batch", "put3", "if3", "txn3", "txn3one", "defaultput"],
     "queue": ["queue1", "queue3"],
     "newest": ["newest1", "newest3"],
     "large": ["large4k", "large32k", "large64k", "large1m"],
@@ -43,6 +46,8 @@ SIZES = {
     "ycsb-seconds": (10, "ycsb: length of one turn, in place of -seconds"),
     "ycsb-write-mb": (900, "ycsb: A and B take turns until they have written this many MB, for several compactions"),
     "ycsb-max-seconds": (1800, "ycsb: A and B end early for a store that has had this much time"),
+    "cloud-seconds": (30, "cloud: length of one measurement, in place of -seconds"),
+    "cloud-percent": (100, "cloud: scales data and fixed rates, for a smoke test"),
     "timeout": (60, "seconds after which a request has failed"),
 }
 
@@ -71,22 +76,18 @@ class Settings:
     ycsb_seconds: int
     ycsb_write_mb: int
     ycsb_max_seconds: int
+    cloud_seconds: int
+    cloud_percent: int
     timeout: int
-
-    @property
-    def has_only_ycsb(self) -> bool:
-        return set(self.rows) <= set(GROUPS["ycsb"])
 
     def builds(self) -> dict[str, str]:
         """Returns the path of each kvstore program by its name in the tables."""
         return {"kvstore": self.bin, "old": self.old} if self.old else {"kvstore": self.bin}
 
     def flags(self) -> str:
-        """Returns the flags on which the figures depend."""
-        names = [name for name in SIZES if name != "timeout"]
-        if self.has_only_ycsb:
-            names = [name for name in names if name == "rounds" or SIZES[name][1].startswith("ycsb:")]
-        sizes = [f"-{name} {getattr(self, name.replace('-', '_'))}" for name in names]
+        """Returns the flags on which the figures depend, without those that have their defaults."""
+        values = {name: getattr(self, name.replace("-", "_")) for name in SIZES if name != "timeout"}
+        sizes = [f"-{name} {value}" for name, value in values.items() if value != SIZES[name][0]]
         return " ".join(sizes + [f"-kvrocks {setting}" for setting in self.kvrocks])
 
 
@@ -132,7 +133,7 @@ def new_parser(all_rows: Sequence[str]) -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("-help", "--help", "-h", action="store_true", help=argparse.SUPPRESS)
-    add("-only", metavar="get64,put64", help="rows or groups of rows to run; all by default")
+    add("-only", metavar="get64,put64", help="rows or groups of rows to run; all but cloud by default")
     add("-publish", metavar=".", type=existing, help="run the published rows, and write the pages below this folder")
     add("-results", metavar="FILE", type=Path, help="where samples are appended; a new file in target by default")
     add("-bin", metavar="PATH", type=program, default="", help="the kvstore to measure; built by default")
@@ -156,7 +157,7 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
     if flags.publish and not os.access(flags.publish / "docs/performance.md", os.W_OK):
         parser.error(f"cannot write {flags.publish}/docs/performance.md")
 
-    rows = published_rows if flags.publish else all_rows
+    rows = published_rows if flags.publish else [row for row in all_rows if row not in GROUPS["cloud"]]
     if flags.only is not None:
         rows = expanded(flags.only.split(","))
         # The row put1a splits the time of put1 into the shares of client, server and disk.
@@ -164,6 +165,9 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
             rows.append("put1a")
         if any(row in rows for row in GROUPS["ycsb"]):
             rows.append("ycsbload")
+        if flags.publish and "ycsbp99" not in flags.only.split(","):
+            # The group ycsb includes this row, which is not published.
+            rows = [row for row in rows if row != "ycsbp99"]
     for row in rows:
         if row not in all_rows:
             say(f"skipped: there is no row '{row}'")

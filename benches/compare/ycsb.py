@@ -9,12 +9,20 @@ import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
 import cgroup
 import kvrocks
 import kvstore_nodes
-from processes import CLIENT_CORE, Process, Skipped, bytes_written, cpu_seconds, output_of, require, wait_until_idle
+from processes import (
+    CLIENT_CORE,
+    Process,
+    Skipped,
+    bytes_written,
+    cpu_seconds,
+    output_of,
+    rust_program,
+    wait_until_idle,
+)
 from results import Results, Run, print_table, say
 from settings import Settings
 
@@ -48,7 +56,8 @@ class Workload:
 # Those with fewer writes come first, so that none inherits the compactions of a heavier one.
 WORKLOADS = {"ycsbc": Workload("YCSB C", 100), "ycsbb": Workload("YCSB B", 95), "ycsba": Workload("YCSB A", 50)}
 DATA, MEMORY, LOAD_RATE = "data, MB", "memory, MiB", "load: MB/s until compactions end"
-LOAD = ["load: MB/s", LOAD_RATE, "load: CPU µs per record", "load: bytes written per byte"]
+AMPLIFICATION = "load: bytes written per byte"
+LOAD = ["load: MB/s", LOAD_RATE, "load: CPU µs per record", AMPLIFICATION]
 COMPACTING = [f"{FIXED_RATE:,} requests/s while compacting: {unit}" for unit in ("p50 ms", "p99 ms", "MB/s written")]
 IO_LIMIT = f"{FIXED_RATE:,} requests/s while compacting: best `max-io-mb`"
 FIGURES = {
@@ -56,15 +65,6 @@ FIGURES = {
     **{row: WORKLOADS[row].figures() for row in sorted(WORKLOADS)},
     "ycsbp99": [*COMPACTING, IO_LIMIT],
 }
-
-
-def client_program(folder: Path) -> str:
-    program = folder / "ycsb"
-    source = Path(__file__).parent.parent / "ycsb.rs"
-    if not program.exists() or program.stat().st_mtime < source.stat().st_mtime:
-        require("rustc")
-        output_of(["rustc", "--edition", "2024", "-O", str(source), "-o", str(program)])
-    return str(program)
 
 
 def seed_of(work: str, turn: int) -> int:
@@ -104,7 +104,8 @@ class Store:
 
     def client(self, *work: str | int) -> Run:
         words = [self.protocol, self.server.port, self.records, self.settings.timeout, *work]
-        report = json.loads(output_of([*CLIENT_CORE, client_program(self.settings.dir), *map(str, words)]))
+        program = rust_program("ycsb", self.settings.dir)
+        report = json.loads(output_of([*CLIENT_CORE, program, *map(str, words)]))
         requests = report["requests"]
         return Run(requests / report["seconds"], report["p50_ms"], report["p99_ms"], requests=requests)
 
@@ -249,7 +250,7 @@ def run(settings: Settings, results: Results) -> None:
         for name in names:
             with results.measuring(name, figures):
                 # The client is built first, so that the build does not count as part of the load.
-                client_program(settings.dir)
+                rust_program("ycsb", settings.dir)
                 store = start(settings, name, stack)
                 say(f"loading {settings.ycsb_mb} MB into {name}")
                 with store.turn():
