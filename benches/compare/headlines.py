@@ -11,7 +11,7 @@ from published import ACTIVE_READS, CLOUD_VOLUME, LOCAL_DISK, RATES, REQUESTS, S
 from results import rounded
 
 PAGE = "docs/performance.md"
-CAPTION_COLUMNS = 150
+CAPTION_COLUMNS = 125
 PLACES = {LOCAL_DISK: " on the local disk", CLOUD_VOLUME: " on the volume", RATES: ""}
 # The beginning of a paragraph on the provenance of figures, up to the version of kvstore.
 ORIGIN = re.compile(r".*[Mm]easured on .*, with kvstore (?:[\d.]*\d|of unknown version)")
@@ -53,9 +53,9 @@ PANELS = [
     Line(RATES, REQUESTS["get3"], "Three nodes: quorum reads per second", "quorum reads"),
     Line(RATES, REQUESTS["put3"], "Three nodes: quorum writes per second", "quorum writes"),
     Line(RATES, REQUESTS["txn3"], "Three nodes: transactions per second, 64 clients", "concurrent transactions"),
-    Line(RATES, REQUESTS["txn3one"], "Three nodes: transactions per second, 1 client", "one transaction at a time"),
+    Line(RATES, REQUESTS["txn3one"], "Three nodes: transactions per second, 1 client", "one client's transactions"),
     Line(LOCAL_DISK, ycsb.LOAD_RATE, "Local disk: MB loaded and compacted per second", "loading"),
-    Line(CLOUD_VOLUME, ACTIVE_READS, "Cloud volume: reads of a twentieth of the keys per second", "reads of hot keys"),
+    Line(CLOUD_VOLUME, ACTIVE_READS, "Cloud volume: reads of hot keys per second", "reads of hot keys"),
 ]
 
 
