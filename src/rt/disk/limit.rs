@@ -14,7 +14,7 @@ use crate::base::time::Instant;
 const DECREASE: f64 = 0.9;
 /// The time over which the delivered rate is averaged.
 const RATE_PERIOD: Duration = Duration::from_millis(500);
-/// A queue must show in this many windows in a row to change a limit. One suffices to set the first.
+/// A queue must show in this many windows in a row to set a limit.
 const QUEUE_WINDOWS: u32 = 2;
 /// A limit has this many windows to shorten the queue: first without holding reads back, and then with that.
 const TRIAL_WINDOWS: u32 = 12;
@@ -33,6 +33,8 @@ pub(super) const RATE_MAX: f64 = 20_000.0;
 pub(super) enum Finding {
     /// The disk has a queue of this length, which is to be emptied.
     Queue(Duration),
+    /// This much is left of the queue that the disk had when a trial began. Nothing may be added to it.
+    OldQueue(Duration),
     /// The latency does not depend on the rate, so the disk has become slower.
     SlowerDisk,
 }
@@ -109,10 +111,7 @@ impl Estimator {
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
         self.queue_rate += (window.delivered - self.queue_rate) / f64::from(self.queue_windows.min(TRIAL_WINDOWS));
-        if self.rate.is_some() && self.queue_windows < QUEUE_WINDOWS {
-            return None;
-        }
-        let age = self.queue_windows.saturating_sub(QUEUE_WINDOWS);
+        let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
         self.holds_reads |= age >= TRIAL_WINDOWS;
         // A limit that holds nothing back cannot be judged, so it follows the disk.
         if age == 0 || age == TRIAL_WINDOWS || !has_held {
@@ -123,8 +122,8 @@ impl Estimator {
         } else if age > TRIAL_WINDOWS {
             // The transfers that end until then were queued before the limit, and say nothing about it.
             let drained_at = self.set_at + self.trial.queue_before;
-            if now < drained_at {
-                return Some(Finding::Queue(drained_at - now));
+            if now < drained_at && queue > self.trial.queue_before / 2 {
+                return Some(Finding::OldQueue(drained_at - now));
             }
             return self.judge(now, window, queue);
         }

@@ -138,7 +138,7 @@ pub(super) struct DiskOrder {
     /// The times until which the two budgets of a [`Cost`] are spent.
     spent_until: [Instant; 2],
     /// The time until which not even guaranteed shares apply, because the disk has enough to do.
-    paused_until: Instant,
+    drained_at: Instant,
     queues: [Queue; Priority::ALL.len()],
     /// The time until which the logs have spent their share.
     log_share_until: Instant,
@@ -193,10 +193,15 @@ impl DiskOrder {
         }
     }
 
-    /// Begins no transfer that may be held until the disk has emptied a queue of this length, or for `DEBT_MAX`.
+    /// Holds transfers to their guaranteed shares until the disk has emptied a queue of this length.
     pub(super) fn pause(&mut self, now: Instant, queue: Duration) {
-        self.paused_until = now + queue.min(DEBT_MAX);
         self.spent_until = [now + (READ_LEAD + queue).min(DEBT_MAX); 2];
+    }
+
+    /// Like [`DiskOrder::pause`], but suspends the shares too. The disk serves them from its queue meanwhile.
+    pub(super) fn drain(&mut self, now: Instant, queue: Duration) {
+        self.pause(now, queue);
+        self.drained_at = now + queue.min(DEBT_MAX);
     }
 
     /// Returns true if a transfer has had to wait since the last call.
@@ -265,7 +270,7 @@ impl DiskOrder {
         };
         let within_limit = self.busy_until().earlier_by(priority.lead());
         let within_share = queue.begun_at + limit.duration(1, bytes).div_f64(self.guaranteed_share(priority));
-        let allowed_at = within_limit.min(within_share).max(self.paused_until);
+        let allowed_at = within_limit.min(within_share).max(self.drained_at);
         Some(yields_until.min(allowed_at).max(arrived_at).max(queue.begun_at))
     }
 }

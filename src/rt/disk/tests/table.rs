@@ -92,6 +92,16 @@ fn logs_that_could_fill_the_disk_do_not_crowd_out_reads() {
 }
 
 #[test]
+fn a_few_reads_are_not_harmed_where_the_logs_alone_fill_the_disk() {
+    for disk in [disks::VOLUME, disks::LARGE_OPERATIONS] {
+        let work = Work { reads: 50.0, writes: 3.0 * disk.operations, ..Work::default() };
+        let setup = setup(disk, 16, work, sized(4.0, 30.0));
+        let (on, off) = (schedule(setup, None), run(setup, None));
+        assert!(is_harmless(on, off), "{}\n on: {on:?}\noff: {off:?}", disk.name);
+    }
+}
+
+#[test]
 fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
     // A few multi-gets make hundreds of reads at once.
     for readers in [400, 1000] {
