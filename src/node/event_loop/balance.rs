@@ -50,6 +50,7 @@ impl EventLoop<'_> {
             return false;
         };
         let load = self.loads.of(core);
+        // The arrival is announced before `stop` is checked, so a receiver that begins to shut down waits for it.
         load.begin_arrival(self.now);
         if !self.rt.stop().is_raised()
             && let Ok(connection) = self.net.detach(token)

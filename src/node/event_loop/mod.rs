@@ -26,7 +26,6 @@ pub(super) mod changed_list;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;
-mod held_reads;
 mod memory;
 mod monitoring;
 mod peers;

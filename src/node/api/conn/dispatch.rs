@@ -198,7 +198,8 @@ impl Responder {
             Ok(needed) => ReadOptions::any_version(needed),
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
-        // A multi-get that has waited for its turn would otherwise have to queue again for each key.
+        // A wave usually leaves room for other reads. After a hold it takes all that is free, or the multi-get would
+        // have to queue again for each key.
         let reads = &context.coordinator.waiting_reads;
         let waiting_max = if self.read_hold.has_had_turn() { reads.free().max(1) } else { reads.wave_max() };
         if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id(), waiting_max)

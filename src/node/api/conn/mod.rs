@@ -205,9 +205,9 @@ impl Conn {
             if self.responder.drain(context) == ConnAction::Close {
                 return ConnAction::Close;
             }
-            if let Some((options, mut op)) = self.responder.pipeline.take_startable(|op| {
-                self.responder.read_hold.is_queued() || context.must_hold(self.responder.token, op)
-            }) {
+            let (token, awaits_turn) = (self.responder.token, self.responder.read_hold.is_queued());
+            let must_wait = |op: &Op<'_>| awaits_turn || context.must_hold(token, op);
+            if let Some((options, mut op)) = self.responder.pipeline.take_startable(must_wait) {
                 self.responder.execute_held(context, options, &mut op);
                 continue;
             }

@@ -5,9 +5,15 @@
 //! Unlike a request that is held for earlier ones of its connection, it also queues with those of other connections:
 //!
 //! ```text
-//!  Never ──no room──▶ Queued ──its turn──▶ Resumed ──no more input──▶ Never
-//!                        └──timeout──▶ TimedOut ──room──▶ Resumed
+//!  Never, Resumed ─────a read finds no room───▶ Queued
+//!  Queued ─────────────its turn───────────────▶ Resumed
+//!  Queued ─────────────timeout────────────────▶ TimedOut   (reads without room get 503)
+//!  TimedOut ───────────the core has room──────▶ Resumed
+//!  Resumed, TimedOut ──all input has started──▶ Never
 //! ```
+//!
+//! While `Queued`, a GET is a `State::Held` that `Conn::advance` does not start. A multi-get keeps its own slot, and
+//! `Responder::drain` does not start its next wave.
 
 use std::time::Duration;
 
