@@ -21,6 +21,19 @@ fn start_in(cwd: &Path, dir: &str) -> Node {
 }
 
 #[test]
+fn stating_the_limits_of_the_disk_with_and_without_the_scheduler() {
+    for (schedules, limit) in [("true", 2850), ("false", 0)] {
+        let dir = scratch();
+        let settings = [("KVSTORE_DIR", "d"), ("DISK_LIMITS", "3000,125MB"), ("DISK_SCHEDULER", schedules)];
+        let node = Node::start(dir.path(), &settings, &["-cores", "2"]);
+        let metrics: serde_json::Value = serde_json::from_slice(&node.request("GET /metrics", "", "").body).unwrap();
+        assert_eq!(metrics["disk_limit"], limit);
+        assert_eq!(node.printed().contains("DISK_LIMITS is ignored"), limit == 0);
+        assert!(node.stop().success());
+    }
+}
+
+#[test]
 fn quoting_values_for_docker_env_file() {
     let dir = scratch();
     let node = start_in(dir.path(), "\"./data/node1\"");
