@@ -1,7 +1,7 @@
 //! Message queues between the cores of a node. This is one of the few modules in which cores share data.
 //!
 //! There is one lane (a queue) for each ordered pair of cores. A core collects its messages for another core in a
-//! vector, and calls `ship` once per iteration of the event loop. That costs one lock, one move of pointers, and a
+//! vector, and calls `ship` between the steps of its event loop. That costs one lock, one move of pointers, and a
 //! wake-up only if the receiver is parked. The lock is held for the length of a `memcpy`, and cores are pinned, so the
 //! holder is not descheduled by its own process.
 //!
@@ -163,6 +163,11 @@ impl<M: Send> Port<M> {
                 into.extend(locked(&inbox.lanes[from].0).drain(..).map(|message| (from, message)));
             }
         }
+    }
+
+    /// Returns true if [`Port::receive`] would find a message.
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.inboxes[self.core].has_messages()
     }
 
     /// Ready when something has arrived; otherwise the task is woken by the next `ship` to this core.

@@ -27,8 +27,7 @@ use crate::node::shared::request_batch::{self, RequestBatch};
 use crate::store::completions::Completion;
 
 impl Coordinator {
-    /// Executes a request from another core. The reply is sent at the end of the loop iteration in which it becomes
-    /// ready.
+    /// Executes a request from another core. The reply is sent in the loop iteration in which it becomes ready.
     pub(crate) fn on_core_request(&mut self, core: usize, ticket: u64, request: CoreRequest) {
         let reply_to = ReplyTo::Core { core, ticket };
         match request {

@@ -2,10 +2,10 @@
 //!
 //! One iteration does the following:
 //!
-//! 1. It handles messages from other cores, and the results of log writes and tasks. Held reads get the room that
-//!    those have freed.
+//! 1. It handles messages from other cores, and the results of log writes and tasks, and sends its replies to the
+//!    cores. Held reads get the room that has been freed.
 //! 2. It serves the sockets that are ready, and then the results that those requests got at once. Connections with bulk
-//!    work are only queued.
+//!    work are only queued. If further messages arrive meanwhile, step 1 is repeated between the sockets.
 //! 3. It handles the timers that are due.
 //! 4. It sends the queued messages to peers and to other cores.
 //! 5. It runs one time quantum of bulk work: pages of scans, large batches, and long bodies and responses. If that
@@ -68,6 +68,9 @@ use crate::wire::secrets::Secrets;
 
 /// The clock is read once for this many connections or messages served, because one read costs about 25 ns.
 const ITEMS_PER_CLOCK_READ: usize = 4;
+/// Messages from other cores wait for at most this many sockets, because those cores may have nothing else to do.
+const SOCKETS_PER_EXCHANGE: usize = 4;
+
 /// An iteration that served at least this many items was busy: more have arrived meanwhile, so the next iteration will
 /// not be empty.
 const BUSY_ITEMS_MIN: usize = 4;
@@ -234,8 +237,7 @@ impl<'r> EventLoop<'r> {
         self.poll_monitor();
         self.clients.encoder.date.refresh(self.coordinator.shards.wall_ms);
         self.clients.encoder.now_ms = self.coordinator.shards.now_ms();
-        let mut worked = self.handle_messages();
-        self.deliver_outcomes();
+        let mut worked = self.exchange_messages();
         let mut events = std::mem::take(&mut self.events);
         self.bulk.connections.clear();
         if self.accepting.has_waited_in_stall && self.accepting.paused_until.is_none() {
@@ -255,6 +257,9 @@ impl<'r> EventLoop<'r> {
             if self.is_out_of_time(&mut items) {
                 break;
             }
+            if items.is_multiple_of(SOCKETS_PER_EXCHANGE) && self.coordinator.shards.port.has_arrived() {
+                self.exchange_messages();
+            }
         }
         self.events = events;
         worked |= self.coordinator.handle_peer_responses();
@@ -269,6 +274,15 @@ impl<'r> EventLoop<'r> {
         let took = self.rt.now().since(self.now);
         self.counters.add_busy(WorkClass::Small, took);
         Ok(worked)
+    }
+
+    /// Handles what has arrived, and replies to other cores before it turns to its own clients. Returns true if there
+    /// was any work.
+    fn exchange_messages(&mut self) -> bool {
+        let worked = self.handle_messages();
+        self.coordinator.shards.port.ship();
+        self.deliver_outcomes();
+        worked
     }
 
     /// Sends the queued messages to peers and to other cores.

@@ -118,7 +118,7 @@ impl Shards {
         self.in_flight[from] -= count;
     }
 
-    /// Replies to another core. The reply is sent at the end of the loop iteration.
+    /// Replies to another core. The reply is sent in this iteration of the loop.
     pub(crate) fn send_reply(&mut self, core: usize, ticket: u64, reply: Reply) {
         self.port.send(core, Msg(MsgKind::Reply { ticket, reply }));
     }
