@@ -20,6 +20,15 @@ pub struct Usage {
     pub disk: Space,
 }
 
+/// The times of one core since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CoreTime {
+    /// The time in which the core has had work, also in its other tasks. Polling and sleeping do not count.
+    pub busy: Duration,
+    /// The time in which its thread was runnable, but had no CPU. `None` where the kernel does not tell.
+    pub cpu_wait: Option<Duration>,
+}
+
 /// Space on a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
@@ -66,6 +75,14 @@ impl MemoryBound {
 }
 
 impl Rt {
+    /// Returns the times of this core, which takes a few microseconds. In simulation, work takes no time.
+    pub(crate) fn core_time(&self) -> CoreTime {
+        match &self.0 {
+            Inner::Linux(core) => core.time(),
+            Inner::Sim(_) => CoreTime::default(),
+        }
+    }
+
     /// Returns a recent measurement, which all cores share.
     pub(crate) async fn spare_memory(&self) -> SpareMemory {
         match &self.0 {

@@ -54,7 +54,11 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     };
     let page = page + &metrics_with_a_named_token();
     let samples = page.lines().filter(|line| !line.starts_with('#'));
-    let there: BTreeSet<&str> = samples.filter_map(|line| words(line).next()).collect();
+    let mut there: BTreeSet<&str> = samples.filter_map(|line| words(line).next()).collect();
+    // Some kernels do not tell for how long a thread has waited for a CPU.
+    if std::fs::read_to_string("/proc/thread-self/schedstat").ok().is_none_or(|numbers| numbers == "0 0 0\n") {
+        there.insert("kvstore_core_cpu_wait_seconds_total");
+    }
     assert!(there.len() > 30, "{page}");
     for name in ["prometheus/rules.yml", "prometheus/rules-test.yml", "grafana/kvstore.json"] {
         let text = file(name);

@@ -51,10 +51,12 @@ impl AdminContext<'_> {
     /// The counters of this core, with those of its shards and its cache, and of the data that it still has to send to
     /// other members.
     pub(crate) fn snapshot(&self) -> Snapshot {
+        let rt = &self.shards.rt;
         let mut snapshot = self.shards.snapshot();
-        snapshot.busy[WorkClass::Background as usize] = self.shards.rt.task_time();
+        snapshot.busy[WorkClass::Background as usize] = rt.task_time();
+        snapshot.cores.push(self.shards.counters.cpu_samples.get().usage(rt.core(), rt.now(), rt.core_time()));
         if let Some((limit, exceeded_at)) = self.shards.counters.exceeded_limit.get()
-            && self.shards.rt.now().since(exceeded_at) < CONNECTION_WARNING_PERIOD
+            && rt.now().since(exceeded_at) < CONNECTION_WARNING_PERIOD
         {
             snapshot.connection_limit = Some(limit);
         }

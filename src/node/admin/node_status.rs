@@ -144,7 +144,7 @@ impl StatusCollector {
             backend: rt.backend(),
             stopping: rt.stop().is_raised(),
             members,
-            usage: matches!(recipient.purpose(), None | Some(StatusPurpose::Prometheus))
+            usage: matches!(recipient.purpose(), None | Some(StatusPurpose::Metrics | StatusPurpose::Prometheus))
                 .then(|| rt.usage(core.data_dir)),
         };
         (recipient, status)

@@ -7,8 +7,10 @@ use serde_json::{Value, json};
 use super::mixed_restore::RestoreReport;
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
+use crate::base::units::parse_size;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Metric, Snapshot};
+use crate::node::shared::cpu_usage::cpu_fields;
 use crate::node::shared::metrics::JSON_NAMES;
 use crate::node::shared::purge_status::{PurgeReport, PurgeWarning};
 use crate::node::shared::settings_report::SettingsReport;
@@ -24,7 +26,7 @@ pub(crate) enum StatusPurpose {
         endpoints: bool,
     },
     Metrics,
-    /// The metrics in Prometheus format, with the resource usage of the process.
+    /// The metrics in Prometheus format.
     Prometheus,
     /// The state of anti-entropy.
     Repair,
@@ -51,7 +53,7 @@ pub(crate) struct NodeStatus {
     pub backend: Option<Backend>,
     /// `None` on a standalone node.
     pub members: Option<MembersStatus>,
-    /// Collected only for [`StatusPurpose::Prometheus`] and for the cluster status.
+    /// Collected only for the metrics and for the cluster status.
     pub usage: Option<Usage>,
 }
 
@@ -95,6 +97,15 @@ impl NodeStatus {
         self.members.as_ref()?.purge_warning.as_ref()
     }
 
+    /// The fields about memory and CPU that the JSON of `/metrics` and the status report share.
+    pub(crate) fn usage_fields(&self) -> Vec<(&'static str, u64)> {
+        // A core that has not replied is probably the busiest, so the figures of the others would mislead.
+        let has_all_cores = self.sum.cores.len() == self.cores;
+        let mut fields = if has_all_cores { cpu_fields(&self.sum.cores, self.uptime) } else { Vec::new() };
+        fields.extend(self.usage.map(|usage| ("resident_bytes", usage.resident_bytes)));
+        fields
+    }
+
     /// True if the node is ready for requests; see [`not_ready_reasons`].
     pub(crate) fn is_ready(&self) -> bool {
         let view = self.members.as_ref().map(|members| &members.view);
@@ -116,7 +127,9 @@ pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> V
 }
 
 /// The metrics that a status report has under their own names.
-const REPORTED_METRICS: [Metric; 23] = [
+const REPORTED_METRICS: [Metric; 25] = [
+    Metric::Mgets,
+    Metric::MgetKeys,
     Metric::Errors,
     Metric::Failures,
     Metric::ReadsFailed,
@@ -142,12 +155,17 @@ const REPORTED_METRICS: [Metric; 23] = [
     Metric::DiskSaturatedByReads,
 ];
 
+/// The metrics whose sum is the number of keys that clients have read or written. `Reads` includes those of `/mget`.
+const KEY_METRICS: [Metric; 6] =
+    [Metric::Reads, Metric::Writes, Metric::Deletes, Metric::BatchKeys, Metric::ScanKeys, Metric::TransactionKeys];
+
 /// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
 pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> Value {
     let sum = |metrics: &[Metric]| metrics.iter().map(|metric| status.sum.get(*metric)).sum::<u64>();
     let disk = status.usage.unwrap_or_default().disk;
     let [mut writes, others @ ..] = status.sum.writes;
     others.iter().for_each(|other| writes.merge(other));
+    let [gets, mgets, scans] = &status.sum.reads;
     let expiry = Some(status.sum.get(Metric::CertificateExpiry)).filter(|expiry| *expiry > 0);
     let peers = status.members.iter().flat_map(|members| &members.names);
     let slow_peers = peers.filter_map(|(node, name)| {
@@ -162,8 +180,11 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "shards": status.shards,
         "clock_offset_ms": status.members.as_ref().map_or(0, |members| members.view.ahead_tenths * 100),
         "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans, Metric::Transactions]),
+        "keys": sum(&KEY_METRICS),
         "write_times": times_report(&writes),
-        "read_times": times_report(&status.sum.reads),
+        "read_times": times_report(gets),
+        "mget_times": times_report(mgets),
+        "scan_times": times_report(scans),
         "slow_peers": slow_peers.collect::<Value>(),
         "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
@@ -173,11 +194,15 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "consistency": status.members.as_ref().map(|members| &members.consistency),
         "history": settings.value("HISTORY"),
         "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
+        "memory_limit_bytes": settings.value("MEMORY_LIMIT").and_then(parse_size),
         "disk_bytes": disk.total_bytes,
         "disk_free_bytes": disk.free_bytes,
     });
     for metric in REPORTED_METRICS {
         report[JSON_NAMES[metric as usize]] = status.sum.get(metric).into();
+    }
+    for (name, value) in status.usage_fields() {
+        report[name] = value.into();
     }
     report
 }

@@ -21,7 +21,7 @@ use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
@@ -110,7 +110,7 @@ impl EventLoop<'_> {
             for at in indexes {
                 let (request_id, entry) = batch.answers.get(at);
                 if let Some(since) = conn.since(request_id.seq) {
-                    self.counters.add_read(self.rt.now().since(since));
+                    self.counters.add_read(ReadKind::Get, self.rt.now().since(since));
                 }
                 conn.fill_entry(request_id, entry, &mut self.clients.spare_buffers);
             }
@@ -159,7 +159,7 @@ impl EventLoop<'_> {
                 has_written = true;
                 self.counters.add_write(WriteKind::Transaction, self.now.since(since));
             }
-            (Outcome::Found(_), Some(since)) => self.counters.add_read(self.rt.now().since(since)),
+            (Outcome::Found(_), Some(since)) => self.counters.add_read(ReadKind::Get, self.rt.now().since(since)),
             _ => {}
         }
         let is_large = outcome.value_bytes() > SMALL_REQUEST_BYTES_MAX;

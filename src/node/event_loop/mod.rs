@@ -97,6 +97,8 @@ pub(crate) struct EventLoop<'r> {
     now: Instant,
     /// When the loop should run next, or `None` while it is parked without a deadline.
     due_at: Option<Instant>,
+    /// When the times of this core are sampled next. That needs no timer, because a core never parks for long.
+    cpu_sample_at: Instant,
     /// The number of messages, finished writes, finished tasks and ready sockets in this iteration.
     items_served: usize,
     bulk: Bulk,
@@ -142,6 +144,7 @@ impl<'r> EventLoop<'r> {
             events: Vec::new(),
             now: rt.now(),
             due_at: None,
+            cpu_sample_at: rt.now(),
             items_served: 0,
             bulk: Bulk::default(),
             memory: MemoryWatch::default(),

@@ -1,7 +1,9 @@
-//! The part of the event loop that runs the timers of the logs, and asks all cores what their requests wait for.
+//! The part of the event loop that runs the timers of the logs, samples the times of its core, and asks all cores what
+//! their requests wait for.
 
 use super::EventLoop;
 use crate::node::shared::counters::Metric;
+use crate::node::shared::cpu_usage::CPU_SAMPLE_INTERVAL;
 use crate::node::shared::mesh::{Msg, MsgKind};
 
 impl EventLoop<'_> {
@@ -19,6 +21,15 @@ impl EventLoop<'_> {
         if monitor.wake_at.is_some_and(|at| at <= self.now) && monitor.on_timer(self.now) {
             self.sample_waits();
         }
+        if self.cpu_sample_at <= self.now {
+            self.sample_cpu();
+        }
+    }
+
+    #[cold]
+    fn sample_cpu(&mut self) {
+        self.counters.cpu_samples.update(|samples| samples.with(self.now, self.rt.core_time()));
+        self.cpu_sample_at = self.now + CPU_SAMPLE_INTERVAL;
     }
 
     fn sample_waits(&mut self) {

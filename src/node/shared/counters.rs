@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::connection_limit::ConnectionLimit;
+use super::cpu_usage::{CoreUsage, CpuSamples};
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;
@@ -35,6 +36,18 @@ pub(crate) enum WriteKind {
 
 const WRITE_KINDS: usize = WriteKind::Transaction as usize + 1;
 
+/// The kind of a read request. Each kind has its own latency histogram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadKind {
+    /// The read of one key, of which one in [`READS_PER_TIMED`] is timed.
+    Get,
+    MultiGet,
+    /// A scan. It is timed until its response begins, because the rest depends on the client.
+    Scan,
+}
+
+const READ_KINDS: usize = ReadKind::Scan as usize + 1;
+
 /// The classes of work between which a core divides its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkClass {
@@ -56,9 +69,11 @@ pub(crate) struct Counters {
     values: [Cell<u64>; METRICS],
     /// By [`WriteKind`].
     writes: RefCell<[LatencyHistogram; WRITE_KINDS]>,
-    reads: Cell<LatencyHistogram>,
+    /// By [`ReadKind`].
+    reads: RefCell<[LatencyHistogram; READ_KINDS]>,
     /// By [`WorkClass`].
     busy: [Cell<Duration>; WORK_CLASSES],
+    pub cpu_samples: Cell<CpuSamples>,
     /// The prefixes that have a size limit. Only core 0 has them.
     pub prefixes: RefCell<Vec<PrefixUsage>>,
     pub tokens: TokenCounters,
@@ -71,8 +86,9 @@ impl Default for Counters {
         Counters {
             values: [const { Cell::new(0) }; METRICS],
             writes: RefCell::default(),
-            reads: Cell::default(),
+            reads: RefCell::default(),
             busy: Default::default(),
+            cpu_samples: Cell::default(),
             prefixes: RefCell::default(),
             tokens: TokenCounters::default(),
             exceeded_limit: Cell::new(None),
@@ -87,6 +103,10 @@ impl Counters {
 
     pub(crate) fn add(&self, metric: Metric, by: u64) {
         self.values[metric as usize].update(|value| value + by);
+    }
+
+    pub(crate) fn get(&self, metric: Metric) -> u64 {
+        self.values[metric as usize].get()
     }
 
     /// Undoes the [`Counters::count`] of an attempt that will be repeated.
@@ -108,14 +128,12 @@ impl Counters {
 
     /// True if the next read is sampled for its latency, which costs two clock reads.
     pub(crate) fn should_time_read(&self) -> bool {
-        self.values[Metric::Reads as usize].get().is_multiple_of(READS_PER_TIMED)
+        self.get(Metric::Reads).is_multiple_of(READS_PER_TIMED)
     }
 
-    /// Records the latency of a sampled read that was answered, whether or not it found a value.
-    pub(crate) fn add_read(&self, took: Duration) {
-        let mut reads = self.reads.get();
-        reads.add(took);
-        self.reads.set(reads);
+    /// Records the latency of a read that was answered, whether or not it found a value.
+    pub(crate) fn add_read(&self, kind: ReadKind, took: Duration) {
+        self.reads.borrow_mut()[kind as usize].add(took);
     }
 
     /// Adds to the time that a class of work has taken.
@@ -128,9 +146,10 @@ impl Counters {
         Snapshot {
             values: self.values.each_ref().map(Cell::get),
             writes: *self.writes.borrow(),
-            reads: self.reads.get(),
+            reads: *self.reads.borrow(),
             wal_syncs: LatencyHistogram::default(),
             busy: self.busy.each_ref().map(Cell::get),
+            cores: Vec::new(),
             peers: Vec::new(),
             repair: None,
             prefixes: self.prefixes.borrow().clone(),
@@ -146,12 +165,14 @@ pub(crate) struct Snapshot {
     values: [u64; METRICS],
     /// The time from request to response, for each [`WriteKind`].
     pub writes: [LatencyHistogram; WRITE_KINDS],
-    /// The latencies of one in [`READS_PER_TIMED`] reads.
-    pub reads: LatencyHistogram,
+    /// The latencies of each [`ReadKind`].
+    pub reads: [LatencyHistogram; READ_KINDS],
     /// The latencies of durable writes to the write-ahead logs.
     pub wal_syncs: LatencyHistogram,
     /// The time that each [`WorkClass`] has taken.
     pub busy: [Duration; WORK_CLASSES],
+    /// The use of each core, in the order of the cores.
+    pub cores: Vec<CoreUsage>,
     /// The latency of each node, by [`NodeId`]. Of several cores, this is the worst that any has measured.
     pub peers: Vec<LatencyReport>,
     /// `None` without anti-entropy.
@@ -193,15 +214,19 @@ impl Snapshot {
         for (mine, theirs) in self.writes.iter_mut().zip(&other.writes) {
             mine.merge(theirs);
         }
+        for (mine, theirs) in self.reads.iter_mut().zip(&other.reads) {
+            mine.merge(theirs);
+        }
         for (mine, theirs) in self.busy.iter_mut().zip(other.busy) {
             *mine += theirs;
         }
+        self.cores.extend_from_slice(&other.cores);
+        self.cores.sort_by_key(|usage| usage.core);
         self.prefixes.extend_from_slice(&other.prefixes);
         for (name, counts) in &other.tokens {
             self.tokens.entry(name.clone()).or_default().merge(*counts);
         }
         self.connection_limit = self.connection_limit.or(other.connection_limit);
-        self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);
         for (mine, theirs) in self.peers.iter_mut().zip(&other.peers) {

@@ -57,6 +57,16 @@ metrics! {
         Scans = 3, "scans", op = "scan";
         Transactions = 70, "transactions", op = "txn";
     }
+    "kvstore_mgets_total": "Requests to /mget. Each of their keys counts as a get in kvstore_requests_total." {
+        Mgets = 96, "mgets";
+    }
+    "kvstore_request_keys_total": "Keys of the requests that can have many." {
+        MgetKeys = 97, "mget_keys", op = "mget";
+        BatchKeys = 98, "batch_keys", op = "batch";
+        /// The rows that scans have returned, or that the deletion of a prefix has listed.
+        ScanKeys = 99, "scan_keys", op = "scan";
+        TransactionKeys = 100, "transaction_keys", op = "txn";
+    }
     "kvstore_error_answers_total": "Responses with an error status, except Not Found for a missing key." {
         BadRequests = 31, "bad_requests", class = "4xx";
         Errors = 5, "errors", class = "5xx";

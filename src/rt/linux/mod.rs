@@ -80,7 +80,7 @@ use super::file::Mode;
 use super::memory_pool::MemoryPool;
 use super::semaphore::Semaphore;
 use super::stop::Stop;
-use super::usage::SpareMemory;
+use super::usage::{CoreTime, SpareMemory};
 use super::{BoxedTask, dir_guard, threaded};
 use crate::base::time::Instant;
 use alarm::Alarm;
@@ -89,6 +89,7 @@ use device_queue::{RequestLimiter, Share};
 use in_flight::InFlight;
 use io_threads::{IoThreads, Queue};
 use ring::Ring;
+use usage::core_timer::CoreTimer;
 use watchdog::Heartbeat;
 
 /// How long opening a file is retried while no descriptor is free. `OPEN_PAUSE` is the interval between attempts.
@@ -109,6 +110,7 @@ struct Inner {
     disk: DiskScheduler,
     request_limiter: RequestLimiter,
     in_flight: InFlight,
+    timer: CoreTimer,
     /// An error says why the kernel gives no ring. Without one, the I/O threads read and write.
     ring: Option<io::Result<Ring>>,
     /// When the reactor last ran, as far as this core's event loop has observed.
@@ -128,6 +130,7 @@ impl Core {
             temporary_files: Semaphore::new(TEMPORARY_FILES_MAX),
             request_limiter: RequestLimiter::new(share),
             in_flight: InFlight::default(),
+            timer: CoreTimer::default(),
             reactor_ran_at: Cell::new(Instant(0)),
             submitted: Cell::new(Instant(0)),
         }));
@@ -178,6 +181,10 @@ impl Core {
 
     pub(super) async fn spare_memory(&self) -> SpareMemory {
         self.blocking(Queue::Data, || Ok(cgroup::spare::spare_memory())).await.unwrap_or_default()
+    }
+
+    pub(super) fn time(&self) -> CoreTime {
+        self.timer().read(self.now())
     }
 
     pub(super) fn trim_heap(&self) {
@@ -378,6 +385,10 @@ impl Core {
 
     fn in_flight(&self) -> &InFlight {
         &self.0.in_flight
+    }
+
+    fn timer(&self) -> &CoreTimer {
+        &self.0.timer
     }
 
     fn alarm(&self) -> &Arc<Alarm> {

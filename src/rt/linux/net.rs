@@ -111,6 +111,7 @@ impl Net {
             net.set.watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), ring.interest(), RING)?;
         }
         net.core.heartbeat().mark_serving();
+        net.core.timer().start(net.core.now());
         Ok(net)
     }
 
@@ -375,11 +376,16 @@ impl Net {
         }
         let set = self.set.as_fd();
         let waiting = &mut self.waiting;
-        let timeout = deadline.map(|deadline| deadline.since(self.core.now()));
+        let parked_at = self.core.now();
+        let task_time_before = reactor_yield::task_time();
+        let timeout = deadline.map(|deadline| deadline.since(parked_at));
         let backend = self.core.backend();
         let _parked = self.core.heartbeat().park();
         self.core.ring().inspect(|ring| ring.set_loop_active(false));
         let reactor_ran = backend.wait_readable(set, waiting, timeout, ready).await;
+        // The other tasks run while the event loop is parked.
+        let task_time = reactor_yield::task_time() - task_time_before;
+        self.core.timer().add_idle(self.core.now().since(parked_at).saturating_sub(task_time));
         self.core.ring().inspect(|ring| ring.set_loop_active(true));
         if reactor_ran {
             self.core.record_reactor_run()
@@ -408,9 +414,11 @@ impl Net {
             let awaits_client = self.has_few_ready && !self.core.in_flight().needs_other_threads();
             let spin_time = if awaits_client { self.spin_policy.spin_time().min(pause) } else { Duration::ZERO };
             let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);
+            let ended = self.core.now();
+            self.core.timer().add_idle(ended.since(began));
             if awaits_client {
                 let first = self.set.ready_events.first().map(|event| event.u64);
-                self.spin_policy.record_wait(began..self.core.now(), first);
+                self.spin_policy.record_wait(began..ended, first);
             }
             outcome
         };

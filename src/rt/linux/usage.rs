@@ -2,6 +2,8 @@
 
 #![expect(unsafe_code, reason = "three system calls that fill a struct")]
 
+pub(super) mod core_timer;
+
 use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;

@@ -39,7 +39,7 @@ use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure};
 use crate::node::shared::quota::Tenant;
@@ -107,7 +107,8 @@ impl Responder {
                 } else {
                     coordinator.replicas().read_order(&coordinator.shards, keys.len(), |at| &keys[at])
                 };
-                let mget = MultiGet::new(keys, order, level, row_format);
+                let mget = MultiGet::new(keys, order, level, row_format, context.now);
+                context.encoder.counters.count(Metric::Mgets);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
             DataOp::Past(request) => PastRead::start(context, request_id, *request).map(Box::new).map(State::Past),
@@ -201,11 +202,14 @@ impl Responder {
         // A multi-get that has waited for its turn would otherwise have to queue again for each key.
         let reads = &context.coordinator.waiting_reads;
         let waiting_max = if self.read_hold.has_had_turn() { reads.free().max(1) } else { reads.wave_max() };
+        let counters = &context.encoder.counters;
+        let reads_before = counters.get(Metric::Reads);
         if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id(), waiting_max)
             && !self.try_hold_read(context, failure)
         {
             mget.fail(failure.into());
         }
+        counters.add(Metric::MgetKeys, counters.get(Metric::Reads) - reads_before);
         let state = State::MultiGet(mget);
         self.pipeline.push(Slot { options, state });
     }
@@ -239,7 +243,7 @@ impl Responder {
             }
         });
         if let (Some(since), Some(Ok(()))) = (since, &found) {
-            encoder.counters.add_read(context.coordinator.now().since(since));
+            encoder.counters.add_read(ReadKind::Get, context.coordinator.now().since(since));
         }
         let state = match (found, encoded) {
             (Some(Ok(())), None) => return Ok(()),
@@ -297,6 +301,7 @@ fn write_batch(
         coordinator.admission().may_use_row_meta()?;
     }
     context.encoder.counters.count(Metric::Batches);
+    context.encoder.counters.add(Metric::BatchKeys, items.len() as u64);
     if items.is_empty() {
         // The key browser sends this to learn the right of its token. Nothing is written, so there is no latency.
         return Ok(State::Ready(ReadyResponse::Outcome(Outcome::Written(WriteKind::Batch, None))));

@@ -301,9 +301,7 @@ impl Responder {
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
                 State::MultiGet(mget) => match mget.step() {
                     MultiGetStep::Waiting => progress = StreamProgress::Waiting,
-                    MultiGetStep::Complete => {
-                        mget.encode(context.encoder, context.out, options, context.encoder.now_ms);
-                    }
+                    MultiGetStep::Complete => mget.finish(context, options),
                     MultiGetStep::NextWave if self.read_hold.is_queued() => return ConnAction::Keep,
                     MultiGetStep::NextWave => {
                         self.continue_mget(context);

@@ -6,15 +6,16 @@
 //! kvstore_requests_total{op="put"} 1523
 //! ```
 //!
-//! Both formats have the same values. The JSON begins with the nine fields of the original Go program, in its order,
-//! and all its values are integers. The Prometheus names follow the usual conventions: counters end in `_total`, and
-//! the only units are seconds and bytes. The rules and the dashboard in `deploy/` use these names, and a test checks
-//! that they match.
+//! The JSON begins with the nine fields of the original Go program, in its order, and all its values are integers. It
+//! has recent shares where Prometheus gets the times of each core. The Prometheus names follow the usual conventions:
+//! counters end in `_total`, and the only units are seconds and bytes. The rules and the dashboard in `deploy/` use
+//! these names, and a test checks that they match.
 
 use crate::base::histogram::LatencyHistogram;
 use crate::node::admin::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
 use crate::node::shared::counters::{READS_PER_TIMED, Snapshot, WORK_CLASSES};
+use crate::node::shared::cpu_usage::CoreUsage;
 use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::node::shared::purge_status::PurgeWarning;
@@ -29,6 +30,9 @@ const WORK_NAMES: [&str; WORK_CLASSES] = ["small", "scan", "large", "background"
 pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     out.push(b'{');
     for (name, value) in JSON_NAMES.iter().zip(status.sum.values()) {
+        out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
+    }
+    for (name, value) in status.usage_fields() {
         out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
     }
     for (class, time) in WORK_NAMES.iter().zip(status.sum.busy) {
@@ -80,6 +84,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
         put(out, family.name, family.help, samples);
     }
     put_busy(out, &status.sum);
+    put_cores(out, &status.sum.cores);
     put_histograms(out, &status.sum);
     put_node(out, status);
     put_tokens(out, &status.sum);
@@ -105,6 +110,16 @@ fn put_busy(out: &mut Vec<u8>, sum: &Snapshot) {
     put(out, "kvstore_busy_seconds_total", help, samples);
 }
 
+fn put_cores(out: &mut Vec<u8>, cores: &[CoreUsage]) {
+    let times: Vec<_> = cores.iter().map(|usage| (label("core", &usage.core.to_string()), usage.total)).collect();
+    let busy = times.iter().map(|(label, time)| (&**label, time.busy.as_secs_f64()));
+    let help = "Time in which this core had work, including background tasks. Polling and sleeping do not count.";
+    put(out, "kvstore_core_busy_seconds_total", help, busy);
+    let waits = times.iter().filter_map(|(label, time)| Some((&**label, time.cpu_wait?.as_secs_f64())));
+    let help = "Time in which this core was runnable, but other threads or a quota kept it from its CPU.";
+    put(out, "kvstore_core_cpu_wait_seconds_total", help, waits);
+}
+
 fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {
     let name = "kvstore_wal_sync_duration_seconds";
     head(out, name, "Durable write of one group of records to the write-ahead log.", "histogram");
@@ -115,10 +130,16 @@ fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {
     for (op, times) in ["put", "delete", "batch", "txn"].iter().zip(&sum.writes) {
         histogram(out, name, &format!("op=\"{op}\""), times);
     }
-    let name = "kvstore_read_duration_seconds";
-    let help = format!("Latency of reads. One in {READS_PER_TIMED} is timed.");
-    head(out, name, &help, "histogram");
-    histogram(out, name, "", &sum.reads);
+    let [gets, mgets, scans] = &sum.reads;
+    let get_help = format!("Latency of reads of one key. One in {READS_PER_TIMED} is timed.");
+    for (name, help, times) in [
+        ("kvstore_read_duration_seconds", &*get_help, gets),
+        ("kvstore_mget_duration_seconds", "Latency of successful requests to /mget.", mgets),
+        ("kvstore_scan_duration_seconds", "Time from the start of a scan until its response begins.", scans),
+    ] {
+        head(out, name, help, "histogram");
+        histogram(out, name, "", times);
+    }
 }
 
 fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {

@@ -5,13 +5,16 @@ use crate::base::limits::MGET_BYTES_MAX;
 use crate::base::prefetch::PREFETCH_KEYS_MAX;
 use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
+use crate::base::time::Instant;
 use crate::http::server::status::Status;
+use crate::node::api::conn::context::Context;
 use crate::node::api::request::key_list::KeyList;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::read::ReadOptions;
+use crate::node::shared::counters::ReadKind;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 
@@ -33,6 +36,7 @@ pub(crate) struct MultiGet {
     /// One failed read fails the entire request, because omitting a key from the response would mean that it has no
     /// value.
     error: Option<ApiError>,
+    started_at: Instant,
 }
 
 /// What a multi-get does next.
@@ -59,11 +63,12 @@ impl MultiGet {
         unread: Vec<usize>,
         level: ConsistencyLevel,
         format: RowFormat,
+        started_at: Instant,
     ) -> MultiGet {
         let mut entries = Rows::default();
         entries.reserve(keys.len(), keys.len() * VALUE_BYTES_GUESS);
         let found = Found { entries, places: vec![None; keys.len()] };
-        MultiGet { keys, unread, waiting: 0, level, format, found, error: None }
+        MultiGet { keys, unread, waiting: 0, level, format, found, error: None, started_at }
     }
 
     pub(in crate::node::api) fn step(&self) -> MultiGetStep {
@@ -154,6 +159,15 @@ impl MultiGet {
         self.error.get_or_insert(error);
         self.found.entries = Rows::default();
         self.unread.clear();
+    }
+
+    /// Writes the response after all reads have finished, and records the latency unless one has failed.
+    pub(in crate::node::api) fn finish(&self, context: &mut Context<'_>, options: ResponseOptions) {
+        let encoder = context.encoder;
+        self.encode(encoder, context.out, options, encoder.now_ms);
+        if self.error.is_none() {
+            encoder.counters.add_read(ReadKind::MultiGet, context.coordinator.now().since(self.started_at));
+        }
     }
 
     /// Appends the response to `out`, after all reads have finished. It shows the values that are live at `time_ms`.

@@ -54,6 +54,10 @@ impl PastRead {
         if let PastQuery::Keys(keys) = &query {
             context.encoder.counters.add(Metric::Reads, keys.len() as u64);
         }
+        if let DataOp::MultiGet { keys, .. } = &request.read {
+            context.encoder.counters.count(Metric::Mgets);
+            context.encoder.counters.add(Metric::MgetKeys, keys.len() as u64);
+        }
         let readers = if request.is_thorough { Readers::thorough(needed) } else { Readers::fewest(needed) };
         let next_window = next_window(context, &query);
         let refusal = context.coordinator.read_past(request_id, request.tenant, query, request.time, needed).err();
@@ -126,7 +130,7 @@ impl PastRead {
                 context.encoder.found_at(context.out, options, entry, at.wall_ms());
             }
             DataOp::MultiGet { keys, level, row_format } => {
-                let mut mget = MultiGet::new(std::mem::take(keys), Vec::new(), *level, *row_format);
+                let mut mget = MultiGet::new(std::mem::take(keys), Vec::new(), *level, *row_format, context.now);
                 for (index, row) in rows.iter().enumerate() {
                     mget.record(index, row.as_ref().map(OwnedEntry::as_entry));
                 }

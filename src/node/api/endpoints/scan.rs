@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use super::scan_cursor;
 use crate::base::scan::Direction;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
@@ -22,7 +23,7 @@ use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
-use crate::node::shared::counters::Metric;
+use crate::node::shared::counters::{Metric, ReadKind};
 use crate::node::shared::mesh::Failure;
 use crate::node::shared::quota::Tenant;
 use crate::rt::net::Token;
@@ -37,6 +38,8 @@ pub(crate) struct ScanResponse {
     direction: Direction,
     /// The time of a scan of the past.
     at: Option<Version>,
+    /// When the scan started, until its latency has been recorded.
+    started_at: Option<Instant>,
 }
 
 /// The state of a streamed response after a call such as [`ScanResponse::write_ready`].
@@ -74,7 +77,7 @@ pub(in crate::node::api) fn scan_query(
 
 impl ScanResponse {
     pub(in crate::node::api) fn new(ticket: u64, format: RowFormat, direction: Direction) -> ScanResponse {
-        ScanResponse { ticket, format, stream: None, direction, at: None }
+        ScanResponse { ticket, format, stream: None, direction, at: None, started_at: None }
     }
 
     /// Starts the scan of a connection.
@@ -89,7 +92,8 @@ impl ScanResponse {
         let direction = query.direction;
         let (scans, mut core) = context.coordinator.scans();
         let ticket = scans.start(&mut core, connection, tenant, query, readers, isolation)?;
-        Ok(ScanResponse { at: isolation.at(), ..ScanResponse::new(ticket, format, direction) })
+        let started_at = Some(context.now);
+        Ok(ScanResponse { at: isolation.at(), started_at, ..ScanResponse::new(ticket, format, direction) })
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
@@ -104,7 +108,13 @@ impl ScanResponse {
         let date = &context.encoder.date;
         let (scans, mut core) = context.coordinator.scans();
         let progress = loop {
-            match scans.next_chunk(&mut core, self.ticket) {
+            let chunk = scans.next_chunk(&mut core, self.ticket);
+            if matches!(chunk, ScanChunk::Part(_) | ScanChunk::Last { .. })
+                && let Some(started_at) = self.started_at.take()
+            {
+                context.encoder.counters.add_read(ReadKind::Scan, core.shards.rt.now().since(started_at));
+            }
+            match chunk {
                 ScanChunk::Waiting => return StreamProgress::Waiting,
                 ScanChunk::Part(rows) => {
                     let stream = *self.stream.get_or_insert_with(|| {

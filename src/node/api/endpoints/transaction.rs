@@ -44,6 +44,7 @@ impl PendingTransaction {
             return Err(Failure::Busy.into());
         }
         context.encoder.counters.count(Metric::Transactions);
+        context.encoder.counters.add(Metric::TransactionKeys, request.items.len() as u64);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
         coordinator.start_transaction(request_id, request.tenant, items, needed, lists_rejections);

@@ -486,6 +486,11 @@ impl ScanMerge {
         (self.query.writer.growth * self.held_bytes()).min(bytes_max + PUT_BODY_BYTES_MAX)
     }
 
+    /// The number of rows written so far, without the prefixes of a listing.
+    pub(crate) fn rows_written(&self) -> u64 {
+        self.query.listing.as_ref().map_or(self.rows_written, |listing| listing.rows_written)
+    }
+
     /// The number of rows written whose values are not UTF-8.
     pub(crate) fn binary_values(&self) -> u64 {
         self.query.listing.as_ref().map_or(self.binary_values, |listing| listing.binary_values)

@@ -14,6 +14,7 @@ use crate::cluster::merge::InvalidPage;
 use crate::node::coordinator::context::Timer;
 use crate::node::coordinator::past::read::PastReader;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::memory::MemoryUsage;
 use crate::node::shared::mesh::Failure;
@@ -95,7 +96,9 @@ impl PendingScan {
             // One allocation takes the place of a dozen doublings, each of which copies the body.
             let expected = self.merge.expected_bytes(self.body.len());
             self.body.reserve(expected.min(bytes_max.saturating_sub(self.body.len())));
+            let rows_before = self.merge.rows_written();
             self.progress = self.merge.write(&mut self.body, bytes_max);
+            core.shards.counters.add(Metric::ScanKeys, self.merge.rows_written() - rows_before);
             self.update_memory(bytes);
         }
         if self.progress == ScanProgress::Disputed {

@@ -150,3 +150,28 @@ fn an_empty_batch_has_no_write_latency() {
         assert_eq!(sum, count, "{metrics}");
     }
 }
+
+#[test]
+fn requests_and_their_keys_are_counted_apart_and_each_kind_of_read_is_timed() {
+    let cluster = monitored(None);
+    cluster.request(A, &put_all("?w=3", ["a", "b", "c", "d", "e"]));
+    cluster.world.delay_link(ip_of(C), ip_of(A), Duration::from_millis(30));
+    for request in [
+        get("/get?key=a&r=3"),
+        get("/mget?key=a&key=b&key=absent&r=3"),
+        get("/scan?limit=4&r=3"),
+        post("/txn", r#"{"items":[{"key":"a"},{"key":"b"}]}"#),
+    ] {
+        let response = cluster.request(A, &request);
+        assert!(response.starts_with("200"), "{request}: {response}");
+    }
+    let all: Value = serde_json::from_str(&cluster.request(B, &get("/cluster"))[4..]).unwrap();
+    let member = &all["members"][0];
+    let counts = ["requests", "mgets", "mget_keys", "keys"].map(|name| member[name].as_u64());
+    assert_eq!(counts, [7, 1, 3, 5 + 1 + 3 + 4 + 2].map(Some), "{member}");
+    for name in ["read_times", "mget_times", "scan_times"] {
+        let times = &member[name];
+        let bucket = times["within_us"].as_array().unwrap().iter().position(|bound| bound == 25_000).unwrap();
+        assert_eq!((&times["count"], &times["counts"][bucket]), (&json!(1), &json!(0)), "{name}: {times}");
+    }
+}

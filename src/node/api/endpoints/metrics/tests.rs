@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use super::*;
 use crate::base::member::NodeId;
+use crate::base::time::Instant;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Counters, Metric, WorkClass, WriteKind};
+use crate::node::shared::cpu_usage::CpuSamples;
 use crate::node::shared::purge_status::{PurgeReport, Reason};
+use crate::rt::usage::CoreTime;
 
 fn status() -> NodeStatus {
     let counters = Counters::default();
@@ -24,8 +27,13 @@ fn status() -> NodeStatus {
     };
     let names = ["a:1", "b\"\\:2"].into_iter().zip(1..);
     let down = vec!["c:3".to_owned()];
+    let mut sum = counters.snapshot();
+    for (core, cpu_wait) in [(0, Some(Duration::from_millis(250))), (1, None)] {
+        let total = CoreTime { busy: Duration::from_secs(2), cpu_wait };
+        sum.cores.push(CpuSamples::default().usage(core, Instant(0), total));
+    }
     NodeStatus {
-        sum: counters.snapshot(),
+        sum,
         cores: 2,
         shards: 4,
         uptime: Duration::from_millis(61_500),
@@ -72,6 +80,14 @@ fn json_names_follow_the_enum_and_start_with_the_original_nine() {
 }
 
 #[test]
+fn the_busiest_core_is_unknown_unless_all_cores_have_replied() {
+    let mut status = status();
+    assert!(status.usage_fields().contains(&("core_busy_percent", 0)));
+    status.sum.cores.pop();
+    assert_eq!(status.usage_fields(), [("resident_bytes", 0)]);
+}
+
+#[test]
 fn every_metric_is_in_exactly_one_family() {
     let values = FAMILIES.iter().flat_map(|family| family.samples);
     let values: Vec<usize> = values.map(|(_, metric)| *metric as usize).collect();
@@ -96,6 +112,10 @@ fn samples_follow_their_help_and_type_lines() {
          kvstore_write_duration_seconds_count{op=\"delete\"} 2\n",
         "kvstore_wal_sync_duration_seconds_bucket{le=\"0.00005\"} 0\n",
         "\nkvstore_busy_seconds_total{class=\"scan\"} 1.5\n",
+        "\nkvstore_core_busy_seconds_total{core=\"0\"} 2\nkvstore_core_busy_seconds_total{core=\"1\"} 2\n",
+        " counter\nkvstore_core_cpu_wait_seconds_total{core=\"0\"} 0.25\n# HELP",
+        "\nkvstore_mget_duration_seconds_count 0\n",
+        "\nkvstore_scan_duration_seconds_count 0\n",
         "\nkvstore_uptime_seconds 61.5\n",
         "\nkvstore_purge_held_seconds{member=\"c:3\",reason=\"member_down\"} 90\n",
         "\nkvstore_purge_overdue 1\n",

@@ -48,7 +48,7 @@ pub(crate) struct Listing {
     /// The key of the first row that did not fit into `deferred`. The second pass begins there.
     overflow: Option<Box<[u8]>>,
     prefixes_written: u64,
-    rows_written: u64,
+    pub(super) rows_written: u64,
     /// The number of rows written whose values are not UTF-8.
     pub(super) binary_values: u64,
 }
