@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::{Answer, Connection};
 use crate::process::{Node, command, free_port, output, scratch};
+use crate::three_nodes::wait_until;
 
 const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
 
@@ -74,6 +75,26 @@ fn requests_are_counted_and_timed() {
     assert!(value("kvstore_wal_sync_duration_seconds_sum") > 0.0);
     assert!(value("process_cpu_seconds_total") > 0.0);
     assert!(value("kvstore_disk_bytes") > value("kvstore_disk_free_bytes"));
+}
+
+#[test]
+fn a_core_that_waits_for_requests_is_not_busy() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let read_times = || {
+        let page = metrics(&node, "/metrics", PROMETHEUS).text();
+        ["kvstore_core_busy_seconds_total{core=\"0\"}", "kvstore_uptime_seconds"].map(|name| {
+            let value = page.lines().find_map(|line| line.strip_prefix(name));
+            value.expect(name).trim().parse::<f64>().expect("a number")
+        })
+    };
+    wait_until("the core is idle for most of a pause", || {
+        let [busy_before, uptime_before] = read_times();
+        std::thread::sleep(Duration::from_millis(300));
+        let [busy_after, uptime_after] = read_times();
+        let share = (busy_after - busy_before) / (uptime_after - uptime_before);
+        (share > 0.0 && share < 0.5).then_some(()).ok_or(format!("{share}"))
+    });
 }
 
 /// An alert divides the failed reads by the accepted reads, so nothing else may be counted.
@@ -168,6 +189,7 @@ fn the_exit_code_of_status_reports_health() {
     assert_eq!(code, Some(0));
     assert_eq!(json["nodes"][0]["health"]["status"], "ok");
     assert_eq!(json["nodes"][0]["metrics"]["writes"], 0);
+    assert!(screen.contains(" MB  ") && screen.contains("%  "), "the memory and the busiest core: {screen}");
     // Without a URL it asks the node that has the same settings, as the health check of a container does.
     let port = node.port.to_string();
     output(command(dir.path()).env("NET_PORT", &port).args(["status", "-q"])).exits(0);

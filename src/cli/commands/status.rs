@@ -5,15 +5,17 @@
 //!
 //! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
 
+mod cpu;
 mod members;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::cpu::CpuShortage;
 use crate::base::time::show_time;
 use crate::base::units::{parse_duration, show_bytes, show_duration, show_size};
 use crate::cli::args::flag::{Syntax, flag, switch};
@@ -34,6 +36,9 @@ const EXIT_UNREACHABLE: u8 = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds of requests with `-wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+/// The headings of the table. Scripts rely on `IO` being the last.
+const HEADINGS: [&str; 12] =
+    ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "MEMORY", "BUSY", "IO"];
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct StatusOptions {
@@ -56,6 +61,8 @@ struct NodeReport {
     restore_warning: Option<String>,
     /// The members that differ or are slow, according to `/cluster`.
     member_findings: Vec<String>,
+    /// The nodes that are short of CPU, by name: the members according to `/cluster`, or else only this node.
+    cpu_shortages: BTreeMap<String, CpuShortage>,
     /// The backups on the node. They are requested only if its disk is full, or nearly so.
     backups: Vec<BackupInfo>,
     /// The reason why some or all of the requests failed.
@@ -161,6 +168,7 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         metrics: Value::Null,
         restore_warning: None,
         member_findings: Vec::new(),
+        cpu_shortages: BTreeMap::new(),
         backups: Vec::new(),
         error: None,
     };
@@ -200,7 +208,10 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
     {
         let cluster: Value = serde_json::from_slice(&answer).unwrap_or_default();
         report.member_findings = members::findings(&cluster);
+        report.cpu_shortages = members::cpu_shortages(&cluster);
         report.restore_warning = cluster["restore_warning"].as_str().map(str::to_owned);
+    } else if let Some(shortage) = CpuShortage::of(&report.metrics) {
+        report.cpu_shortages.insert(node.to_owned(), shortage);
     }
     if report.lacks_space()
         && let Ok((200, answer)) = once::get(&server, "/backup", authorization, REQUEST_TIMEOUT)
@@ -258,8 +269,8 @@ impl NodeReport {
         self.count("dirty_slices").unwrap_or(0)
     }
 
-    /// Returns the cells of the columns NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION and IO.
-    fn row(&self) -> [String; 10] {
+    /// Returns the cells of the columns in [`HEADINGS`].
+    fn row(&self) -> [String; HEADINGS.len()] {
         let count = |name: &str| self.count(name).map(|count| count.to_string());
         let peers = self.health["peers"].as_array().map(|peers| {
             let up = peers.iter().filter(|peer| peer["state"] == "up").count();
@@ -271,6 +282,8 @@ impl NodeReport {
         let ops = ops.map(|ops| ops + self.count("transactions").unwrap_or(0));
         let uptime = self.count("uptime_seconds").map(Duration::from_secs);
         let cells = [
+            Some(self.node.clone()),
+            Some(self.status().to_owned()),
             peers,
             self.count("hint_bytes").map(show_size),
             count("l0_files"),
@@ -279,16 +292,14 @@ impl NodeReport {
             count("failures").or_else(|| count("errors")),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
+            self.count("resident_bytes").map(show_bytes),
+            self.count("core_busy_percent").map(|percent| format!("{percent}%")),
             self.count("io_uring").map(|flag| match flag {
                 0 => Backend::Epoll.to_string(),
                 _ => Backend::IoUring.to_string(),
             }),
         ];
-        let [peers, hints, l0, ops, errors, uptime, version, io] =
-            cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        let node = self.node.clone();
-        let state = self.status().to_owned();
-        [node, state, peers, hints, l0, ops, errors, uptime, version, io]
+        cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     }
 
     /// Says when each kind of anti-entropy pass last ended. Returns `None` until there is something to say.
@@ -333,7 +344,7 @@ impl NodeReport {
             "it is busy with writes and background work, so a faster disk would help more than memory"
         };
         let is_saturated = self.count("disk_saturated") == Some(1);
-        is_saturated.then(|| format!("requests wait for the disk, which is at its limit: {advice}"))
+        is_saturated.then(|| format!("requests wait for the disk most of the time: {advice}"))
     }
 
     /// Says how large history is and how far back it reaches. Returns `None` if the node keeps none.
@@ -420,10 +431,9 @@ impl NodeReport {
 
 /// Formats the table of nodes, followed by their problems.
 fn format_table(reports: &[NodeReport]) -> String {
-    let headings = ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO"];
-    let mut rows = vec![headings.map(str::to_owned)];
+    let mut rows = vec![HEADINGS.map(str::to_owned)];
     rows.extend(reports.iter().map(NodeReport::row));
-    let mut lines = text_table::align(&rows, [0; 10]);
+    let mut lines = text_table::align(&rows, [0; HEADINGS.len()]);
     for node in reports {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
         lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
@@ -432,6 +442,7 @@ fn format_table(reports: &[NodeReport]) -> String {
             lines.push(format!("{}: {text}", node.node));
         }
     }
+    lines.extend(cpu::sentences(&reports.iter().flat_map(|node| node.cpu_shortages.clone()).collect()));
     // The members of a cluster have the same findings, apart from the figures in parentheses.
     let mut subjects = BTreeSet::new();
     for finding in reports.iter().flat_map(|node| &node.member_findings) {
@@ -470,6 +481,7 @@ mod tests {
             metrics,
             restore_warning: None,
             member_findings: Vec::new(),
+            cpu_shortages: BTreeMap::new(),
             backups: Vec::new(),
             error: None,
         }
@@ -523,6 +535,15 @@ mod tests {
             assert_eq!(report.classify_for(&StatusOptions::default()), Health::Healthy);
         }
         assert!(parse(&["-wait".to_owned(), "kv1:8081".to_owned()]).unwrap_err().error.contains("not a duration"));
+    }
+
+    #[test]
+    fn a_node_that_is_short_of_cpu_is_healthy_and_an_older_one_has_no_figures() {
+        let metrics = json!({"dirty_slices": 0, "resident_bytes": 3 << 29, "core_busy_percent": 97, "cores_full": 1});
+        let report = report_with(metrics);
+        assert_eq!(report.classify(false), Health::Healthy);
+        assert_eq!(report.row()[9..11], ["1.5 GB", "97%"]);
+        assert_eq!(report_with(json!({})).row()[9..11], ["-", "-"]);
     }
 
     #[test]

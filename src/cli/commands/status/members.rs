@@ -1,16 +1,16 @@
-//! Pure. Finds the members that differ from the others or are slow, in a response of `GET /cluster`.
+//! Pure. Finds the members that differ from the others, are slow or are short of CPU, in a response of `GET /cluster`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
 
+use super::cpu::CpuShortage;
 use crate::base::units::show_duration;
 
 /// Returns one sentence for each finding. None of them makes a node unhealthy: members differ during a rolling update.
 pub(super) fn findings(cluster: &Value) -> Vec<String> {
-    let members = cluster["members"].as_array().into_iter().flatten();
-    let members: Vec<&Value> = members.filter(|member| member["state"] == "up").collect();
+    let mut members = members_up(cluster);
     let mut findings = Vec::new();
     let mut report = |what: &str, groups: String, setting: &str| {
         findings.push(format!("members differ in {what} ({groups}): give all the same {setting}"));
@@ -26,8 +26,21 @@ pub(super) fn findings(cluster: &Value) -> Vec<String> {
         let setting = if is_history_known { "PREFIX_RULES_FILE" } else { "HISTORY and PREFIX_RULES_FILE" };
         report("the hash of their prefix rules", groups, setting);
     }
+    // A shortage of CPU has its own sentence. It slows a member down, and makes the others seem slow to that member.
+    members.retain(|member| CpuShortage::of(member).is_none());
     findings.extend(members.iter().filter_map(|member| slowness(&members, member)));
     findings
+}
+
+/// Returns the members that are short of CPU, by name.
+pub(super) fn cpu_shortages(cluster: &Value) -> BTreeMap<String, CpuShortage> {
+    let members = members_up(cluster).into_iter();
+    members.filter_map(|member| Some((name_of(member).to_owned(), CpuShortage::of(member)?))).collect()
+}
+
+fn members_up(cluster: &Value) -> Vec<&Value> {
+    let members = cluster["members"].as_array().into_iter().flatten();
+    members.filter(|member| member["state"] == "up").collect()
 }
 
 fn name_of(member: &Value) -> &str {
@@ -107,5 +120,17 @@ mod tests {
             assert_eq!(found.len(), usize::from(expected.is_some()), "{fields}: {found:?}");
             assert!(expected.is_none_or(|part| found[0].contains(part)), "{fields}: {found:?}");
         }
+    }
+
+    #[test]
+    fn a_member_that_is_short_of_cpu_is_not_called_slow_and_calls_no_other_slow() {
+        let member = |name: &str, avoided: &str, cores_waiting: u64| {
+            let slow_peers = json!([{"name": avoided, "latency_us": 40_000}]);
+            json!({"name": name, "state": "up", "slow_peers": slow_peers, "cores_waiting": cores_waiting, "cores_full": 0, "core_cpu_wait_percent": 60})
+        };
+        let cluster = json!({"members": [member("a", "b", 1), member("b", "c", 0), member("c", "a", 0)]});
+        let found = findings(&cluster);
+        assert!(found.len() == 1 && found[0].starts_with("c is slow"), "{found:?}");
+        assert!(cpu_shortages(&cluster).keys().eq(["a"]));
     }
 }
