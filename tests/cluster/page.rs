@@ -131,7 +131,7 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
 fn as_three_members(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
     let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
-    let one = with_fields(&all["members"][0], &json!({"status": "ok"}));
+    let one = with_fields(&all["members"][0], &json!({"status": "ok", "cores_full": 0, "cores_waiting": 0}));
     all["members"] =
         ["a:1", "b:1", "c:1"].map(|name| with_fields(&one, &json!({"name": name, "consistency": "W=1 R=1"}))).into();
     with_fields(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
@@ -170,8 +170,11 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"status":"degraded"}"#, "c:1 has no link to a member that this node reaches"),
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
-    (r#"{"disk_saturated":1}"#, "Requests wait for the disk of c:1, which is at its limit: a faster disk"),
-    (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "at its limit: more memory would help"),
+    (r#"{"disk_saturated":1}"#, "Requests wait for the disk of c:1 most of the time: a faster disk"),
+    (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "most of the time: more memory would help"),
+    (r#"{"cores_waiting":1,"core_cpu_wait_percent":40}"#, "CPU is short on c:1, where a core waits for a CPU 40 % of the time"),
+    (r#"{"cores_full":1,"core_busy_percent":97}"#, "CPU is short on c:1, where every core is full (97 % busy): add cores"),
+    (r#"{"cores_full":1,"cores":2,"core_busy_percent":97}"#, "while others are not: look for a hot key with kvstore top."),
     (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
     (r#"{"history_shortfall_seconds":7200}"#, "The history of c:1 lacks 2"),
     (r#"{"prefix_rules_hash":7}"#, "The prefix rules of c:1 differ from those of a:1"),
@@ -217,6 +220,53 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
         mock_response(browser, all, &with_fields(&later, &report));
     }
     wait_for_element_text(browser, "tbody tr:last-child", "p50 ≤ 250 µs 75 % cache hits");
+}
+
+fn requests_and_keys_are_separate_and_the_slowest_kind_of_read_comes_first(browser: &mut Browser, all: &Value) {
+    let report = |seconds: u64| {
+        let times = |bound: u64| json!({"within_us": [bound], "counts": [seconds], "count": seconds});
+        let keys = 13_000 * seconds;
+        json!({"name": "e:1", "uptime_ms": 1000 * seconds, "requests": keys + 5 * seconds, "keys": keys, "mget_keys": keys,
+            "mgets": 130 * seconds, "read_times": times(250), "mget_times": times(1_000_000), "core_busy_percent": 100})
+    };
+    mock_response(browser, all, &report(1));
+    mock_response(browser, all, &report(2));
+    for words in ["Requests per second 135", "Keys per second 13,000", "for /mget, p50 ≤ 1 s", "100 %"] {
+        wait_for_element_text(browser, ".charts", words);
+    }
+    wait_for_element_text(browser, "tbody tr:last-child", "135 13,000 keys/s 0 – /mget ≤ 1 s p50 ≤ 1 s GET ≤ 250 µs");
+    assert_no_overflow(browser);
+}
+
+fn older_members_are_shown_without_the_figures_that_they_lack(browser: &mut Browser, all: &Value) {
+    let mut all = all.clone();
+    let older = all["members"][2].as_object_mut().expect("an object");
+    let newer = ["keys", "mget", "scan_", "core_", "cores_", "resident_", "memory_"];
+    older.retain(|name, _| !newer.iter().any(|start| name.starts_with(start)));
+    for seconds in [1, 2] {
+        mock_response(browser, &all, &json!({"name": "f:1", "uptime_ms": 1000 * seconds, "requests": 70 * seconds}));
+    }
+    wait_for_element_text(browser, "tbody tr:last-child", "up 70 0 – – – –");
+    wait_for_element_text(browser, ".charts", "Requests per second 70");
+    wait_for_element_text(browser, ".charts section:nth-child(2)", "without older members");
+}
+
+fn a_member_that_is_short_of_cpu_calls_no_other_slow(browser: &mut Browser, all: &Value) {
+    let slow_peers = json!([{"name": "b:1", "latency_us": 40_000}]);
+    mock_response(browser, all, &json!({"cores_waiting": 1, "core_cpu_wait_percent": 40, "slow_peers": slow_peers}));
+    wait_for_element_text(browser, "#sentence", "CPU is short on c:1");
+    assert_eq!(browser.run("others.textContent"), "");
+}
+
+fn what_says_nothing_is_hidden(browser: &mut Browser, all: &Value) {
+    let shown = "[!!document.querySelector('#ring'), document.querySelector('thead').textContent.includes('Clock')]";
+    mock_response(browser, all, &json!({}));
+    assert_eq!(browser.run(shown), json!([false, false]));
+    let notable =
+        json!({"copies": 2048, "clock_offset_ms": 100, "l0_files": 99, "hint_bytes": 5, "certificate_seconds": 9});
+    mock_response(browser, all, &notable);
+    assert_eq!(browser.run(shown), json!([true, true]));
+    assert_no_overflow(browser);
 }
 
 fn purging_is_mentioned_once_it_is_overdue(browser: &mut Browser, all: &Value) {
@@ -307,6 +357,10 @@ fn each_problem_has_its_message_and_counters_become_rates() {
         mock_response(browser, &all, &serde_json::from_str(fields).expect(fields));
         wait_for_element_text(browser, "#sentence", words);
     }
+    requests_and_keys_are_separate_and_the_slowest_kind_of_read_comes_first(browser, &all);
+    older_members_are_shown_without_the_figures_that_they_lack(browser, &all);
+    a_member_that_is_short_of_cpu_calls_no_other_slow(browser, &all);
+    what_says_nothing_is_hidden(browser, &all);
     purging_is_mentioned_once_it_is_overdue(browser, &all);
     a_zone_that_is_cut_off_is_named(browser, &all);
     a_mixed_restore_is_shown(browser, &all);

@@ -18,6 +18,8 @@ const DISK_FREE_MIN = 0.15;
 /** The severities of findings, the worst first. */
 const TONES = ["bad", "warn", "note", "good"];
 const NONE = "–";
+/** The kinds of reads, each with the field of its latency histogram. */
+const READ_KINDS = [["GET", "read_times"], ["/mget", "mget_times"], ["/scan", "scan_times"]];
 
 // ---- Formatting
 
@@ -48,6 +50,7 @@ function span(seconds) {
 const nameOf = (member) => member.name || location.host;
 const hasTold = (member) => member.age_ms !== undefined;
 const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
+const isShortOfCpu = (member) => isFresh(member) && member.cores_waiting + member.cores_full > 0;
 const isAway = (member) => member.state === "down" || member.state === "mismatch";
 
 /** For each member name: the member's reports within the window, and the latest rates computed from them. */
@@ -55,8 +58,14 @@ let tracks = new Map();
 /** The samples for the charts, oldest first. Each has its time, the total rates and the rates of each member. */
 let history = [];
 
-/** Subtracts two latency histograms. Older members report none for reads. */
+/** Subtracts two latency histograms. Older members lack those of some reads. */
 const difference = (now, then) => now && then && { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
+
+/** Adds up latency histograms. Returns undefined if there is none. */
+function merged(histograms) {
+  const all = histograms.filter(Boolean);
+  return all[0] && { ...all[0], count: sum(all.map((it) => it.count)), counts: all[0].counts.map((_, at) => sum(all.map((it) => it.counts[at]))) };
+}
 
 /** Adds a member's report to its track. Rates use the member's own uptime, so delayed reports do not distort them. */
 function follow(member, { told, rates } = { told: [] }) {
@@ -65,22 +74,27 @@ function follow(member, { told, rates } = { told: [] }) {
   if (member.uptime_ms === last.uptime_ms) return { told, rates };
   const kept = told.filter((it) => it === last || member.uptime_ms - it.uptime_ms <= WINDOW_MS);
   const perSecond = (name) => (Math.max(0, member[name] - last[name]) * 1000) / (member.uptime_ms - last.uptime_ms);
-  const [writes, reads] = ["write_times", "read_times"].map((name) => difference(member[name], kept[0][name]));
+  const writes = difference(member.write_times, kept[0].write_times);
+  const reads = READ_KINDS.map(([, name]) => difference(member[name], kept[0][name]));
+  // A member counts each key of /mget as a request. An older one reports neither how many those are, nor its keys.
+  const requests = Math.max(0, perSecond("requests") + (perSecond("mgets") - perSecond("mget_keys") || 0));
+  const keys = "keys" in member ? perSecond("keys") : undefined;
   const [hits, misses] = ["cache_hits", "cache_misses"].map((name) => member[name] - kept[0][name]);
   // A member that runs an older program does not report these two counters.
   const [failedWrites, failedReads] = ["writes_failed", "reads_failed"].map((name) => perSecond(name) || 0);
   // Nor does it tell its own failures from other answers with a 5xx status.
   const errors = perSecond("failures" in member ? "failures" : "errors");
-  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors, failedWrites, failedReads, writes, reads, hitRate: hits / (hits + misses) } };
+  return { told: [...kept, member], rates: { requests, keys, errors, failedWrites, failedReads, writes, reads, hitRate: hits / (hits + misses), busy: member.core_busy_percent } };
 }
 
 function together(all) {
   if (!all.length) return undefined;
-  const of = (pick) => sum(all.map(pick));
-  const counts = all[0].writes.counts.map((_, at) => of((it) => it.writes.counts[at]));
-  const writes = { ...all[0].writes, counts, count: of((it) => it.writes.count) };
-  const [requests, errors, failedWrites, failedReads] = ["requests", "errors", "failedWrites", "failedReads"].map((name) => of((it) => it[name]));
-  return { requests, errors, failedWrites, failedReads, writes };
+  const known = (name) => all.map((it) => it[name]).filter((it) => it !== undefined);
+  const [requests, errors, failedWrites, failedReads] = ["requests", "errors", "failedWrites", "failedReads"].map((name) => sum(known(name)));
+  const keys = known("keys").length ? sum(known("keys")) : undefined;
+  const busy = known("busy").length ? Math.max(...known("busy")) : undefined;
+  const reads = READ_KINDS.map((_, at) => merged(all.map((it) => it.reads[at])));
+  return { requests, keys, errors, failedWrites, failedReads, writes: merged(known("writes")), reads, busy, hasOlder: known("keys").length < all.length };
 }
 
 function record(cluster) {
@@ -97,6 +111,12 @@ function percentile(times, share) {
   const { within_us, counts, count } = times;
   const at = counts.findIndex((n) => n >= share * count);
   return { us: within_us.at(at), text: `${at < 0 ? ">" : "≤"} ${micros(within_us.at(at))}` };
+}
+
+/** Returns the kinds of reads that were made, each with its histogram and its p99. The slowest is the first. */
+function readsByLatency(rates) {
+  const all = READ_KINDS.map(([kind], at) => ({ kind, times: rates?.reads[at], p99: percentile(rates?.reads[at], 0.99) }));
+  return all.filter((it) => it.p99).sort((a, b) => b.p99.us - a.p99.us);
 }
 
 // ---- Findings: problems and their remedies. A finding is an array of a severity and the parts of one sentence.
@@ -183,11 +203,26 @@ function* ofZoneReplicas({ members, me, change, local_quorum: local }) {
   }
 }
 
+/** Reports the members that are short of CPU, with one sentence for each cause. */
+function* ofCpu({ members }) {
+  const short = members.filter(isShortOfCpu);
+  const waiting = short.filter((it) => it.cores_waiting > 0);
+  const full = short.filter((it) => it.cores_full === it.cores);
+  const uneven = short.filter((it) => !waiting.includes(it) && !full.includes(it));
+  const where = (some) => `CPU is short on ${listed(some.map(nameOf))}, where`;
+  const most = (some, name) => percent(Math.max(...some.map((it) => it[name])) / 100);
+  if (waiting.length) yield ["warn", `${where(waiting)} a core waits for a CPU ${most(waiting, "core_cpu_wait_percent")} of the time: move other programs away, or raise the CPU quota.`];
+  if (full.length) yield ["warn", `${where(full)} every core is full (${most(full, "core_busy_percent")} busy): add cores or members.`];
+  if (uneven.length) yield ["warn", `${where(uneven)} a core is full (${most(uneven, "core_busy_percent")} busy) while others are not: look for a hot key with `, code("kvstore top"), "."];
+}
+
 /**
  * Reports the members that others avoid as slow. Between zones the cause may be distance, which needs no remedy. If other
  * zones avoid all of a zone's several members, that is taken to be the cause.
  */
-function* ofSlow({ members }) {
+function* ofSlow(cluster) {
+  // A shortage of CPU has its own finding. It slows a member down, and makes the others seem slow to that member.
+  const members = cluster.members.filter((it) => !isShortOfCpu(it));
   const reports = members.filter(isFresh).flatMap((by) => (by.slow_peers ?? []).map((it) => ({ ...it, zone: by.zone })));
   const slow = members.filter((it) => it.state === "up").map(({ name, zone }) => {
     const all = reports.filter((it) => it.name === name);
@@ -223,7 +258,7 @@ function* ofMember(member, cluster) {
   else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
   if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or free disk space, but do not remove files from its data directory.`];
   if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or free disk space before puts are refused.`];
-  if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name}, which is at its limit: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
+  if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name} most of the time: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
     yield cluster.n > 1
       ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
@@ -283,7 +318,7 @@ function findings(cluster) {
   // A node that is not a member has only outdated information about the others, or none.
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
-  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster)];
+  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster), ...ofCpu(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
@@ -354,8 +389,7 @@ function ceiling(pick) {
   return [1, 2, 2.5, 5, 10].map((it) => it * unit).find((it) => it >= most);
 }
 
-function tile(title, figure, pick, words, tone) {
-  const top = ceiling(pick);
+function tile(title, figure, pick, words, tone, top = ceiling(pick)) {
   const hasValues = history.some((it) => pick(it) !== undefined);
   return el("section", {}, el("h2", {}, title), el("p", { class: "figure" }, figure),
     el("small", { class: "scale" }, hasValues ? words(top) : "\u00a0"), chart(pick, top, tone),
@@ -368,14 +402,22 @@ function failures({ failedWrites, failedReads } = {}) {
   return parts.length > 0 && small(parts.join(", "));
 }
 
-function tiles() {
+function tiles({ members }) {
   const { all } = history.at(-1);
   const [p50, p99] = [0.5, 0.99].map((share) => percentile(all?.writes, share)?.text);
   const hadErrors = history.some((it) => it.all?.errors > 0);
+  const [slowest] = readsByLatency(all);
+  const readNote = slowest ? `for ${slowest.kind}, p50 ${percentile(slowest.times, 0.5).text}` : "no reads";
+  const busiest = members.find((it) => isFresh(it) && it.core_busy_percent === all?.busy);
+  const note = (words) => (all?.hasOlder ? small("without older members") : words && small(words));
+  const share = (n) => (n === undefined ? NONE : percent(n / 100));
   return el("div", { class: "charts" },
     tile("Requests per second", rate(all?.requests), (it) => it.all?.requests, digits, "note"),
+    tile("Keys per second", [rate(all?.keys), note()], (it) => it.all?.keys, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
-    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"));
+    tile("Read latency, p99", [slowest?.p99.text ?? NONE, all && small(readNote)], (it) => readsByLatency(it.all)[0]?.p99.us, micros, "c2"),
+    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"),
+    tile("Busiest core", [share(all?.busy), note(all?.busy > 0 && busiest?.name)], (it) => it.all?.busy, share, members.some(isShortOfCpu) ? "warn" : "c1", 100));
 }
 
 function who(member, at) {
@@ -405,10 +447,30 @@ function disk({ data_bytes, disk_bytes, disk_free_bytes, history_bytes, history_
 
 function requests(member, rates, at) {
   const pick = (moment) => moment.each.get(member.name)?.requests;
-  return [line(rate(rates?.requests)), chart(pick, ceiling(pick), colour(at))];
+  const keys = rates?.keys > 0 && rate(rates.keys) !== rate(rates.requests) && small(`${count(rates.keys, "key")}/s`);
+  return [line(rate(rates?.requests)), chart(pick, ceiling(pick), colour(at)), keys];
 }
 
 const latency = (times) => [line(percentile(times, 0.99)?.text ?? NONE), times?.count > 0 && small(`p50 ${percentile(times, 0.5).text}`)];
+
+function reads(_, rates) {
+  const [slowest, ...others] = readsByLatency(rates);
+  const [p99, p50] = latency(slowest?.times);
+  if (slowest) p99.prepend(`${slowest.kind} `);
+  return [p99, p50, ...others.map((it) => small(`${it.kind} ${it.p99.text}`)), rates?.hitRate >= 0 && small(`${percent(rates.hitRate)} cache hits`)];
+}
+
+function busiestCore(member) {
+  const { core_busy_percent: busy, core_cpu_wait_percent: wait } = member;
+  if (busy === undefined) return line(NONE);
+  const tone = isShortOfCpu(member) ? "warn" : "";
+  return [line(`${percent(busy / 100)} busy`, tone), bar(busy / 100, tone), wait > 0 && small(`waits ${percent(wait / 100)} for a CPU`)];
+}
+
+function memory({ resident_bytes: used, memory_limit_bytes: limit }) {
+  if (!used) return line(NONE);
+  return limit ? [line(size(used)), bar(Math.min(1, used / limit), ""), small(`limit ${size(limit)}`)] : line(size(used));
+}
 
 function certificate(member) {
   const seconds = member.certificate_seconds;
@@ -416,28 +478,36 @@ function certificate(member) {
   return line(text, endsSoon(member) && (seconds > 0 ? "warn" : "bad"));
 }
 
-/** The statistics columns of the member table, each with its title and a function that renders a cell. */
+/**
+ * The statistics columns of the member table, each with its title and a function that renders a cell. Some also have a
+ * test of whether a member's cell is worth showing, and the words that replace the column if none is.
+ */
 const FIGURES = [
   ["Requests/s", requests],
   ["Errors/s", (_, rates) => [line(rate(rates?.errors), rates?.errors > 0 && "bad"), failures(rates)]],
   ["Writes, p99", (_, rates) => latency(rates?.writes)],
-  ["Reads, p99", (_, rates) => [...latency(rates?.reads), rates?.hitRate >= 0 && small(`${percent(rates.hitRate)} cache hits`)]],
-  ["Pending handoff", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing"))],
-  ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn")],
+  ["Reads, p99", reads],
+  ["Busiest core", busiestCore],
+  ["Memory", memory],
   ["Disk", disk],
-  ["Clock offset", (it) => line(it.clock_offset_ms ? `${it.clock_offset_ms > 0 ? "+" : "−"}${Math.abs(it.clock_offset_ms)} ms` : "< 100 ms", isOff(it) && "warn")],
-  ["Certificate", certificate],
+  ["Pending handoff", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing")), owes, "no pending handoff"],
+  ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn"), isBehind, "compaction keeps up"],
+  ["Clock offset", (it) => line(it.clock_offset_ms ? `${it.clock_offset_ms > 0 ? "+" : "−"}${Math.abs(it.clock_offset_ms)} ms` : "< 100 ms", isOff(it) && "warn"), (it) => it.clock_offset_ms, "clocks within 100 ms"],
+  ["Certificate", certificate, (it) => it.certificate_seconds !== null, "no TLS"],
 ];
 
 function table(cluster) {
+  const shown = FIGURES.filter(([, , isNotable]) => !isNotable || cluster.members.filter(hasTold).some(isNotable));
+  const omitted = FIGURES.filter((it) => !shown.includes(it)).map(([, , , words]) => words);
   const row = (member, at) => {
     const cell = ([label, draw]) => el("td", { "data-label": label }, hasTold(member) ? draw(member, tracks.get(member.name)?.rates, at) : line(NONE));
     return el("tr", { class: isFresh(member) ? "" : hasTold(member) ? "silent" : "silent untold" },
-      el("td", {}, who(member, at)), el("td", {}, how(member)), FIGURES.map(cell));
+      el("td", {}, who(member, at)), el("td", {}, how(member)), shown.map(cell));
   };
-  const titles = ["Name", "State", ...FIGURES.map(([label]) => label)].map((it) => el("th", { scope: "col" }, it));
+  const titles = ["Name", "State", ...shown.map(([label]) => label)].map((it) => el("th", { scope: "col" }, it));
   return el("section", { id: "members" }, el("h2", {}, "Members"),
-    el("table", {}, el("thead", {}, el("tr", {}, titles)), el("tbody", {}, cluster.members.map(row))));
+    el("table", {}, el("thead", {}, el("tr", {}, titles)), el("tbody", {}, cluster.members.map(row))),
+    omitted.length > 0 && small(omitted.join(" · ")));
 }
 
 /** Draws one circle of the ring chart. Each of `parts` has a size (`copies`) and a colour class (`tone`). */
@@ -460,6 +530,8 @@ function ring({ members, n }) {
     return { name: zone || "no zone", within, copies: sum(within.map((it) => it.copies)), tone: `z${at % 4}` };
   });
   const [hasZones, total] = [members.some((it) => it.zone), sum(members.map((it) => it.copies))];
+  // A ring says nothing if every member has all keys, and no zone has more replicas than another.
+  if (members.every((it) => it.copies === SLICES) && zones.every((it) => it.copies === zones[0].copies)) return undefined;
   const legend = (title, what, all, whole) => el("ul", { class: "legend" }, el("li", {}, small(title), small(what)),
     all.map((it) => el("li", { class: it.tone }, el("span", {}, it.name), el("span", {}, percent(it.copies / whole)))));
   const picture = svg("svg", { class: "ring", viewBox: "-50 -50 100 100", "aria-hidden": true },
@@ -490,7 +562,7 @@ function draw(cluster) {
   show("facts", me && fact("seen from", me), fact("N", replicas ? `${n} (${replicas})` : n), quorums, epoch > 0 && fact("epoch", epoch));
   tell(findings(cluster));
   byId("keys").hidden = false;
-  show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(), table(cluster), ring(cluster));
+  show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(cluster), table(cluster), ring(cluster));
 }
 
 // ---- Polling

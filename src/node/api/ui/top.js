@@ -1,4 +1,4 @@
-// The section of hot keys and busy clients, from GET /top. It is hidden while the token may not read that.
+// The section of hot keys and busy clients, from GET /top. It is hidden if it is empty, or the token may not read it.
 
 import { showKey } from "./notation.js";
 import { byId, digits, el, listed, send, show, small } from "./page.js";
@@ -15,8 +15,8 @@ const shorten = (name) => ([...name].length > NAME_CHARACTERS_SHOWN ? `${[...nam
 function ranking(title, entries, nameOf, seconds) {
   const item = (entry) => el("li", {}, el("div", { title: nameOf(entry) }, shorten(nameOf(entry))),
     el("div", {}, `${digits(entry.reads / seconds)} · ${digits(entry.writes / seconds)}`));
-  return el("ul", { class: "legend" }, el("li", {}, small(title), small("Reads/s · writes/s")),
-    entries.length ? entries.slice(0, ENTRIES_SHOWN).map(item) : el("li", {}, "none"));
+  return entries.length > 0 && el("ul", { class: "legend" }, el("li", {}, small(title), small("Reads/s · writes/s")),
+    entries.slice(0, ENTRIES_SHOWN).map(item));
 }
 
 function section({ seconds, keys, clients, missing }) {
@@ -35,5 +35,5 @@ export async function refresh(token) {
   isWaiting = false;
   if (response?.status === 403) refusedToken = token;
   // The token may have been revoked meanwhile.
-  show("top", byId("login").hidden && top?.keys && section(top));
+  show("top", byId("login").hidden && top?.clients?.length > 0 && section(top));
 }
