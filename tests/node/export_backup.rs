@@ -90,6 +90,38 @@ fn an_interrupted_import_reports_its_line_and_resumes_there() {
 }
 
 #[test]
+fn the_ttl_of_an_import_applies_to_rows_without_an_expiry_of_their_own() {
+    let test_node = TestNode::with(r#"{"key":"deleted","value":""}"#);
+    let input = r#"{"key":"plain","value":"1"}
+        {"key":"exported","value":"1","version":"01a20f70ca4e0000.00000001"}
+        {"key":"own","value":"1","ttl":"9h"}
+        {"key":"permanent","value":"1","ttl":"none"}
+        {"key":"deleted","delete":true}"#;
+    let hours_left = |key: &str| {
+        let row: serde_json::Value =
+            serde_json::from_str(&test_node.run_ok(&format!("get -json {key}"))).expect("JSON");
+        row["ends"].as_u64().map(|ends| (ends - kvstore::rt::threaded::wall_ms()).div_ceil(3_600_000))
+    };
+    test_node.run_with_input("import -partial -ttl 90m", input).exits(0);
+    assert_eq!(["plain", "exported", "permanent"].map(hours_left), [Some(2), Some(2), None]);
+    assert!(hours_left("own") >= Some(9));
+    test_node.run_with_input("get deleted", "").exits(1);
+}
+
+/// A slow machine only lowers the rate.
+#[test]
+fn an_import_stays_below_its_rate_and_sends_small_groups() {
+    let test_node = TestNode::new();
+    let summary = test_node.run_with_input("import -rate 200", &rows(60)).exits(0).err();
+    let rate = summary.trim_end().strip_suffix(" rows/s").and_then(|text| text.rsplit(' ').next());
+    assert!(rate.expect("a summary").parse::<u64>().expect("a number") <= 200, "{summary}");
+    assert_eq!(test_node.run_ok("scan"), rows(60));
+    let metrics = test_node.0.connect().get("/metrics").expect("an answer").text();
+    let metrics: serde_json::Value = serde_json::from_str(&metrics).expect("JSON");
+    assert!(metrics["batches"].as_u64() > Some(4), "one group has four batches: {metrics}");
+}
+
+#[test]
 fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     let test_node = TestNode::with(&rows(3));
     let complete = test_node.run_ok("export -q");

@@ -435,6 +435,13 @@ fn import() -> Syntax {
                 "\"absent\": do not overwrite existing values; much slower, because each row needs a request",
             )
             .single_valued(),
+            flag(
+                "rate",
+                "number",
+                "",
+                "store at most this many rows a second, to leave the nodes time for other clients",
+            ),
+            flag("ttl", "duration", "", "rows without an expiry of their own expire after this time, such as 12h"),
             flag("skip", "number", "", "skip this many lines of NDJSON, or this many rows of another format"),
             switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
             flag("w", "number", "", "number of replicas that must store each write [a majority]"),

@@ -1,10 +1,11 @@
 //! Pure. Parses the arguments of `export`, `import` and `backup`.
 
 use std::ffi::OsStr;
+use std::num::NonZeroU32;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::RawFlags;
+use super::{RawFlags, ttl};
 use crate::cli::StartError;
 use crate::cli::backups::stream;
 use crate::cli::client::backup::{Backup, Target};
@@ -71,7 +72,12 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
     if input.record_key.is_some() && input.format.is_some_and(|format| !format.can_hold_records()) {
         return Err(raw.usage_error("-key goes with the formats ndjson, array, csv and tsv"));
     }
-    Ok(Import { file, input, if_absent: raw.value("if", absent)?.is_some() })
+    let if_absent = raw.value("if", absent)?.is_some();
+    Ok(Import { file, input, if_absent, rate: raw.value("rate", rows_per_second)?, ttl: raw.value("ttl", ttl)? })
+}
+
+fn rows_per_second(text: &str) -> Result<NonZeroU32, String> {
+    text.parse().map_err(|_| format!("a whole number of rows a second from 1 to {}, such as 5000", u32::MAX))
 }
 
 fn record_key(raw: &RawFlags) -> Result<Option<RecordKey>, StartError> {

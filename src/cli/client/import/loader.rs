@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use super::batches::BatchGroup;
-use super::{Sender, SkippedRows};
+use super::rate::RateLimit;
+use super::{Import, Sender, SkippedRows};
 use crate::base::limits::IMPORT_BATCHES;
 use crate::base::time::Instant;
 use crate::cli::StartError;
@@ -13,9 +14,9 @@ use crate::cli::client::failure::prepend_hint;
 use crate::cli::client::ndjson::Row;
 use crate::cli::client::progress::Progress;
 use crate::remote::client::{Error, Options};
-use crate::rt::threaded::Clock;
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::threads::{self, Background};
+use crate::rt::threaded::{Clock, sleep};
 
 /// How long the first row of a group waits for more input before the group is sent.
 const INPUT_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -28,6 +29,7 @@ pub(super) struct Loader {
     clock: Clock,
     /// When `next` stops waiting for more input.
     due: Instant,
+    rate_limit: Option<RateLimit>,
     if_absent: bool,
     skipped: SkippedRows,
     pub(super) progress: Progress,
@@ -42,14 +44,15 @@ struct Sent {
 }
 
 impl Loader {
-    pub(super) fn new(options: &Options, if_absent: bool) -> Result<Loader, StartError> {
+    pub(super) fn new(options: &Options, import: &Import) -> Result<Loader, StartError> {
         Ok(Loader {
             senders: (0..IMPORT_BATCHES).map(|_| Sender::new(options)).collect::<Result<_, _>>()?,
             sending: None,
             next: BatchGroup::default(),
             clock: Clock::start(),
             due: Instant(0),
-            if_absent,
+            rate_limit: import.rate.map(RateLimit::new),
+            if_absent: import.if_absent,
             skipped: SkippedRows::default(),
             progress: Progress::start(options.quiet),
             failure: None,
@@ -62,7 +65,8 @@ impl Loader {
             self.next.resume_skip = resume_skip;
             self.due = self.clock.now() + INPUT_WAIT_MAX;
         }
-        if self.next.add(row, length) {
+        let is_full = self.next.add(row, length);
+        if is_full || self.rate_limit.as_ref().is_some_and(|limit| self.next.rows() >= limit.group_rows()) {
             self.send_next();
         }
     }
@@ -80,6 +84,9 @@ impl Loader {
         }
         debug_assert_eq!(self.senders.len(), IMPORT_BATCHES, "a group is stored before the next is sent");
         let group = std::mem::take(&mut self.next);
+        if let Some(limit) = &mut self.rate_limit {
+            sleep(limit.pause_before(group.rows(), self.clock.now()));
+        }
         let mut senders = std::mem::take(&mut self.senders);
         let if_absent = self.if_absent;
         self.sending = Some(Background::start(move || {

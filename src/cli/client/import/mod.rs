@@ -11,12 +11,14 @@ mod json;
 mod json_text;
 mod loader;
 mod ndjson;
+mod rate;
 mod records;
 mod repeats;
 mod rows;
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,6 +54,10 @@ pub(super) struct Import {
     pub(super) input: InputOptions,
     /// Do not overwrite keys that have a value.
     pub(super) if_absent: bool,
+    /// The most rows to store per second.
+    pub(super) rate: Option<NonZeroU32>,
+    /// The time to live of the rows that have no expiry of their own.
+    pub(super) ttl: Option<Duration>,
 }
 
 /// The numbers of rows that were not stored.
@@ -88,9 +94,9 @@ fn open(import: &Import) -> Result<Input, StartError> {
 
 pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
     let input = open(import)?;
-    let loader = RefCell::new(Loader::new(options, import.if_absent)?);
+    let loader = RefCell::new(Loader::new(options, import)?);
     let mut repeats = Repeats::new(TRACKED_KEYS_MAX);
-    let read = read_rows(FlushingInput { input, loader: &loader }, &import.input, &mut repeats);
+    let read = read_rows(FlushingInput { input, loader: &loader }, import, &mut repeats);
     // The rows before a bad one are stored too.
     let mut loader = loader.into_inner();
     loader.flush();
@@ -111,12 +117,12 @@ pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartErro
 }
 
 /// Passes the rows to the input's loader, until they end or it fails.
-fn read_rows(input: FlushingInput<'_>, options: &InputOptions, repeats: &mut Repeats) -> Result<(), StartError> {
+fn read_rows(input: FlushingInput<'_>, import: &Import, repeats: &mut Repeats) -> Result<(), StartError> {
     let loader = input.loader;
-    let mut rows = format::open(input, options, Box::new(|text| warn(false, text)))?;
+    let mut rows = format::open(input, &import.input, Box::new(|text| warn(false, text)))?;
     while loader.borrow().failure.is_none() {
         let resume_skip = rows.position();
-        let Some((row, length)) = rows.next()? else { break };
+        let Some((mut row, length)) = rows.next()? else { break };
         if let Expiry::At(ends) = row.expiry
             && let Err(why) = check_expiry_time(ends, wall_ms())
         {
@@ -126,12 +132,27 @@ fn read_rows(input: FlushingInput<'_>, options: &InputOptions, repeats: &mut Rep
                 format!("only the rows before it are stored; {resume}"),
             ));
         }
-        if options.record_key.is_some() {
+        if let Some(ttl) = import.ttl
+            && !has_own_expiry(&row)
+        {
+            row.expiry = Expiry::After(ttl);
+        }
+        if import.input.record_key.is_some() {
             repeats.add(&row.key);
         }
         loader.borrow_mut().add(row, length, resume_skip);
     }
     Ok(())
+}
+
+/// True if the row expires, or is permanent by its own `ttl`. A row of an export, which has a version, is permanent
+/// only because it names no expiry.
+fn has_own_expiry(row: &Row) -> bool {
+    match row.expiry {
+        Expiry::Unspecified => false,
+        Expiry::Never => row.version.is_none(),
+        Expiry::At(_) | Expiry::After(_) => true,
+    }
 }
 
 /// Sends one batch at a time.
