@@ -55,6 +55,7 @@ impl From<Plan> for LoadPlan {
             loaded: plan.loaded,
             fields: plan.fields,
             query: plan.query,
+            ttl: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod encoder;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use self::encoder::Encoder;
 use super::plan::{KeySpace, LoadPlan, Workload, WorkloadOp};
@@ -15,6 +16,7 @@ use crate::http::client::Answer;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestInfo {
     pub op: Op,
+    /// The number of the key or, for `/mget`, the sum of the numbers.
     key: u64,
     items: u64,
 }
@@ -23,7 +25,7 @@ pub struct RequestInfo {
 pub struct RequestGenerator<'a> {
     plan: Cow<'a, LoadPlan>,
     encoder: Encoder,
-    /// Keys with lower numbers must exist, because all of them were loaded and the workload does not delete.
+    /// Keys with lower numbers must exist, because all of them were loaded, and none is deleted or expires.
     must_exist_below: u64,
 }
 
@@ -39,15 +41,15 @@ pub struct Thread {
 
 impl<'a> RequestGenerator<'a> {
     pub(crate) fn for_thread(plan: Cow<'a, LoadPlan>, thread: Thread) -> RequestGenerator<'a> {
-        let must_exist_below = match &plan.work {
-            // With the level `one` or `local_quorum`, a read may reach a replica that does not have the key yet.
-            Workload::Mix { .. } if ["consistency=one", "consistency=local_quorum"].contains(&&*plan.query) => 0,
-            Workload::Mix { ops, space } if plan.verify && plan.loaded => {
-                let deletes = ops.iter().any(|(op, _)| *op == WorkloadOp::Delete);
-                if deletes { 0 } else { space.keys.count() }
-            }
-            _ => 0,
+        // With the level `one` or `local_quorum`, a read may reach a replica that does not have the key yet.
+        let may_lag = ["consistency=one", "consistency=local_quorum"].contains(&&*plan.query);
+        let keeps_keys = match &plan.work {
+            Workload::Mix { ops, .. } => ops.iter().all(|(op, _)| *op != WorkloadOp::Delete),
+            Workload::MultiGet { .. } => true,
+            Workload::Custom { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => false,
         };
+        let must_exist = plan.verify && plan.loaded && keeps_keys && !may_lag && plan.ttl.is_none();
+        let must_exist_below = if must_exist { plan.work.space().keys.count() } else { 0 };
         RequestGenerator { encoder: Encoder::new(&plan, thread), plan, must_exist_below }
     }
 
@@ -70,6 +72,7 @@ impl<'a> RequestGenerator<'a> {
             Workload::Custom { .. } => self.encoder.custom_request(plan, target, out),
             Workload::Transfer { space } => self.encoder.transfer(target, space, out),
             Workload::Queue { .. } => unreachable!("the state of the queue chooses its requests"),
+            Workload::MultiGet { reads, space } => self.encoder.mget_or_put(target, *reads, space, out),
             Workload::Mix { ops, space } => self.encoder.mixed_request(target, ops, space, follow, out),
         }
     }
@@ -88,7 +91,7 @@ impl<'a> RequestGenerator<'a> {
                 matches!(method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")
             }
             Workload::Transfer { .. } => false,
-            Workload::Mix { .. } | Workload::Queue { .. } => {
+            Workload::Mix { .. } | Workload::MultiGet { .. } | Workload::Queue { .. } => {
                 matches!(request.op, Op::Get | Op::Scan)
             }
         }
@@ -97,6 +100,9 @@ impl<'a> RequestGenerator<'a> {
     /// Validates the response to a request.
     #[must_use]
     pub fn validate(&self, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
+        if let (Workload::MultiGet { space, .. }, Op::Get) = (&self.plan.work, request.op) {
+            return self.validate_mget(space, request, response);
+        }
         let absent = response.status == 404 && matches!(request.op, Op::Get | Op::Delete);
         let mut result =
             ResponseResult { status: response.status, failure: None, missing: absent, items: request.items };
@@ -120,15 +126,50 @@ impl<'a> RequestGenerator<'a> {
                     result.items = rows.unwrap_or(0);
                     result.failure = rows.err();
                 }
-                Op::Scan => {
-                    // Our keys and values hold no quotes, so a row has four.
-                    result.items = memchr::memchr_iter(b'"', response.body).count() as u64 / 4;
-                }
+                Op::Scan => result.items = count_rows(response.body),
                 _ => {}
             }
         }
         result
     }
+
+    fn validate_mget(&self, space: &KeySpace, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
+        let status = response.status;
+        let rows = if status >= 400 {
+            Err(Failure::Status(status))
+        } else if self.plan.verify {
+            check_mget_rows(space, request, response.body)
+        } else {
+            Ok(count_rows(response.body))
+        };
+        let failed = |failure| ResponseResult { status, failure: Some(failure), missing: false, items: 0 };
+        match rows {
+            Err(failure) => failed(failure),
+            Ok(items) if items < request.items && self.must_exist_below > 0 => failed(Failure::Vanished),
+            Ok(items) => ResponseResult { status, failure: None, missing: items < request.items, items },
+        }
+    }
+}
+
+/// Counts the members of a JSON object of strings without parsing it. Each has four quotes that are not escaped, and
+/// our keys and values need no other escape than that of a quote.
+fn count_rows(body: &[u8]) -> u64 {
+    let count = |byte: u8| memchr::memchr_iter(byte, body).count() as u64;
+    count(b'"').saturating_sub(count(b'\\')) / 4
+}
+
+/// Validates a response of `/mget`, and returns the number of its rows. Each value must belong to its key. If no key is
+/// missing, their numbers must have the same sum as those of the request.
+fn check_mget_rows(space: &KeySpace, request: RequestInfo, body: &[u8]) -> Result<u64, Failure> {
+    let rows: BTreeMap<String, String> = serde_json::from_slice(body).map_err(|_| Failure::WrongValue)?;
+    let mut sum = 0_u64;
+    for (key, value) in &rows {
+        let number = space.format.number(key).filter(|number| space.values.is_of(value.as_bytes(), *number));
+        sum = sum.saturating_add(number.ok_or(Failure::WrongValue)?);
+    }
+    let count = rows.len() as u64;
+    let is_as_requested = count < request.items || (count, sum) == (request.items, request.key);
+    if is_as_requested { Ok(count) } else { Err(Failure::WrongValue) }
 }
 
 /// Validates a scan response, and returns the number of rows with benchmark keys. The rows must be in order, begin at

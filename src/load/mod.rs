@@ -14,6 +14,7 @@
 pub mod drive;
 pub mod generator;
 pub mod keys;
+pub(crate) mod nodes;
 pub mod outcome;
 pub mod pace;
 pub mod phases;

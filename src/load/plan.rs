@@ -46,6 +46,8 @@ pub(crate) struct LoadPlan {
     pub fields: String,
     /// For the workloads: what follows the `?`, `consistency=quorum` for example; may be empty.
     pub query: String,
+    /// For the workloads: the time to live of the values that they write.
+    pub ttl: Option<Duration>,
 }
 
 /// A server to send requests to.
@@ -78,6 +80,9 @@ pub(crate) enum Workload {
     },
     /// A mix of kvstore API operations, each with its weight.
     Mix { ops: Vec<(WorkloadOp, u32)>, space: KeySpace },
+    /// `reads` percent of the requests read `batch_items` different keys with `/mget`, and the others are puts. The
+    /// reads are counted as [`Op::Get`].
+    MultiGet { reads: u32, space: KeySpace },
     /// Each connection appends a job, scans for the oldest, and deletes it.
     Queue { space: KeySpace },
     /// Each request is a transaction that moves 1 between two counters.
@@ -110,6 +115,8 @@ pub struct KeySpace {
     pub scan_rows_vary: bool,
 }
 
+/// The name of [`Workload::MultiGet`].
+pub(crate) const MGET_WORKLOAD: &str = "mget";
 /// The name of [`Workload::Queue`].
 pub(crate) const QUEUE_WORKLOAD: &str = "queue";
 /// The name of [`Workload::Transfer`].
@@ -120,6 +127,7 @@ impl Workload {
     pub(crate) fn main_op(&self) -> Op {
         match self {
             Workload::Custom { .. } | Workload::Transfer { .. } => Op::Request,
+            Workload::MultiGet { .. } => Op::Get,
             Workload::Queue { .. } => Op::Delete,
             Workload::Mix { ops, .. } => {
                 let most = ops.iter().max_by_key(|(_, weight)| *weight);
@@ -134,10 +142,23 @@ impl Workload {
         }
     }
 
+    /// True if some of the requests store values from the key space.
+    pub(crate) fn writes_values(&self) -> bool {
+        match self {
+            Workload::Custom { .. } | Workload::Transfer { .. } => false,
+            Workload::MultiGet { reads, .. } => *reads < 100,
+            Workload::Queue { .. } => true,
+            Workload::Mix { ops, .. } => ops.iter().any(|(op, weight)| {
+                *weight > 0 && !matches!(op, WorkloadOp::Get | WorkloadOp::Scan | WorkloadOp::Delete)
+            }),
+        }
+    }
+
     pub(crate) fn space(&self) -> &KeySpace {
         match self {
             Workload::Custom { space, .. }
             | Workload::Mix { space, .. }
+            | Workload::MultiGet { space, .. }
             | Workload::Queue { space }
             | Workload::Transfer { space } => space,
         }

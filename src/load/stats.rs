@@ -27,6 +27,7 @@ const DIGITS: u8 = 3;
 /// The operation type of a request. Reports list the types in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
+    /// A read of one key, or of several with `/mget`.
     Get,
     Put,
     Delete,
@@ -106,9 +107,9 @@ pub struct OpStats {
     /// Requests that ended, with or without a response.
     pub ended: u64,
     pub failed: u64,
-    /// Gets and deletes of keys that did not exist. They do not count as failed.
+    /// Gets and deletes that named a key that did not exist. They do not count as failed.
     pub missing: u64,
-    /// Items of batches and rows of scans; otherwise one per response.
+    /// Items of batches, and rows of scans and of `/mget`; otherwise one per response.
     pub items: u64,
 }
 
@@ -187,6 +188,11 @@ impl RequestStats {
     #[must_use]
     pub fn failed(&self) -> u64 {
         self.ops().map(|(_, of)| of.failed).sum()
+    }
+
+    /// The share of their time for which the threads of the load generator were busy.
+    pub(super) fn busy_share(&self) -> f64 {
+        self.busy.as_secs_f64() / self.watched.as_secs_f64().max(1e-9)
     }
 
     /// The service times of all kinds together.

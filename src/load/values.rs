@@ -5,7 +5,10 @@
 //! ```
 //!
 //! The filler is a piece of one long text; key and write decide where it begins. That is cheap to make (one copy) and
-//! to check. Values are printable ASCII without quotes and backslashes, so they need no escaping in JSON.
+//! to check. The text is either random letters, which need no escaping in JSON, or a series of JSON records. A colon in
+//! place of the second dash marks a filler of the latter kind.
+
+mod records;
 
 use std::fmt;
 
@@ -83,10 +86,15 @@ impl Sizes {
     }
 }
 
-/// Two hexadecimal numbers of 16 digits, each followed by a dash.
+/// Two hexadecimal numbers of 16 digits, each followed by a separator.
 const HEAD_BYTES: usize = 34;
 /// The number of offsets in the text at which a filler may begin.
 const FILLER_OFFSETS: usize = 4096;
+/// The same for JSON records. With so many, the values of one block rarely overlap, which would compress too well.
+const RECORD_OFFSETS: usize = 256 << 10;
+/// The last byte of the head, which says whether the filler has random letters or JSON records.
+const BEFORE_LETTERS: u8 = b'-';
+const BEFORE_RECORDS: u8 = b':';
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
 
 /// Generates values that can later be recognised as its own.
@@ -94,6 +102,8 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 pub struct Values {
     sizes: Sizes,
     text: Vec<u8>,
+    /// The text of JSON records, if fillers are taken from it.
+    records: Option<Vec<u8>>,
 }
 
 impl Values {
@@ -104,7 +114,16 @@ impl Values {
         let mut rng = fastrand::Rng::with_seed(0x6b76);
         let bytes = FILLER_OFFSETS + sizes.longest();
         let text = (0..bytes).map(|_| ALPHABET[rng.usize(..64)]).collect();
-        Values { sizes, text }
+        Values { sizes, text, records: None }
+    }
+
+    /// Returns a generator of values that take as much escaping as JSON documents, and compress as well.
+    pub(crate) fn json(sizes: Sizes) -> Values {
+        Values { records: Some(records::text(RECORD_OFFSETS + sizes.longest())), ..Values::new(sizes) }
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        self.records.is_some()
     }
 
     #[must_use]
@@ -114,23 +133,53 @@ impl Values {
 
     /// Appends the value that write number `write` gives to a key; each write has its own number.
     pub fn put(&self, out: &mut Vec<u8>, rng: &mut fastrand::Rng, key: u64, write: u64) {
-        let bytes = self.sizes.draw(rng);
-        if let Some(filler) = bytes.checked_sub(HEAD_BYTES) {
-            put_hex(out, key);
-            out.push(b'-');
-            put_hex(out, write);
-            out.push(b'-');
-            out.extend_from_slice(&self.text[filler_offset(key, write)..][..filler]);
-        } else {
-            out.extend_from_slice(&self.text[filler_offset(key, 0)..][..bytes]);
+        let filler = self.put_head(out, self.sizes.draw(rng), key, write);
+        out.extend_from_slice(filler);
+    }
+
+    /// Like [`Values::put`], for the inside of a JSON string.
+    pub(super) fn put_escaped(&self, out: &mut Vec<u8>, rng: &mut fastrand::Rng, key: u64, write: u64) {
+        let filler = self.put_head(out, self.sizes.draw(rng), key, write);
+        let mut copied = 0;
+        if self.is_json() {
+            for quote in memchr::memchr_iter(b'"', filler) {
+                out.extend_from_slice(&filler[copied..quote]);
+                out.push(b'\\');
+                copied = quote;
+            }
         }
+        out.extend_from_slice(&filler[copied..]);
+    }
+
+    /// Appends the head of a value of this length, if it has room for one, and returns the rest of the value.
+    fn put_head(&self, out: &mut Vec<u8>, bytes: usize, key: u64, write: u64) -> &[u8] {
+        let Some(filler_bytes) = bytes.checked_sub(HEAD_BYTES) else {
+            return &self.letters(key, 0)[..bytes];
+        };
+        let (separator, filler) = match self.records(key, write) {
+            Some(records) => (BEFORE_RECORDS, records),
+            None => (BEFORE_LETTERS, self.letters(key, write)),
+        };
+        put_hex(out, key);
+        out.push(b'-');
+        put_hex(out, write);
+        out.push(separator);
+        &filler[..filler_bytes]
+    }
+
+    fn letters(&self, key: u64, write: u64) -> &[u8] {
+        &self.text[filler_offset(key, write, FILLER_OFFSETS)..]
+    }
+
+    fn records(&self, key: u64, write: u64) -> Option<&[u8]> {
+        Some(&self.records.as_ref()?[filler_offset(key, write, RECORD_OFFSETS)..])
     }
 
     /// Whether this may be a value of the key. A value too short to hold the two numbers is the same for all writes.
     #[must_use]
     pub fn is_of(&self, value: &[u8], key: u64) -> bool {
-        let (filler, offset) = match value.split_at_checked(HEAD_BYTES) {
-            None => (value, filler_offset(key, 0)),
+        let (filler, text) = match value.split_at_checked(HEAD_BYTES) {
+            None => (value, self.letters(key, 0)),
             Some((head, filler)) => {
                 let number = |digits: &[u8]| {
                     let digits = std::str::from_utf8(digits).ok()?;
@@ -139,22 +188,27 @@ impl Values {
                 let Some(write) = number(&head[17..33]) else {
                     return false;
                 };
-                if number(&head[..16]) != Some(key) || head[16] != b'-' || head[33] != b'-' {
+                if number(&head[..16]) != Some(key) || head[16] != b'-' {
                     return false;
                 }
-                (filler, filler_offset(key, write))
+                match head[33] {
+                    BEFORE_LETTERS => (filler, self.letters(key, write)),
+                    BEFORE_RECORDS => (filler, self.records(key, write).unwrap_or_default()),
+                    _ => return false,
+                }
             }
         };
-        // A value longer than ours was written by a run with other sizes; it is checked as far as the text goes.
-        let text = &self.text[offset..];
+        // A run with other sizes or another kind of filler may have written the value, so it is checked only as far as
+        // the text goes.
         let known = filler.len().min(text.len());
         filler[..known] == text[..known]
     }
 }
 
-fn filler_offset(key: u64, write: u64) -> usize {
+/// Returns one of `offsets`, which is a power of two.
+fn filler_offset(key: u64, write: u64, offsets: usize) -> usize {
     let mixed = (key ^ write.rotate_left(32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    (mixed >> 52) as usize % FILLER_OFFSETS
+    (mixed >> (u64::BITS - offsets.ilog2())) as usize
 }
 
 fn put_hex(out: &mut Vec<u8>, number: u64) {
@@ -183,6 +237,39 @@ mod tests {
                 *last ^= 1;
                 assert!(!values.is_of(&out, 42), "{bytes}");
             }
+        }
+    }
+
+    #[test]
+    fn json_values_are_escaped_and_recognised() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let letters = Values::new(Sizes::Fixed(10));
+        for bytes in [20, 34, 500] {
+            let values = Values::json(Sizes::Fixed(bytes));
+            let mut string = vec![b'"'];
+            values.put_escaped(&mut string, &mut rng, 42, 7);
+            string.push(b'"');
+            let mut value = serde_json::from_slice::<String>(&string).unwrap().into_bytes();
+            assert_eq!(value.len(), bytes);
+            assert!(values.is_of(&value, 42) && letters.is_of(&value, 42));
+            assert!(!values.is_of(&value, 43) && !letters.is_of(&value, 43));
+            value[bytes - 1] ^= 1;
+            assert!(!values.is_of(&value, 42), "{bytes}");
+        }
+    }
+
+    #[test]
+    fn blocks_of_json_values_compress_to_about_half() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for bytes in [100, 500, 4000] {
+            let values = Values::json(Sizes::Fixed(bytes));
+            let mut all = Vec::new();
+            for key in 0..(100_000 / bytes) as u64 {
+                values.put(&mut all, &mut rng, key, key);
+            }
+            let compressed: usize = all.chunks(4096).map(|block| lz4_flex::block::compress(block).len()).sum();
+            let percent = 100 * compressed / all.len();
+            assert!((42..=58).contains(&percent), "{percent} % for values of {bytes} bytes");
         }
     }
 

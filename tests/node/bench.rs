@@ -1,6 +1,7 @@
 //! Tests `kvstore bench` against a real node and against other HTTP servers.
 
 mod queue;
+mod service;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};

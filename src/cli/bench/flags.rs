@@ -44,9 +44,14 @@ pub(super) const FLAGS: &[Flag] = &[
         "workload",
         "name",
         "",
-        "get, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the request of the URL",
+        "get, mget, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the URL's request",
     ),
-    flag("read-ratio", "percent", "70", "share of gets in the workload mixed"),
+    flag(
+        "read-ratio",
+        "percent",
+        "",
+        "share of reads in the workloads mixed and mget; the rest are puts [70; mget: 100]",
+    ),
     flag("keys", "number", "100000", "number of keys of the workload"),
     flag(
         "key-format",
@@ -61,7 +66,9 @@ pub(super) const FLAGS: &[Flag] = &[
         "uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80 [uniform; ycsb-*: as YCSB]",
     ),
     flag("value-size", "bytes", "", "100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]"),
-    flag("batch-size", "number", "100", "items per batch"),
+    flag("values", "kind", "random", "random letters, or json for text that compresses to about half, as JSON does"),
+    flag("ttl", "duration", "", "the values that the workload or -load writes expire after this time, such as 30m"),
+    flag("batch-size", "number", "100", "items per batch, or keys per mget"),
     flag("scan-len", "number", "100", "rows per scan; for ycsb-e the maximum"),
     flag("consistency", "level", "", "one, quorum, local_quorum or all; by default the server's settings apply"),
     flag("load", "", "", "write every key once before the run"),
@@ -243,6 +250,8 @@ pub(in crate::cli) fn syntax() -> Syntax {
         notes: vec![
             "A token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate \
              the client. It is sent only to kvstore nodes.",
+            "With -workload, the report ends with what the requests cost the nodes, and what limited the run. That needs \
+             access to /metrics.",
             "Exit codes: 0 done, 1 no server answers or a file cannot be written, 2 usage, 3 more requests failed than \
              -max-errors allows, 4 compare: a -fail-if condition holds by more than noise, 130 interrupted (the \
              measurements so far are shown)",

@@ -8,6 +8,7 @@ pub mod compare;
 mod dataset;
 pub(super) mod flags;
 mod host;
+mod nodes;
 mod options;
 mod reports;
 mod request;
@@ -24,6 +25,8 @@ use super::config::{tls, tokens};
 use super::{StartError, print_to};
 use crate::base::hash::KeyHash;
 use crate::base::time::nanos;
+use crate::base::units::show_duration;
+use crate::load::nodes::evaluate;
 use crate::load::outcome::{Outcome, Run};
 use crate::load::plan::{LoadPlan, Target, Workload, WorkloadOp};
 use crate::load::report::bottleneck;
@@ -103,7 +106,9 @@ fn run_and_report(
     machine.server_before = health(plan);
     let mut run_info = describe_run(options, argv);
     run_info.began_unix_ms = threaded::wall_ms() + plan.warmup.as_millis() as u64;
-    let result = run::run(plan, &run_info, stop, run::progress(options.quiet, ""))?;
+    let progress = run::progress(options.quiet, "");
+    let (result, samples) = nodes::sample_around(plan, stop, || run::run(plan, &run_info, stop, progress));
+    let result = result?;
     machine.server_after = health(plan);
     let mut outcome = Outcome {
         run: run_info,
@@ -115,12 +120,14 @@ fn run_and_report(
         warnings: unreachable,
     };
     outcome.warnings.extend(warnings(&outcome, result.unsent));
-    let checked = plan.verify.then(|| checked(&outcome.total));
+    let checked = plan.verify.then(|| checked(plan, &outcome.total));
     if checked == Some(0) {
         let warning = "-verify has checked nothing: no value was read";
         outcome.warnings.push(warning.to_string());
     }
-    options.reports.write(&outcome, &result.hlog, checked)?;
+    let (nodes, left_out) = evaluate(&outcome, &samples);
+    outcome.warnings.extend(left_out);
+    options.reports.write(&outcome, &result.hlog, checked, nodes.as_ref())?;
     Ok(outcome)
 }
 
@@ -222,9 +229,7 @@ fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
     let words = ["kvstore", "bench"].map(str::to_string);
     let workload = match &plan.work {
         Workload::Custom { method, .. } => method.as_str(),
-        Workload::Mix { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => {
-            options.workload.unwrap_or_default()
-        }
+        _ => options.workload.unwrap_or_default(),
     };
     Run {
         command: words.into_iter().chain(flags::redacted(argv)).collect(),
@@ -266,6 +271,8 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
             ("keys", space.keys.count().to_string()),
             ("dist", space.keys.distribution().to_string()),
             ("value-size", space.values.sizes().to_string()),
+            ("values", if space.values.is_json() { "json" } else { "random" }.to_string()),
+            ("ttl", plan.ttl.map_or("unset".to_string(), show_duration)),
             ("consistency", level.unwrap_or("unset").to_string()),
         ]);
         let share = |op: WorkloadOp| match &plan.work {
@@ -277,6 +284,9 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
         }
         if share(WorkloadOp::Scan).is_some() || matches!(plan.work, Workload::Queue { .. }) {
             settings.push(("scan-len", space.scan_rows.to_string()));
+        }
+        if let Workload::MultiGet { reads, .. } = plan.work {
+            settings.extend([("batch-size", space.batch_items.to_string()), ("read-ratio", reads.to_string())]);
         }
         if options.workload == Some("mixed") {
             settings.push(("read-ratio", share(WorkloadOp::Get).unwrap_or(0).to_string()));
@@ -304,7 +314,7 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
     if missing as f64 > total.ended() as f64 * MISSING_WARNING_SHARE {
         warnings.push(format!(
             "{missing} of {} requests were for keys that do not exist: -load writes them first; after a -load, they \
-             were deleted or lost",
+             have expired, or were deleted or lost",
             total.ended()
         ));
     }
@@ -317,9 +327,11 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
 }
 
 /// Returns the number of values that were read, which `-verify` has compared with the written ones.
-fn checked(total: &RequestStats) -> u64 {
-    let gets = total.op(Op::Get);
-    let gets = gets.map_or(0, |of| of.ended - of.failed - of.missing);
+fn checked(plan: &LoadPlan, total: &RequestStats) -> u64 {
+    let gets = total.op(Op::Get).map_or(0, |of| match plan.work {
+        Workload::MultiGet { .. } => of.items,
+        _ => of.ended - of.failed - of.missing,
+    });
     gets + total.op(Op::Scan).map_or(0, |of| of.items)
 }
 
@@ -388,6 +400,8 @@ mod tests {
             ("h:1/a", "h:1/b?c={{seq}}", &["URL"][..]),
             ("-d x h:1", "-d y h:1", &["body"]),
             ("-d x h:1", "h:1", &["body"]),
+            ("-workload mget h:1", "-workload mget -batch-size 5 -values json h:1", &["batch-size", "values"]),
+            ("-workload mget h:1", "-workload mget -read-ratio 5 -ttl 1h h:1", &["read-ratio", "ttl"]),
             ("-awake h:1", "-key-format {seq} h:1/{{key}}", &["URL", "awake", "key-format"]),
         ] {
             let (a, b) = (settings_of(a), settings_of(b));

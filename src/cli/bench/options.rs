@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::flags::{self, FLAGS, HELP_HINT, RATE_MAX, RawFlags, THREADS_MAX, invalid_value};
 use super::reports::Reports;
-use super::request::{consistency, fields, work, workload};
+use super::request::{consistency, fields, ttl, work, workload};
 use crate::cli::StartError;
 use crate::cli::args::url::{Url, parse_node_list, url};
 use crate::cli::args::{describe_error, normalize_flags};
-use crate::load::plan::{LoadPlan, QUEUE_WORKLOAD, Workload};
+use crate::load::plan::{LoadPlan, MGET_WORKLOAD, QUEUE_WORKLOAD, Workload};
 use crate::load::template::Template;
 
 /// The options of a benchmark run.
@@ -110,6 +110,7 @@ fn parse_options(raw: &RawFlags<'_>, urls: Vec<Url>) -> Result<BenchOptions, Sta
         loaded: raw.is_on("load")?,
         fields: fields.constant,
         query: consistency(raw)?,
+        ttl: ttl(raw)?,
         work: work(raw, workload, fields.varying)?,
     };
     Ok(BenchOptions {
@@ -161,23 +162,25 @@ fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Resul
 /// Rejects a flag that would have no effect, because the user expects one.
 fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result<(), StartError> {
     let keyed = match &options.plan.work {
-        Workload::Mix { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => true,
+        Workload::Mix { .. } | Workload::MultiGet { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => true,
         Workload::Custom { fields, body, .. } => {
             let in_url = options.urls.iter().any(|url| url.path.has_keys());
             in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)
         }
     };
-    let mixed = options.workload == Some("mixed");
+    let mixed = matches!(options.workload, Some("mixed" | MGET_WORKLOAD));
     let any = options.workload.is_some();
     let writes = any || options.plan.loaded;
     let keys = "-workload, -load or {{key}} in the request";
     for (flag, is_used, needs) in [
         ("verify", any || !options.plan.verify, "-workload, whose values are known"),
         ("clean", writes || !options.clean, "-workload or -load, whose keys are known"),
-        ("read-ratio", mixed, "-workload mixed"),
+        ("read-ratio", mixed, "-workload mixed or mget"),
         ("scan-len", any, "-workload"),
         ("consistency", writes, "-workload or -load"),
         ("value-size", writes, "-workload or -load"),
+        ("values", writes, "-workload or -load"),
+        ("ttl", options.plan.loaded || options.plan.work.writes_values(), "-load, or a -workload that writes values"),
         ("batch-size", writes, "-workload or -load"),
         ("keys", writes || keyed, keys),
         ("key-format", writes || keyed, keys),
@@ -316,6 +319,8 @@ mod tests {
             &["-keys", "9", "-d", "{{key}}", "h"],
             &["-keys", "9", "-value-size", "9", "-load", "http://h/get?key=bench:00000001"],
             &["-read-ratio", "9", "-workload", "mixed", "h"],
+            &["-read-ratio", "9", "-ttl", "1h", "-values", "json", "-workload", "mget", "h"],
+            &["-ttl", "1h", "-load", "-workload", "get", "h"],
             &["-verify=false", "h"],
         ] {
             run(words);
@@ -357,6 +362,12 @@ mod tests {
             (&["-verify", "h:1"][..], "-verify does nothing without -workload"),
             (&["-keys", "9", "h:1"], "-keys does nothing without -workload"),
             (&["-read-ratio", "9", "-workload", "get", "h:1"], "-read-ratio does nothing without -workload mixed"),
+            (&["-ttl", "1h", "-workload", "mget", "h:1"], "-ttl does nothing without -load"),
+            (&["-ttl", "1h", "-workload", "mixed", "-read-ratio", "100", "h:1"], "-ttl does nothing without -load"),
+            (&["-ttl", "1h", "-m", "PUT", "h:1/kv/a"], "-ttl does nothing without -load"),
+            (&["-ttl", "1h", "-workload", "transfer", "h:1"], "-ttl does not go with -workload transfer"),
+            (&["-values", "json", "h:1"], "-values does nothing without -workload"),
+            (&["-workload", "mget", "-keys", "9", "h:1"], "-batch-size \"100\": an mget reads different keys"),
             (&["-json", "http://h:1/"], "-json took \"http://h:1/\" for its file"),
             (&["-json", "-", "-o", "csv", "h:1"], "one report too many"),
             (&["-json", "-", "-csv", "-", "h:1"], "one report too many"),
@@ -373,6 +384,10 @@ mod tests {
             (&["-workload", "get", "h:1/get"], "must not have a path"),
             (&["-workload", "gets", "h:1"], "-workload \"gets\": one of get, put"),
             (&["-workload", "get", "-m", "PUT", "h:1"], "-m does not go with -workload"),
+            (&["-workload", "mget", "-batch-size", "1001", "h:1"], "at most 1000 keys"),
+            (&["-workload", "put", "-ttl", "0", "h:1"], "-ttl \"0\": ttl is"),
+            (&["-workload", "put", "-ttl", "-1h", "h:1"], "-ttl \"-1h\": ttl is"),
+            (&["-workload", "put", "-values", "100", "h:1"], "-values \"100\": random or json"),
             (&["-n", "0", "h:1"], "-n \"0\": a number from 1"),
             (&["-z", "soon", "h:1"], "-z \"soon\": a duration"),
             (&["-z", "0s", "h:1"], "-z \"0\": a duration"),

@@ -1,17 +1,20 @@
 //! Parses the flags that describe the requests: workload or method, headers, body, keys and values.
 
 use std::path::Path;
+use std::time::Duration;
 
 use base64::Engine;
 
 use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
+use crate::base::limits::MGET_BODY_KEYS_MAX;
 use crate::base::text;
 use crate::cli::StartError;
 use crate::cli::config::paths::check_input_path;
 use crate::load::keys::{Distribution, Keys};
-use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS, Workload, acts};
+use crate::load::plan::{KeySpace, MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS, Workload, acts};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
+use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 use crate::rt::blocking_fs;
 
 /// The maximum size of a body from a file. Each connection holds a copy of the body.
@@ -21,7 +24,7 @@ pub(super) fn workload(raw: &RawFlags<'_>) -> Result<Option<&'static str>, Start
     let Some(name) = raw.text("workload") else {
         return Ok(None);
     };
-    let names = [&WORKLOADS[..], &[QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
+    let names = [&WORKLOADS[..], &[MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
     let known = names.iter().copied().find(|known| *known == name);
     let needs = || format!("one of {}", names.join(", "));
     known.map(Some).ok_or_else(|| invalid_value("workload", name, &needs()))
@@ -53,11 +56,35 @@ pub(super) fn work(raw: &RawFlags<'_>, workload: Option<&str>, fields: Template)
     if name == TRANSFER_WORKLOAD {
         return transfer(raw, space(raw, workload)?);
     }
-    let reads = raw.number("read-ratio", 0, 100)?;
+    if name == MGET_WORKLOAD {
+        return mget(raw, space(raw, workload)?);
+    }
+    let reads = read_ratio(raw)?.unwrap_or(MIXED_READ_PERCENT);
     Ok(Workload::Mix {
-        ops: acts(name, reads as u32).expect("every name in the table has acts"),
+        ops: acts(name, reads).expect("every name in the table has acts"),
         space: space(raw, workload)?,
     })
+}
+
+/// The share of gets in the workload `mixed`, unless `-read-ratio` is given.
+const MIXED_READ_PERCENT: u32 = 70;
+
+fn read_ratio(raw: &RawFlags<'_>) -> Result<Option<u32>, StartError> {
+    match raw.text("read-ratio") {
+        None => Ok(None),
+        Some(_) => Ok(Some(raw.number("read-ratio", 0, 100)? as u32)),
+    }
+}
+
+fn mget(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
+    let refused = |needs: String| Err(invalid_value("batch-size", raw.value("batch-size"), &needs));
+    if space.batch_items > MGET_BODY_KEYS_MAX {
+        return refused(format!("an mget reads at most {MGET_BODY_KEYS_MAX} keys"));
+    }
+    if space.batch_items as u64 > space.keys.count() {
+        return refused(format!("an mget reads different keys, and -keys is only {}", space.keys.count()));
+    }
+    Ok(Workload::MultiGet { reads: read_ratio(raw)?.unwrap_or(100), space })
 }
 
 /// The key format of a queue must keep at least this many jobs in order, and twice the number that `-load` writes.
@@ -81,7 +108,7 @@ fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
 const ACCOUNT_FORMAT: &str = "bench-account:{seq:08}";
 
 fn transfer(raw: &RawFlags<'_>, mut space: KeySpace) -> Result<Workload, StartError> {
-    for flag in ["load", "verify", "value-size", "batch-size", "scan-len"] {
+    for flag in ["load", "verify", "value-size", "values", "ttl", "batch-size", "scan-len"] {
         if raw.text(flag).is_some() {
             let error = format!("-{flag} does not go with -workload transfer");
             return Err(StartError::usage(error, "its keys are counters that begin at 0"));
@@ -142,12 +169,25 @@ fn space(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<KeySpace, StartEr
     let distribution = distribution(raw, workload)?;
     Ok(KeySpace {
         format: raw.parsed("key-format")?,
-        values: Values::new(sizes(raw, workload)?),
+        values: values(raw, sizes(raw, workload)?)?,
         batch_items: raw.count("batch-size")?,
         scan_rows: raw.count("scan-len")?,
         scan_rows_vary: workload == Some("ycsb-e"),
         keys: Keys::new(distribution, raw.number("keys", 1, 1 << 40)?),
     })
+}
+
+fn values(raw: &RawFlags<'_>, sizes: Sizes) -> Result<Values, StartError> {
+    match raw.value("values") {
+        "random" => Ok(Values::new(sizes)),
+        "json" => Ok(Values::json(sizes)),
+        other => Err(invalid_value("values", other, "random or json; -value-size sets their length")),
+    }
+}
+
+pub(super) fn ttl(raw: &RawFlags<'_>) -> Result<Option<Duration>, StartError> {
+    let parse = |text: &str| parse_ttl(text.as_bytes()).ok_or_else(|| invalid_value("ttl", text, BAD_TTL));
+    raw.text("ttl").map(parse).transpose()
 }
 
 /// The length of a value unless `-value-size` is given.

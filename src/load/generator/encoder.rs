@@ -10,12 +10,15 @@ use crate::load::plan::{KeySpace, LoadPlan, Workload, WorkloadOp};
 use crate::load::queue::Step;
 use crate::load::stats::Op;
 use crate::load::template::{PlaceholderValues, Template};
+use crate::remote::client::format_ttl;
 use crate::remote::split_scheme;
 
 /// The request encoder of one thread.
 pub(super) struct Encoder {
     /// The parameters that end the query of each request of a workload.
     query: String,
+    /// The query of a put or batch with its `?`, or nothing.
+    write_query: String,
     /// For each target, the constant part of the request head: ` HTTP/1.1`, `Host` and the other header fields.
     heads: Vec<Vec<u8>>,
     rng: fastrand::Rng,
@@ -30,6 +33,8 @@ pub(super) struct Encoder {
     /// The most requests of this thread that may be in flight.
     in_flight: u64,
     body: Vec<u8>,
+    /// The keys of the `/mget` that is being encoded.
+    drawn: Vec<u64>,
 }
 
 impl Encoder {
@@ -48,11 +53,19 @@ impl Encoder {
             (Some(first), Workload::Mix { ops, .. }) if ops[0].0 == WorkloadOp::Batch => {
                 first * space.batch_items as u64
             }
+            (Some(first), Workload::MultiGet { .. }) => first * space.batch_items as u64,
             (Some(first), _) => first,
             (None, _) => space.keys.count() / thread.count as u64 * thread.index as u64,
         };
+        let write_query = match (plan.ttl.map(format_ttl), plan.query.as_str()) {
+            (None, "") => String::new(),
+            (None, query) => format!("?{query}"),
+            (Some(ttl), "") => format!("?ttl={ttl}"),
+            (Some(ttl), query) => format!("?ttl={ttl}&{query}"),
+        };
         Encoder {
             query: plan.query.clone(),
+            write_query,
             heads: heads.collect(),
             rng: fastrand::Rng::with_seed(plan.seed.wrapping_add(thread.index as u64)),
             keys: space.keys.for_thread(thread.index, thread.count, first_key),
@@ -62,6 +75,7 @@ impl Encoder {
             write: (thread.index as u64) << 48,
             in_flight: (thread.connections * plan.pipeline) as u64,
             body: Vec::new(),
+            drawn: Vec::new(),
         }
     }
 
@@ -111,6 +125,20 @@ impl Encoder {
             }
             WorkloadOp::Batch => self.batch(target, space, out),
         }
+    }
+
+    pub(super) fn mget_or_put(
+        &mut self,
+        target: usize,
+        reads: u32,
+        space: &KeySpace,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
+        if self.rng.u32(..100) < reads {
+            return self.mget(target, space, out);
+        }
+        let key = self.draw();
+        self.put(target, space, key, out)
     }
 
     pub(super) fn queue_request(
@@ -181,11 +209,36 @@ impl Encoder {
         RequestInfo { op: Op::Get, key, items: 1 }
     }
 
+    fn mget(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
+        self.drawn.clear();
+        self.body.clear();
+        self.body.extend_from_slice(b"{\"keys\":[");
+        for at in 0..space.batch_items {
+            let mut key = self.draw();
+            // A node reads a repeated key only once. Drawing again might never end with a skewed distribution.
+            while self.drawn.contains(&key) {
+                key = (key + 1) % space.keys.count();
+            }
+            self.drawn.push(key);
+            if at > 0 {
+                self.body.push(b',');
+            }
+            self.body.push(b'"');
+            space.format.put(&mut self.body, key);
+            self.body.push(b'"');
+        }
+        self.body.extend_from_slice(b"]}");
+        out.extend_from_slice(b"POST /mget");
+        self.end_query(b'?', out);
+        self.finish_request(target, true, out);
+        RequestInfo { op: Op::Get, key: self.drawn.iter().sum(), items: space.batch_items as u64 }
+    }
+
     fn put(&mut self, target: usize, space: &KeySpace, key: u64, out: &mut Vec<u8>) -> RequestInfo {
         self.body.clear();
         self.item(space, key);
         out.extend_from_slice(b"POST /put");
-        self.end_query(b'?', out);
+        out.extend_from_slice(self.write_query.as_bytes());
         self.finish_request(target, true, out);
         RequestInfo { op: Op::Put, key, items: 1 }
     }
@@ -202,7 +255,7 @@ impl Encoder {
         }
         self.body.extend_from_slice(b"]}");
         out.extend_from_slice(b"POST /batch");
-        self.end_query(b'?', out);
+        out.extend_from_slice(self.write_query.as_bytes());
         self.finish_request(target, true, out);
         RequestInfo { op: Op::Batch, key: 0, items: space.batch_items as u64 }
     }
@@ -230,7 +283,7 @@ impl Encoder {
         self.body.extend_from_slice(b"{\"key\":\"");
         space.format.put(&mut self.body, key);
         self.body.extend_from_slice(b"\",\"value\":\"");
-        space.values.put(&mut self.body, &mut self.rng, key, self.write);
+        space.values.put_escaped(&mut self.body, &mut self.rng, key, self.write);
         self.write += 1;
         self.body.extend_from_slice(b"\"}");
     }

@@ -97,3 +97,68 @@ fn a_scan_leaves_nothing_out_that_was_loaded() {
     assert_eq!(rows(&["5", "6"], "{seq}", true, 5), good(2));
     assert_eq!(rows(&["6"], "{seq}", true, 5), vanished);
 }
+
+fn mget_plan(reads: u32) -> LoadPlan {
+    let space = KeySpace { batch_items: 3, values: Values::json(Sizes::Fixed(200)), ..space("{seq:2}") };
+    crate::load::worker::tests::plan_of(Workload::MultiGet { reads, space })
+}
+
+fn first_request(plan: &LoadPlan) -> String {
+    let thread = Thread { index: 0, count: 1, connections: 1, first: None };
+    let mut out = Vec::new();
+    RequestGenerator::for_thread(Cow::Borrowed(plan), thread).next(0, &mut None, &mut out);
+    String::from_utf8(out).unwrap()
+}
+
+#[test]
+fn an_mget_names_no_key_twice_however_skewed_the_keys_are() {
+    let keys = Keys::new(Distribution::HotSet { keys: 1, requests: 99 }, KEYS);
+    let space = KeySpace { keys, batch_items: KEYS as usize, ..space("{seq:2}") };
+    let request = first_request(&LoadPlan { work: Workload::MultiGet { reads: 100, space }, ..mget_plan(100) });
+    assert!((0..KEYS).all(|key| request.contains(&format!("\"{key:02}\""))), "{request}");
+}
+
+#[test]
+fn only_writes_carry_the_ttl() {
+    let ttl = Some(std::time::Duration::from_secs(2));
+    for (reads, ttl, query, line) in [
+        (100, ttl, "consistency=all", "POST /mget?consistency=all "),
+        (0, ttl, "consistency=all", "POST /put?ttl=2000ms&consistency=all "),
+        (0, ttl, "", "POST /put?ttl=2000ms "),
+        (0, None, "consistency=all", "POST /put?consistency=all "),
+        (0, None, "", "POST /put "),
+    ] {
+        let request = first_request(&LoadPlan { ttl, query: query.to_owned(), ..mget_plan(reads) });
+        assert!(request.starts_with(line), "{request}");
+    }
+}
+
+#[test]
+fn the_rows_of_an_mget_are_counted_and_verified() {
+    let unchecked = mget_plan(100);
+    let checked = LoadPlan { verify: true, ..mget_plan(100) };
+    let loaded = LoadPlan { loaded: true, ..checked.clone() };
+    let expiring = LoadPlan { ttl: Some(std::time::Duration::from_secs(1)), ..loaded.clone() };
+    let failed = |failure| (Some(failure), false, 0);
+    // The request was for the keys 1, 2 and 4. Each row has a key, and the key whose value it holds.
+    for (plan, rows, expected) in [
+        (&unchecked, &[(1, 1), (2, 2), (4, 4)][..], (None, false, 3)),
+        (&unchecked, &[(4, 4)], (None, true, 1)),
+        (&loaded, &[(4, 4), (1, 1), (2, 2)], (None, false, 3)),
+        (&checked, &[(4, 4)], (None, true, 1)),
+        (&expiring, &[], (None, true, 0)),
+        (&loaded, &[(4, 4)], failed(Failure::Vanished)),
+        (&checked, &[(1, 2)], failed(Failure::WrongValue)),
+        (&checked, &[(1, 1), (2, 2), (5, 5)], failed(Failure::WrongValue)),
+    ] {
+        let members = rows.iter().map(|(key, value_of)| {
+            let mut value = Vec::new();
+            plan.work.space().values.put_escaped(&mut value, &mut fastrand::Rng::with_seed(1), *value_of, 7);
+            format!("\"{key:02}\":\"{}\"", String::from_utf8(value).unwrap())
+        });
+        let body = format!("{{{}}}", members.collect::<Vec<_>>().join(","));
+        let result = validated(plan, Op::Get, 1 + 2 + 4, "200 X", &body);
+        assert_eq!((result.failure, result.missing, result.items), expected, "{rows:?}");
+    }
+    assert_eq!(validated(&unchecked, Op::Get, 7, "404 X", "").failure, Some(Failure::Status(404)));
+}

@@ -12,7 +12,7 @@ use crate::base::time::nanos;
 use crate::load::stats::RequestStats;
 
 /// If the threads are busy for more than this share of their time, the client may be what is measured.
-const BUSY_HIGH: f64 = 0.9;
+pub(in crate::load) const BUSY_HIGH: f64 = 0.9;
 /// The share of the requests that lies beyond the p99.
 const BEYOND: f64 = 0.01;
 /// Delays below this are normal when a thread wakes up.
@@ -24,7 +24,7 @@ const PART_LOW: f64 = 0.1;
 #[must_use]
 pub fn warnings(total: &RequestStats, unsent: u64) -> Vec<String> {
     let mut warnings = Vec::new();
-    let busy = total.busy.as_secs_f64() / total.watched.as_secs_f64().max(1e-9);
+    let busy = total.busy_share();
     if busy > BUSY_HIGH {
         warnings.push(format!(
             "the load generator was busy for {:.0} % of its threads' time: the figures may show its limit, not the server's; \

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::super::outcome::{Machine, Outcome, Run, Second};
 use super::per_second;
 use crate::base::time::nanos;
+use crate::load::nodes::NodesReport;
 use crate::load::stats::{OpStats, RequestStats};
 
 #[doc(hidden)]
@@ -84,7 +85,19 @@ pub struct Failures {
 /// Returns the JSON text of a run, which ends with a newline.
 #[must_use]
 pub fn json(outcome: &Outcome) -> String {
-    let report = Report::of(outcome);
+    with_nodes(outcome, None)
+}
+
+/// Like [`json`], with the further field `nodes` if there are figures of the nodes.
+pub(crate) fn with_nodes(outcome: &Outcome, nodes: Option<&NodesReport>) -> String {
+    #[derive(Serialize)]
+    struct WithNodes<'a> {
+        #[serde(flatten)]
+        report: Report,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        nodes: Option<&'a NodesReport>,
+    }
+    let report = WithNodes { report: Report::of(outcome), nodes };
     let mut text = serde_json::to_string_pretty(&report).expect("numbers and strings");
     text.push('\n');
     text

@@ -12,6 +12,8 @@ use hdrhistogram::Histogram;
 use super::super::outcome::Outcome;
 use super::super::phases::{Phase, Span};
 use super::{headline_latencies, ms, op_headline_latencies, per_second, put};
+use crate::load::nodes::NodesReport;
+use crate::load::plan::MGET_WORKLOAD;
 use crate::load::stats::{Op, OpStats, RequestStats};
 
 /// Bars of the histogram: as many and as long as those of `hey`.
@@ -156,7 +158,7 @@ fn kinds(outcome: &Outcome) -> String {
     if kinds.is_empty() {
         return String::new();
     }
-    let many = kinds.iter().any(|(op, _)| matches!(op, Op::Scan | Op::Batch));
+    let many = kinds.iter().any(|(op, _)| matches!(op, Op::Scan | Op::Batch)) || outcome.run.workload == MGET_WORKLOAD;
     let mut lines = String::from("Operations (latencies in milliseconds):\n");
     put(
         &mut lines,
@@ -237,6 +239,24 @@ fn errors(total: &RequestStats) -> String {
 fn warnings(warnings: &[String]) -> String {
     let lines: Vec<String> = warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
     lines.concat()
+}
+
+/// Returns the closing lines of a workload's report: what its requests cost the nodes, and what limited it.
+pub(crate) fn nodes(report: &NodesReport) -> String {
+    let mut lines = format!("Nodes ({} of {}):\n", report.measured, report.members);
+    let mut line = |name: &str, text: String| put(&mut lines, format_args!("  {name}:\t{text}\n"));
+    line("CPU time", format!("{:.1} µs per request", report.cpu_us_per_request));
+    if let Some(misses) = report.cache_misses_per_request {
+        line("Cache misses", format!("{misses:.3} per request"));
+    }
+    if let Some(operations) = report.disk_operations_per_request {
+        line("Disk transfers", format!("{operations:.3} per request"));
+    }
+    if let Some(percent) = report.busiest_core_percent {
+        line("Busiest core", format!("{percent:.0} % busy"));
+    }
+    put(&mut lines, format_args!("\nLimit:\t{}\n\n", report.explanation));
+    lines
 }
 
 #[cfg(test)]

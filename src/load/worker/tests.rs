@@ -46,6 +46,7 @@ pub(in crate::load) fn plan_of(work: Workload) -> LoadPlan {
         loaded: false,
         fields: String::new(),
         query: String::new(),
+        ttl: None,
     }
 }
 

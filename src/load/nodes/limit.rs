@@ -1,0 +1,164 @@
+//! Pure. Decides what limited a run.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::sample::NodeLoad;
+use crate::load::report::bottleneck::BUSY_HIGH;
+
+/// In a shorter run, connecting and the requests for the metrics distort the figures.
+const ELAPSED_MIN: Duration = Duration::from_secs(1);
+/// With a larger share of failed requests, the run has not done the intended work.
+const FAILED_MAX: f64 = 0.01;
+/// A run that reaches this share of `-rate` has kept it.
+const RATE_KEPT_MIN: f64 = 0.98;
+/// A core that has work for this share of the time is full.
+const CORE_BUSY_HIGH: f64 = 0.9;
+/// A core that waits for a CPU for this share of the time is short of one.
+const CPU_WAIT_HIGH: f64 = 0.25;
+/// The disk is at its limit if it holds back this many transfers of requests on average.
+const DISK_WAIT_HIGH: f64 = 1.0;
+/// With this many requests in flight per core, a lack of connections no longer explains idle cores.
+const IN_FLIGHT_AMPLE: f64 = 64.0;
+
+/// What the load generator knows about a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientLoad {
+    pub(super) elapsed: Duration,
+    /// The share of the requests that failed.
+    pub(super) failed: f64,
+    /// The achieved share of `-rate`, if one was given.
+    pub(super) rate_kept: Option<f64>,
+    /// The share of the time for which the threads were busy.
+    pub(super) busy: f64,
+    /// The most requests that were in flight.
+    pub(super) in_flight: usize,
+    /// True if requests wait for each other's keys, so that more of them may not help.
+    pub(super) has_conflicts: bool,
+}
+
+/// What limited a run. Each share is one of the run's time.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Limit<'a> {
+    Rate,
+    Disk { host: &'a str, by_reads: bool },
+    CpuWait { host: &'a str, share: f64 },
+    FullCore { host: &'a str, share: f64 },
+    Client { share: f64 },
+    Connections,
+    Unknown(Doubt<'a>),
+}
+
+/// Why the limit is unknown.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Doubt<'a> {
+    ShortRun,
+    Failures,
+    UnmeasuredMembers,
+    NoCoreMetrics { host: &'a str },
+    NothingFull,
+}
+
+/// Returns the limit of a run against `members` nodes, of which `nodes` have figures.
+pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> Limit<'_> {
+    if client.elapsed < ELAPSED_MIN {
+        return Limit::Unknown(Doubt::ShortRun);
+    }
+    let has_failures = client.failed > FAILED_MAX;
+    if !has_failures && client.rate_kept.is_some_and(|share| share >= RATE_KEPT_MIN) {
+        return Limit::Rate;
+    }
+    // A slow disk makes a node refuse writes, so it can explain failures.
+    if let Some(node) = nodes.iter().find(|node| node.is_disk_saturated || node.disk_wait >= DISK_WAIT_HIGH) {
+        return Limit::Disk { host: &node.host, by_reads: node.is_disk_saturated_by_reads };
+    }
+    if has_failures {
+        return Limit::Unknown(Doubt::Failures);
+    }
+    if let Some((host, share)) = highest(nodes, |node| node.core_cpu_wait)
+        && share >= CPU_WAIT_HIGH
+    {
+        return Limit::CpuWait { host, share };
+    }
+    // The busiest core of an older node is at least as busy as the mean of all.
+    if let Some((host, share)) = highest(nodes, |node| node.core_busy.or(node.mean_core_busy))
+        && share >= CORE_BUSY_HIGH
+    {
+        return Limit::FullCore { host, share: share.min(1.0) };
+    }
+    if client.busy > BUSY_HIGH {
+        return Limit::Client { share: client.busy };
+    }
+    if nodes.len() < members {
+        return Limit::Unknown(Doubt::UnmeasuredMembers);
+    }
+    if let Some(node) = nodes.iter().find(|node| node.core_busy.is_none()) {
+        return Limit::Unknown(Doubt::NoCoreMetrics { host: &node.host });
+    }
+    let in_flight_per_core = client.in_flight as f64 / nodes.iter().map(|node| node.cores).sum::<f64>();
+    if in_flight_per_core < IN_FLIGHT_AMPLE && !client.has_conflicts {
+        return Limit::Connections;
+    }
+    Limit::Unknown(Doubt::NothingFull)
+}
+
+/// Returns the node with the highest figure, and that figure.
+fn highest(nodes: &[NodeLoad], figure: impl Fn(&NodeLoad) -> Option<f64>) -> Option<(&str, f64)> {
+    let figures = nodes.iter().filter_map(|node| Some((node.host.as_str(), figure(node)?)));
+    figures.max_by(|a, b| a.1.total_cmp(&b.1))
+}
+
+impl Limit<'_> {
+    /// Returns the name of the limit in the JSON report.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Limit::Rate => "rate",
+            Limit::Disk { .. } => "disk",
+            Limit::CpuWait { .. } | Limit::FullCore { .. } => "cpu",
+            Limit::Client { .. } => "client",
+            Limit::Connections => "connections",
+            Limit::Unknown(_) => "unknown",
+        }
+    }
+}
+
+impl fmt::Display for Limit<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Limit::Rate => f.write_str("the chosen rate: the nodes kept up with it"),
+            Limit::Disk { host, by_reads: false } => write!(f, "the disk: requests waited for that of {host}"),
+            Limit::Disk { host, by_reads: true } => {
+                write!(f, "the disk: cache misses waited for that of {host}, so more memory would help")
+            }
+            Limit::CpuWait { host, share } => write!(
+                f,
+                "the CPU: a core of {host} waited for one {:.0} % of the time, because of other programs or a quota",
+                share * 100.0
+            ),
+            Limit::FullCore { host, share } => {
+                write!(f, "the CPU: a core of {host} was busy {:.0} % of the time", share * 100.0)
+            }
+            Limit::Client { share } => {
+                write!(f, "the client: its threads were busy {:.0} % of the time", share * 100.0)
+            }
+            Limit::Connections => {
+                f.write_str("probably too few connections: no core, disk or client thread was full, so raise -c")
+            }
+            Limit::Unknown(doubt) => write!(f, "cannot tell: {doubt}"),
+        }
+    }
+}
+
+impl fmt::Display for Doubt<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Doubt::ShortRun => f.write_str("the run was too short; try -z 10s"),
+            Doubt::Failures => f.write_str("too many requests failed"),
+            Doubt::UnmeasuredMembers => f.write_str("it may be a member without figures; name each one among the URLs"),
+            Doubt::NoCoreMetrics { host } => write!(f, "{host} is too old to report the load of each core"),
+            Doubt::NothingFull => f.write_str(
+                "no core, disk or client thread was full; requests may wait for the network, syncs or each other's keys",
+            ),
+        }
+    }
+}

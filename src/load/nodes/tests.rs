@@ -1,0 +1,151 @@
+//! Tests of the nodes' figures, and of the decision about the limit.
+
+use std::time::Duration;
+
+use super::limit::{Doubt, Limit};
+use super::*;
+use crate::base::golden;
+use crate::base::time::Instant;
+use crate::load::report::{example, json, text};
+
+const CLIENT: ClientLoad = ClientLoad {
+    elapsed: Duration::from_secs(10),
+    failed: 0.0,
+    rate_kept: None,
+    busy: 0.3,
+    in_flight: 50,
+    has_conflicts: false,
+};
+
+/// Checks the limit of a run against the node `a`, which has time to spare, and the node `b`, after `change`.
+fn check_limit(client: ClientLoad, change: fn(&mut NodeLoad), expected: Limit<'_>) {
+    let node = |host: &str| NodeLoad {
+        host: host.to_owned(),
+        cores: 2.0,
+        cpu: 0.6,
+        core_busy: Some(0.3),
+        core_cpu_wait: Some(0.01),
+        ..NodeLoad::default()
+    };
+    let mut nodes = [node("a"), node("b")];
+    change(&mut nodes[1]);
+    let members = nodes[1].members.max(2);
+    assert_eq!(limit(client, &nodes, members), expected, "{client:?} {:?}", nodes[1]);
+}
+
+type Change = fn(&mut NodeLoad);
+const IDLE: Change = |_| {};
+const FULL: Change = |node| node.core_busy = Some(0.95);
+const SATURATED: Change = |node| node.is_disk_saturated = true;
+const OLD: Change = |node| (node.core_busy, node.core_cpu_wait) = (None, None);
+const OLD_AND_FULL: Change = |node| (node.core_busy, node.mean_core_busy) = (None, Some(0.95));
+const FULL_CORE: Limit<'_> = Limit::FullCore { host: "b", share: 0.95 };
+const DISK: Limit<'_> = Limit::Disk { host: "b", by_reads: false };
+
+#[test]
+fn the_limit_is_what_was_full() {
+    let at_rate = |share| ClientLoad { rate_kept: Some(share), ..CLIENT };
+    let busy = ClientLoad { busy: 0.97, ..CLIENT };
+    let table: [(ClientLoad, Change, Limit<'_>); 16] = [
+        (CLIENT, FULL, FULL_CORE),
+        (CLIENT, OLD_AND_FULL, FULL_CORE),
+        (CLIENT, |node| node.core_cpu_wait = Some(0.4), Limit::CpuWait { host: "b", share: 0.4 }),
+        (CLIENT, SATURATED, DISK),
+        (CLIENT, |node| node.disk_wait = 8.0, DISK),
+        (
+            CLIENT,
+            |node| (node.is_disk_saturated, node.is_disk_saturated_by_reads) = (true, true),
+            Limit::Disk { host: "b", by_reads: true },
+        ),
+        (ClientLoad { failed: 0.2, ..CLIENT }, SATURATED, DISK),
+        (busy, IDLE, Limit::Client { share: 0.97 }),
+        (busy, OLD, Limit::Client { share: 0.97 }),
+        (busy, FULL, FULL_CORE),
+        (at_rate(1.0), IDLE, Limit::Rate),
+        // A compaction can fill a core that still keeps up.
+        (at_rate(0.99), FULL, Limit::Rate),
+        (at_rate(0.7), FULL, FULL_CORE),
+        (at_rate(0.7), IDLE, Limit::Connections),
+        (CLIENT, IDLE, Limit::Connections),
+        // Polling takes CPU time, but is not work.
+        (CLIENT, |node| node.cpu = 2.0, Limit::Connections),
+    ];
+    for (client, change, expected) in table {
+        check_limit(client, change, expected);
+    }
+}
+
+#[test]
+fn the_limit_is_unknown_without_evidence() {
+    let table: [(ClientLoad, Change, Doubt<'_>); 7] = [
+        (ClientLoad { elapsed: Duration::from_millis(300), ..CLIENT }, FULL, Doubt::ShortRun),
+        (ClientLoad { failed: 0.2, ..CLIENT }, FULL, Doubt::Failures),
+        (ClientLoad { failed: 1.0, rate_kept: Some(1.0), ..CLIENT }, IDLE, Doubt::Failures),
+        (CLIENT, |node| node.members = 3, Doubt::UnmeasuredMembers),
+        (CLIENT, OLD, Doubt::NoCoreMetrics { host: "b" }),
+        (ClientLoad { in_flight: 1000, ..CLIENT }, IDLE, Doubt::NothingFull),
+        (ClientLoad { has_conflicts: true, ..CLIENT }, IDLE, Doubt::NothingFull),
+    ];
+    for (client, change, doubt) in table {
+        check_limit(client, change, Limit::Unknown(doubt));
+    }
+}
+
+/// Returns the metrics of a member at second `at` of the client. Its counters have grown evenly during `uptime`.
+fn sample(at: u64, uptime: f64) -> Sample {
+    let mut text = "# TYPE kvstore_cores gauge\nkvstore_cores 2\nkvstore_disk_saturated 0\n".to_owned();
+    for (peer, up) in [("b", 1), ("c", 1), ("d", 1), ("e", 0)] {
+        text.push_str(&format!("kvstore_peer_up{{peer=\"{peer}\"}} {up}\n"));
+    }
+    for (name, rate) in [
+        ("kvstore_uptime_seconds", 1.0),
+        ("process_cpu_seconds_total", 1.5),
+        ("kvstore_core_busy_seconds_total{core=\"0\"}", 0.5),
+        ("kvstore_core_busy_seconds_total{core=\"1\"}", 0.9),
+        ("kvstore_cache_lookups_total{result=\"hit\"}", 900.0),
+        ("kvstore_cache_lookups_total{result=\"miss\"}", 100.0),
+        ("kvstore_disk_operations_total{class=\"log\"}", 50.0),
+        ("kvstore_disk_operations_total{class=\"read\"}", 100.0),
+        ("kvstore_disk_wait_seconds_total{class=\"background\"}", 5.0),
+    ] {
+        text.push_str(&format!("{name} {}\n", rate * uptime));
+    }
+    let sent = Instant(0) + Duration::from_secs(at);
+    Sample::parse(&text, sent..sent + Duration::from_millis(1)).unwrap()
+}
+
+fn node(host: &str, samples: Result<(Sample, Sample), Unmeasured>) -> NodeSamples {
+    NodeSamples { host: host.to_owned(), samples }
+}
+
+#[test]
+fn the_figures_are_sums_over_the_nodes_that_have_run_throughout() {
+    // The run has 1,000 requests a second for three seconds.
+    let outcome = example::closed();
+    let named = [
+        node("a", Ok((sample(0, 60.0), sample(3, 63.0)))),
+        node("b", Ok((sample(0, 1.0), sample(3, 4.0)))),
+        node("restarted", Ok((sample(0, 1.0), sample(3, 2.0)))),
+    ];
+    let (report, warnings) = evaluate(&outcome, &named);
+    assert_eq!(warnings, ["there are no figures of restarted, which has restarted, or is a load balancer"]);
+    let report = report.unwrap();
+    golden::check("bench/nodes.txt", &text::nodes(&report));
+
+    let written = json::with_nodes(&outcome, Some(&report));
+    assert_eq!(json::read(written.as_bytes()), Ok(json::Report::of(&outcome)));
+    let fields: serde_json::Value = serde_json::from_str(&written).unwrap();
+    assert_eq!(fields["nodes"]["cpu_us_per_request"], 3000.0);
+    assert_eq!(fields["nodes"]["limit"], "cpu");
+}
+
+#[test]
+fn without_metrics_or_requests_there_are_no_figures() {
+    assert_eq!(Sample::parse("<html>", Instant(0)..Instant(1)).unwrap_err(), Unmeasured::NoCpuTime);
+    for (why, warning_count) in [(Unmeasured::Refused(401), 0), (Unmeasured::NoCpuTime, 0), (Unmeasured::NoAnswer, 1)] {
+        let (report, warnings) = evaluate(&example::closed(), &[node("a", Err(why))]);
+        assert!(report.is_none() && warnings.len() == warning_count, "{why}: {warnings:?}");
+    }
+    let unanswered = Outcome { elapsed: Duration::from_secs(3), ..Outcome::default() };
+    assert!(evaluate(&unanswered, &[node("a", Ok((sample(0, 1.0), sample(3, 4.0))))]).0.is_none());
+}
