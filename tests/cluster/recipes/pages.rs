@@ -78,6 +78,17 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
         recipe("import -key id", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
         Recipe {
+            prepare: r#"echo '[{"id":1},{"id":2}]' >products.json"#,
+            undo: r#"[ "$(kvstore scan product: | grep -c ends)" = 2 ]"#,
+            ..recipe("-ttl 3d", Procedure)
+        },
+        Recipe {
+            prepare: "kvstore put products products/0/; kvstore put products/0/3 dropped",
+            edits: &[("sleep 120", "true")],
+            undo: r#"[ "$(kvstore scan -count products/)" = 2 ] && kvstore get "$(kvstore get products)2""#,
+            ..recipe("old=$(", Procedure)
+        },
+        Recipe {
             prepare: r#"echo '[{"key":"c/a","flags":0,"value":"aGk="},{"key":"c/b","value":""}]' >consul.json"#,
             undo: r#"[ "$(kvstore get c/a)" = hi ] && kvstore get c/b"#,
             ..recipe("consul.json", Procedure)
@@ -102,8 +113,6 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/metrics.md", 1, &[recipe("8081/metrics", Procedure).prints(&["wal_syncs", "kvstore_ready 1"])]),
     page("docs/bench.md", 3, &[
         recipe("mixed -load -clean", Procedure),
-        recipe("ycsb-b", Procedure),
-        Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("user:1001", Procedure) },
         Recipe { edits: &[("-n 1000 ", "-n 2 -c 2 "), ("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
         Recipe { edits: &[("-z 10s", "-z 1s")], ..recipe("-workload queue", Procedure) },
         Recipe { edits: &[("-z 10s", "-n 20"), ("-c 16", "-c 2")], ..recipe("-workload transfer", Procedure) },
@@ -244,6 +253,12 @@ pub(super) const PAGES: &[Page] = &[
         Recipe {
             prepare: "umask 077; openssl rand -hex 32 >kvstore.token; CLIENT_TOKEN_FILE=kvstore.token start_node 1",
             ..recipe("Authorization: Bearer", Procedure).prints(&["hello"])
+        },
+    ]),
+    page("docs/sizing.md", 3, &[
+        Recipe {
+            edits: &[("-keys 200000", "-keys 100"), ("-c 64 -warmup 5s -z 60s", "-c 3 -n 20")],
+            ..recipe("catalogue() {", Procedure).prints(&["sstable_bytes", "Nodes (3 of 3)", "Limit:"])
         },
     ]),
     page("docs/status-page.md", 1, &[recipe("jq -r", Procedure).prints(&["up"])]),
