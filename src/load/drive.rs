@@ -65,6 +65,8 @@ struct Driver<'a> {
     last_cpu_sample: (Instant, Duration),
     /// The time spent only on busy polling since the last CPU time sample.
     idle: Duration,
+    /// The time spent waiting for events since the last CPU time sample.
+    blocked: Duration,
 }
 
 impl<'a> Driver<'a> {
@@ -78,6 +80,7 @@ impl<'a> Driver<'a> {
             buffer: vec![0; READ_BYTES],
             last_cpu_sample: (clock.now(), threads::processor_time()),
             idle: Duration::ZERO,
+            blocked: Duration::ZERO,
         })
     }
 
@@ -99,7 +102,9 @@ impl<'a> Driver<'a> {
                 break;
             }
             ready.clear();
+            let waiting_since = self.clock.now();
             now = self.wait(now, &mut ready)?;
+            self.blocked += now - waiting_since;
             for event in &ready {
                 if event.writable {
                     self.writable(event.socket, now);
@@ -220,6 +225,7 @@ impl<'a> Driver<'a> {
             let idle = std::mem::take(&mut self.idle);
             let busy = used.saturating_sub(before).saturating_sub(idle);
             self.worker.busy(busy, now - then);
+            self.worker.blocked(std::mem::take(&mut self.blocked));
             self.last_cpu_sample = (now, used);
         }
     }

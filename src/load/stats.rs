@@ -134,6 +134,8 @@ pub struct RequestStats {
     /// period.
     pub busy: Duration,
     pub watched: Duration,
+    /// The part of `watched` in which the threads waited for their sockets or for the next request to be due.
+    pub(super) blocked: Duration,
     /// The exclusive upper bound of the key numbers that may have been written. It is set when a thread finishes.
     pub keys_end: u64,
     /// The phase durations of the answered requests.
@@ -193,6 +195,12 @@ impl RequestStats {
     /// The share of their time for which the threads of the load generator were busy.
     pub(super) fn busy_share(&self) -> f64 {
         self.busy.as_secs_f64() / self.watched.as_secs_f64().max(1e-9)
+    }
+
+    /// Like [`RequestStats::busy_share`], but with the time in which the threads had work and no CPU.
+    pub(super) fn runnable_share(&self) -> f64 {
+        let runnable = self.watched.saturating_sub(self.blocked).max(self.busy);
+        runnable.as_secs_f64() / self.watched.as_secs_f64().max(1e-9)
     }
 
     /// The service times of all kinds together.
@@ -317,6 +325,7 @@ impl RequestStats {
         self.phases.merge(&other.phases);
         self.busy += other.busy;
         self.watched += other.watched;
+        self.blocked += other.blocked;
     }
 }
 
@@ -355,6 +364,14 @@ mod tests {
             let found = stats.service().value_at_quantile(0.5);
             assert!(found.abs_diff(took) * 1_000 <= took, "{found} for {took}");
         }
+    }
+
+    #[test]
+    fn a_thread_that_has_work_but_no_cpu_counts_as_runnable() {
+        let [busy, blocked, watched] = [4, 1, 8].map(Duration::from_secs);
+        let mut total = RequestStats::default();
+        total.merge(&RequestStats { busy, blocked, watched, ..RequestStats::default() });
+        assert_eq!((total.busy_share(), total.runnable_share()), (0.5, 0.875));
     }
 
     #[test]

@@ -401,6 +401,11 @@ impl<'a> Worker<'a> {
         self.seconds.stats.watched += watched;
     }
 
+    /// Adds the time for which this thread has waited for events.
+    pub(super) fn blocked(&mut self, time: Duration) {
+        self.seconds.stats.blocked += time;
+    }
+
     /// Finishes the thread's work. Returns the current second and its statistics, when the last request ended, and the
     /// number of requests that were due but never sent.
     #[must_use]

@@ -29,7 +29,7 @@ pub(super) struct ClientLoad {
     pub(super) failed: f64,
     /// The achieved share of `-rate`, if one was given.
     pub(super) rate_kept: Option<f64>,
-    /// The share of the time for which the threads were busy.
+    /// The share of the time for which the threads were busy or waited for a CPU.
     pub(super) busy: f64,
     /// The most requests that were in flight.
     pub(super) in_flight: usize,
@@ -139,7 +139,7 @@ impl fmt::Display for Limit<'_> {
                 write!(f, "the CPU: a core of {host} was busy {:.0} % of the time", share * 100.0)
             }
             Limit::Client { share } => {
-                write!(f, "the client: its threads were busy {:.0} % of the time", share * 100.0)
+                write!(f, "the client: its threads were busy, or waited for a CPU, {:.0} % of the time", share * 100.0)
             }
             Limit::Connections => {
                 f.write_str("probably too few connections: no core, disk or client thread was full, so raise -c")

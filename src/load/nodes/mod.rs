@@ -80,7 +80,7 @@ fn client_load(outcome: &Outcome) -> ClientLoad {
         elapsed: outcome.elapsed,
         failed: total.failed() as f64 / total.ended() as f64,
         rate_kept: run.rate_per_s.map(|rate| outcome.rate() / rate),
-        busy: total.busy_share(),
+        busy: total.runnable_share(),
         in_flight: run.connections * run.pipeline,
         has_conflicts: run.workload == TRANSFER_WORKLOAD,
     }
