@@ -76,7 +76,7 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/import.md", 1, &[
         Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
-        recipe("import -key id", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
+        recipe("-prefix user:", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
         Recipe {
             prepare: r#"echo '[{"id":1},{"id":2}]' >products.json"#,
             undo: r#"[ "$(kvstore scan product: | grep -c ends)" = 2 ]"#,
