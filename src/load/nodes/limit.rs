@@ -18,6 +18,8 @@ const CORE_BUSY_HIGH: f64 = 0.9;
 const CPU_WAIT_HIGH: f64 = 0.25;
 /// The disk is at its limit if it holds back this many transfers of requests on average.
 const DISK_WAIT_HIGH: f64 = 1.0;
+/// Flushes and compactions that are held back for this share of the time may have stalled writes.
+const BACKGROUND_WAIT_HIGH: f64 = 0.25;
 /// With this many requests in flight per core, a lack of connections no longer explains idle cores.
 const IN_FLIGHT_AMPLE: f64 = 64.0;
 
@@ -54,6 +56,7 @@ pub(super) enum Limit<'a> {
 pub(super) enum Doubt<'a> {
     ShortRun,
     Failures,
+    BackgroundWait { host: &'a str },
     UnmeasuredMembers,
     NoCoreMetrics { host: &'a str },
     NothingFull,
@@ -88,6 +91,9 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     }
     if client.busy > BUSY_HIGH {
         return Limit::Client { share: client.busy };
+    }
+    if let Some(node) = nodes.iter().find(|node| node.background_disk_wait >= BACKGROUND_WAIT_HIGH) {
+        return Limit::Unknown(Doubt::BackgroundWait { host: &node.host });
     }
     if nodes.len() < members {
         return Limit::Unknown(Doubt::UnmeasuredMembers);
@@ -154,6 +160,7 @@ impl fmt::Display for Doubt<'_> {
         match self {
             Doubt::ShortRun => f.write_str("the run was too short; try -z 10s"),
             Doubt::Failures => f.write_str("too many requests failed"),
+            Doubt::BackgroundWait { host } => write!(f, "it may be the disk of {host}, for which flushes or compactions waited"),
             Doubt::UnmeasuredMembers => f.write_str("it may be a member without figures; name each one among the URLs"),
             Doubt::NoCoreMetrics { host } => write!(f, "{host} is too old to report the load of each core"),
             Doubt::NothingFull => f.write_str(

@@ -71,6 +71,8 @@ pub(super) struct NodeLoad {
     pub(super) disk_operations: Option<f64>,
     /// The time for which the log and the reads of requests were held back, summed over all transfers.
     pub(super) disk_wait: f64,
+    /// The same for flushes and compactions.
+    pub(super) background_disk_wait: f64,
     /// What the node itself says about its disk at the end.
     pub(super) is_disk_saturated: bool,
     pub(super) is_disk_saturated_by_reads: bool,
@@ -144,6 +146,7 @@ impl NodeLoad {
             cache_misses: sum("kvstore_cache_lookups_total{result=\"miss\"}"),
             disk_operations: sum("kvstore_disk_operations_total{"),
             disk_wait: log_wait.unwrap_or(0.0) + read_wait.unwrap_or(0.0),
+            background_disk_wait: sum("kvstore_disk_wait_seconds_total{class=\"background\"}").unwrap_or(0.0),
             is_disk_saturated: is_set("kvstore_disk_saturated"),
             is_disk_saturated_by_reads: is_set("kvstore_disk_saturated_by_reads"),
         })

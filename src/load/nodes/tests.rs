@@ -77,10 +77,11 @@ fn the_limit_is_what_was_full() {
 
 #[test]
 fn the_limit_is_unknown_without_evidence() {
-    let table: [(ClientLoad, Change, Doubt<'_>); 7] = [
+    let table: [(ClientLoad, Change, Doubt<'_>); 8] = [
         (ClientLoad { elapsed: Duration::from_millis(300), ..CLIENT }, FULL, Doubt::ShortRun),
         (ClientLoad { failed: 0.2, ..CLIENT }, FULL, Doubt::Failures),
         (ClientLoad { failed: 1.0, rate_kept: Some(1.0), ..CLIENT }, IDLE, Doubt::Failures),
+        (CLIENT, |node| node.background_disk_wait = 0.8, Doubt::BackgroundWait { host: "b" }),
         (CLIENT, |node| node.members = 3, Doubt::UnmeasuredMembers),
         (CLIENT, OLD, Doubt::NoCoreMetrics { host: "b" }),
         (ClientLoad { in_flight: 1000, ..CLIENT }, IDLE, Doubt::NothingFull),
