@@ -560,6 +560,8 @@ mod tests {
             ("lock -ttl 1s job -- true", "-ttl \"1s\""),
             ("lock -wait soon job -- true", "-wait \"soon\""),
             ("import -if any", "-if \"any\""),
+            ("import -rate 0", "-rate \"0\""),
+            ("import -ttl 0", "-ttl \"0\""),
             ("get -as-of 2026-03-01T09:30:00 a", "-as-of \"2026"),
             ("get -as-of now -after 0000000000000001.00000001 a", "with -after"),
             ("export -as-of now -dir a", "with -dir"),
