@@ -174,7 +174,7 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "most of the time: more memory would help"),
     (r#"{"cores_waiting":1,"core_cpu_wait_percent":40}"#, "CPU is short on c:1, where a core waits for a CPU 40 % of the time"),
     (r#"{"cores_full":1,"core_busy_percent":97}"#, "CPU is short on c:1, where every core is full (97 % busy): add cores"),
-    (r#"{"cores_full":1,"cores":2,"core_busy_percent":97}"#, "while others are not: look for a hot key with kvstore top."),
+    (r#"{"cores_full":1,"cores":2,"core_busy_percent":97}"#, "add cores or members, unless kvstore top shows a hot key."),
     (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
     (r#"{"history_shortfall_seconds":7200}"#, "The history of c:1 lacks 2"),
     (r#"{"prefix_rules_hash":7}"#, "The prefix rules of c:1 differ from those of a:1"),

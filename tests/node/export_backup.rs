@@ -95,7 +95,7 @@ fn the_ttl_of_an_import_applies_to_rows_without_an_expiry_of_their_own() {
     let input = r#"{"key":"plain","value":"1"}
         {"key":"exported","value":"1","version":"01a20f70ca4e0000.00000001"}
         {"key":"own","value":"1","ttl":"9h"}
-        {"key":"permanent","value":"1","ttl":"none"}
+        {"key":"permanent","value":"1","ttl":"none","version":"01a20f70ca4e0000.00000001"}
         {"key":"deleted","delete":true}"#;
     let hours_left = |key: &str| {
         let row: serde_json::Value =

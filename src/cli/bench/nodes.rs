@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::PROBE_TIMEOUT;
+use super::run::HEAD_START;
 use crate::base::time::Instant;
 use crate::load::nodes::{NodeSamples, Sample, Unmeasured};
 use crate::load::plan::{LoadPlan, Target, Workload};
@@ -25,7 +26,7 @@ pub(super) fn sample_around<R>(plan: &LoadPlan, stop: &Stop, run: impl FnOnce() 
     nodes.dedup_by_key(|node| node.address);
     let clock = Clock::start();
     let sample_first = |node: &&Target| {
-        wait_until(clock, Instant(0) + plan.warmup, stop);
+        wait_until(clock, Instant(0) + HEAD_START + plan.warmup, stop);
         sample(node, plan, clock)
     };
     let (first, result) = if plan.warmup.is_zero() {

@@ -15,7 +15,7 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 
 /// The delay from the start of the threads to the first request, so that all threads begin together.
-const HEAD_START: Duration = Duration::from_millis(20);
+pub(super) const HEAD_START: Duration = Duration::from_millis(20);
 
 /// The measurements of a run.
 pub(super) struct RunResult {

@@ -44,6 +44,8 @@ pub(super) enum Expiry {
     /// The default of the batch or of a prefix rule applies.
     Unspecified,
     Never,
+    /// A row from a node that names no expiry. It is permanent too, unless the user gives the import a TTL.
+    Implied,
     /// An absolute time, in milliseconds since the Unix epoch.
     At(u64),
     /// A TTL, counted from the write.
@@ -131,14 +133,18 @@ pub(super) fn parse_record(line: &[u8]) -> Result<Option<&str>, Cow<'static, str
 
 /// Parses one line, or the lines of one object. The error is a message for the user.
 pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
-    let Some((mut fields, _)) = parse_object::<RowFields>(line, EXPECTED)? else {
+    let Some((fields, _)) = parse_object::<RowFields>(line, EXPECTED)? else {
         return Ok(ExportLine::Blank);
     };
     // A row with a version comes from a node, which names every expiry.
-    if fields.version.is_some() && fields.ends.is_none() && fields.ttl.is_none() {
-        fields.ttl = Some("none".into());
+    let is_permanent = fields.version.is_some() && fields.ends.is_none() && fields.ttl.is_none();
+    let mut line = fields.into_line()?;
+    if let ExportLine::Row(row) = &mut line
+        && is_permanent
+    {
+        row.expiry = Expiry::Implied;
     }
-    fields.into_line()
+    Ok(line)
 }
 
 impl RowFields {

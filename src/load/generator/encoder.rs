@@ -209,17 +209,24 @@ impl Encoder {
         RequestInfo { op: Op::Get, key, items: 1 }
     }
 
+    /// Draws a key that is not in `drawn`, and adds it there, because a node reads a repeated key only once. It takes
+    /// the next free one, since drawing again might never end with a skewed distribution.
+    fn draw_another(&mut self, keys: u64) -> u64 {
+        let mut key = self.draw();
+        let mut at = self.drawn.partition_point(|drawn| *drawn < key);
+        while self.drawn.get(at) == Some(&key) {
+            (key, at) = if key + 1 == keys { (0, 0) } else { (key + 1, at + 1) };
+        }
+        self.drawn.insert(at, key);
+        key
+    }
+
     fn mget(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
         self.drawn.clear();
         self.body.clear();
         self.body.extend_from_slice(b"{\"keys\":[");
         for at in 0..space.batch_items {
-            let mut key = self.draw();
-            // A node reads a repeated key only once. Drawing again might never end with a skewed distribution.
-            while self.drawn.contains(&key) {
-                key = (key + 1) % space.keys.count();
-            }
-            self.drawn.push(key);
+            let key = self.draw_another(space.keys.count());
             if at > 0 {
                 self.body.push(b',');
             }

@@ -49,12 +49,12 @@ impl Loader {
             senders: (0..IMPORT_BATCHES).map(|_| Sender::new(options)).collect::<Result<_, _>>()?,
             sending: None,
             next: BatchGroup::default(),
+            progress: Progress::start(options.quiet),
             clock: Clock::start(),
             due: Instant(0),
             rate_limit: import.rate.map(RateLimit::new),
             if_absent: import.if_absent,
             skipped: SkippedRows::default(),
-            progress: Progress::start(options.quiet),
             failure: None,
         })
     }

@@ -132,27 +132,17 @@ fn read_rows(input: FlushingInput<'_>, import: &Import, repeats: &mut Repeats) -
                 format!("only the rows before it are stored; {resume}"),
             ));
         }
-        if let Some(ttl) = import.ttl
-            && !has_own_expiry(&row)
-        {
-            row.expiry = Expiry::After(ttl);
-        }
+        row.expiry = match (row.expiry, import.ttl) {
+            (Expiry::Unspecified | Expiry::Implied, Some(ttl)) => Expiry::After(ttl),
+            (Expiry::Implied, None) => Expiry::Never,
+            (own, _) => own,
+        };
         if import.input.record_key.is_some() {
             repeats.add(&row.key);
         }
         loader.borrow_mut().add(row, length, resume_skip);
     }
     Ok(())
-}
-
-/// True if the row expires, or is permanent by its own `ttl`. A row of an export, which has a version, is permanent
-/// only because it names no expiry.
-fn has_own_expiry(row: &Row) -> bool {
-    match row.expiry {
-        Expiry::Unspecified => false,
-        Expiry::Never => row.version.is_none(),
-        Expiry::At(_) | Expiry::After(_) => true,
-    }
 }
 
 /// Sends one batch at a time.
@@ -203,7 +193,7 @@ fn write_rows(nodes: &mut Client, rows: &[Row], if_absent: bool, sends_none: boo
         };
         // Nodes before 0.9.0 ignore `ends`, so every expiry is sent as `ttl`.
         let ttl = match row.expiry {
-            Expiry::Unspecified | Expiry::Never => None,
+            Expiry::Unspecified | Expiry::Never | Expiry::Implied => None,
             Expiry::At(expires_at_ms) => Some(Duration::from_millis(expires_at_ms.saturating_sub(wall_ms()))),
             Expiry::After(ttl) => Some(ttl),
         };

@@ -52,7 +52,7 @@ pub(super) fn sentences(shortages: &BTreeMap<String, CpuShortage>) -> Vec<String
             ),
             Cause::AllCoresFull => format!("every core is full ({percent}% busy): add cores or members"),
             Cause::SomeCoresFull => {
-                format!("a core is full ({percent}% busy) while others are not: look for a hot key with kvstore top")
+                format!("a core is full ({percent}% busy): add cores or members, unless kvstore top shows a hot key")
             }
         };
         format!("CPU is short on {}, where {why}", names.join(", "))
@@ -84,8 +84,8 @@ mod tests {
                 "CPU is short on a, b, where a core waits for a CPU 60% of the time: move other programs away, or \
                  raise the CPU quota",
                 "CPU is short on c, where every core is full (97% busy): add cores or members",
-                "CPU is short on d, where a core is full (97% busy) while others are not: look for a hot key with \
-                 kvstore top",
+                "CPU is short on d, where a core is full (97% busy): add cores or members, unless kvstore top shows \
+                 a hot key",
             ]
         );
     }

@@ -10,7 +10,7 @@ use crate::base::units::show_duration;
 
 /// Returns one sentence for each finding. None of them makes a node unhealthy: members differ during a rolling update.
 pub(super) fn findings(cluster: &Value) -> Vec<String> {
-    let mut members = members_up(cluster);
+    let members = members_up(cluster);
     let mut findings = Vec::new();
     let mut report = |what: &str, groups: String, setting: &str| {
         findings.push(format!("members differ in {what} ({groups}): give all the same {setting}"));
@@ -26,8 +26,6 @@ pub(super) fn findings(cluster: &Value) -> Vec<String> {
         let setting = if is_history_known { "PREFIX_RULES_FILE" } else { "HISTORY and PREFIX_RULES_FILE" };
         report("the hash of their prefix rules", groups, setting);
     }
-    // A shortage of CPU has its own sentence. It slows a member down, and makes the others seem slow to that member.
-    members.retain(|member| CpuShortage::of(member).is_none());
     findings.extend(members.iter().filter_map(|member| slowness(&members, member)));
     findings
 }
@@ -66,6 +64,10 @@ fn differences(members: &[&Value], field: &str) -> Option<String> {
 /// Describes a member that others avoid, unless its whole zone is merely far from them.
 fn slowness(members: &[&Value], member: &Value) -> Option<String> {
     const ADVICE: &str = "check its disk, CPU and network";
+    // A shortage of CPU has its own sentence.
+    if CpuShortage::of(member).is_some() {
+        return None;
+    }
     let name = name_of(member);
     let zone: Vec<&Value> = members.iter().copied().filter(|other| other["zone"] == member["zone"]).collect();
     if let Some(latency) = slow_latency(&zone, member) {
@@ -78,9 +80,11 @@ fn slowness(members: &[&Value], member: &Value) -> Option<String> {
     Some(format!("{name} is slow ({latency}) for other zones: unless that is the distance, {ADVICE}"))
 }
 
-/// Returns the highest latency for which any of `observers` avoids `member`.
+/// Returns the highest latency for which any of `observers` avoids `member`. To one that is short of CPU, all others
+/// seem slow, so it does not count.
 fn slow_latency(observers: &[&Value], member: &Value) -> Option<Duration> {
-    let slow = observers.iter().filter_map(|observer| observer["slow_peers"].as_array()).flatten();
+    let observers = observers.iter().filter(|observer| CpuShortage::of(observer).is_none());
+    let slow = observers.filter_map(|observer| observer["slow_peers"].as_array()).flatten();
     let latencies = slow.filter(|peer| peer["name"] == member["name"]).filter_map(|peer| peer["latency_us"].as_u64());
     latencies.max().map(Duration::from_micros)
 }

@@ -134,7 +134,7 @@ fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {
     let get_help = format!("Latency of reads of one key. One in {READS_PER_TIMED} is timed.");
     for (name, help, times) in [
         ("kvstore_read_duration_seconds", &*get_help, gets),
-        ("kvstore_mget_duration_seconds", "Latency of successful requests to /mget.", mgets),
+        ("kvstore_mget_duration_seconds", "Latency of successful /mget requests for the present.", mgets),
         ("kvstore_scan_duration_seconds", "Time from the start of a scan until its response begins.", scans),
     ] {
         head(out, name, help, "histogram");

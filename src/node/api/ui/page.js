@@ -213,7 +213,7 @@ function* ofCpu({ members }) {
   const most = (some, name) => percent(Math.max(...some.map((it) => it[name])) / 100);
   if (waiting.length) yield ["warn", `${where(waiting)} a core waits for a CPU ${most(waiting, "core_cpu_wait_percent")} of the time: move other programs away, or raise the CPU quota.`];
   if (full.length) yield ["warn", `${where(full)} every core is full (${most(full, "core_busy_percent")} busy): add cores or members.`];
-  if (uneven.length) yield ["warn", `${where(uneven)} a core is full (${most(uneven, "core_busy_percent")} busy) while others are not: look for a hot key with `, code("kvstore top"), "."];
+  if (uneven.length) yield ["warn", `${where(uneven)} a core is full (${most(uneven, "core_busy_percent")} busy): add cores or members, unless `, code("kvstore top"), " shows a hot key."];
 }
 
 /**
@@ -231,7 +231,7 @@ function* ofSlow(cluster) {
   });
   const isZoneDistant = (zone) => {
     const all = slow.filter((it) => it.zone === zone);
-    return all.length > 1 && all.every((it) => it.us > 0);
+    return cluster.members.filter((it) => it.state === "up" && it.zone === zone).length > 1 && all.every((it) => it.us > 0);
   };
   for (const isNear of [true, false]) {
     const some = slow.filter((it) => it.us > 0 && it.isNear === isNear && (isNear || !isZoneDistant(it.zone)));
@@ -318,7 +318,7 @@ function findings(cluster) {
   // A node that is not a member has only outdated information about the others, or none.
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
-  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster), ...ofCpu(cluster)];
+  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
@@ -327,7 +327,7 @@ function findings(cluster) {
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
-  all.push(...ofPurging(cluster), ...ofSlow(cluster));
+  all.push(...ofPurging(cluster), ...ofCpu(cluster), ...ofSlow(cluster));
   if (!all.length) all.push(["good", members.length > 1 ? `All ${members.length} members are up, and nothing needs doing.` : "The node is up, and nothing needs doing."]);
   const distinct = new Map(all.map((finding) => [finding.map((part) => part.textContent ?? part).join(), finding]));
   return [...distinct.values()].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
@@ -412,7 +412,7 @@ function tiles({ members }) {
   const note = (words) => (all?.hasOlder ? small("without older members") : words && small(words));
   const share = (n) => (n === undefined ? NONE : percent(n / 100));
   return el("div", { class: "charts" },
-    tile("Requests per second", rate(all?.requests), (it) => it.all?.requests, digits, "note"),
+    tile("Requests per second", [rate(all?.requests), all?.hasOlder && small("older members count each key")], (it) => it.all?.requests, digits, "note"),
     tile("Keys per second", [rate(all?.keys), note()], (it) => it.all?.keys, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
     tile("Read latency, p99", [slowest?.p99.text ?? NONE, all && small(readNote)], (it) => readsByLatency(it.all)[0]?.p99.us, micros, "c2"),
