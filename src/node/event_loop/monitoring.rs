@@ -3,7 +3,7 @@
 
 use super::EventLoop;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::cpu_usage::CPU_SAMPLE_INTERVAL;
+use crate::node::shared::counters::cpu_usage::CPU_SAMPLE_INTERVAL;
 use crate::node::shared::mesh::{Msg, MsgKind};
 
 impl EventLoop<'_> {

@@ -3,12 +3,14 @@
 //! A core has one [`Counters`]. `/metrics` asks every core for a [`Snapshot`] and adds them up. The names that clients
 //! see are defined in [`super::metrics`].
 
+pub(crate) mod cpu_usage;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::cpu_usage::{CoreUsage, CpuSamples};
 use super::connection_limit::ConnectionLimit;
-use super::cpu_usage::{CoreUsage, CpuSamples};
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;

@@ -4,7 +4,6 @@ pub(crate) mod backup_files;
 pub(super) mod cluster_view;
 pub(super) mod connection_limit;
 pub(super) mod counters;
-pub(super) mod cpu_usage;
 pub(super) mod deadlines;
 pub(crate) mod epoch_msg;
 pub(super) mod logging;

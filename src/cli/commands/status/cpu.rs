@@ -74,7 +74,7 @@ mod tests {
             ("b", node(0, 2, 40)),
             ("c", node(2, 0, 0)),
             ("d", node(1, 0, 0)),
-            ("calm", node(0, 0, 0)),
+            ("idle", node(0, 0, 0)),
             ("older", json!({"cores": 2})),
         ];
         let shortages = nodes.iter().filter_map(|(name, node)| Some((name.to_string(), CpuShortage::of(node)?)));

@@ -14,8 +14,8 @@
 use crate::base::histogram::LatencyHistogram;
 use crate::node::admin::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
+use crate::node::shared::counters::cpu_usage::CoreUsage;
 use crate::node::shared::counters::{READS_PER_TIMED, Snapshot, WORK_CLASSES};
-use crate::node::shared::cpu_usage::CoreUsage;
 use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::node::shared::purge_status::PurgeWarning;

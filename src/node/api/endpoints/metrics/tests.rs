@@ -7,8 +7,8 @@ use super::*;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::node::shared::cluster_view::ClusterView;
+use crate::node::shared::counters::cpu_usage::CpuSamples;
 use crate::node::shared::counters::{Counters, Metric, WorkClass, WriteKind};
-use crate::node::shared::cpu_usage::CpuSamples;
 use crate::node::shared::purge_status::{PurgeReport, Reason};
 use crate::rt::usage::CoreTime;
 

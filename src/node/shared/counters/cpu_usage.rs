@@ -97,9 +97,9 @@ mod tests {
 
     #[test]
     fn only_the_last_seconds_count() {
-        let calm =
+        let usage =
             usage(&[(0, 0, Some(0)), (3000, 3000, Some(2000)), (6000, 3300, Some(2000)), (7000, 3400, Some(2040))]);
-        assert_eq!((calm.busy_percent, calm.cpu_wait_percent), (10, Some(1)));
+        assert_eq!((usage.busy_percent, usage.cpu_wait_percent), (10, Some(1)));
     }
 
     #[test]
