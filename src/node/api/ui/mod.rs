@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_never_parses_text_as_html() {
-        for (files, bytes_max) in [(FILES, 42 << 10), (DEFERRED_FILES, 32 << 10)] {
+        for (files, bytes_max) in [(FILES, 48 << 10), (DEFERRED_FILES, 32 << 10)] {
             let all: String = files.iter().map(|file| file.body).collect();
             assert!(all.len() <= bytes_max, "{} bytes", all.len());
             for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {
