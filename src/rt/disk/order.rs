@@ -147,6 +147,7 @@ pub(super) struct DiskOrder {
     log_begun_at: Instant,
     log_active_until: Instant,
     reads_active_until: Instant,
+    warming_active_until: Instant,
     has_held: bool,
 }
 
@@ -164,8 +165,10 @@ impl DiskOrder {
     }
 
     pub(super) fn enqueue(&mut self, now: Instant, priority: Priority, bytes: usize) -> Ticket {
-        if priority == Priority::Read {
-            self.reads_active_until = now + ACTIVE_PERIOD;
+        match priority {
+            Priority::Read => self.reads_active_until = now + ACTIVE_PERIOD,
+            Priority::Warming => self.warming_active_until = now + ACTIVE_PERIOD,
+            Priority::Urgent | Priority::Background => {}
         }
         let queue = &mut self.queues[priority as usize];
         let ticket = Ticket { priority, number: queue.begun + queue.waiting.len(), bytes_before: queue.arrived_bytes };
@@ -262,10 +265,11 @@ impl DiskOrder {
     fn first_due(&self, limit: Limit, priority: Priority) -> Option<Instant> {
         let queue = &self.queues[priority as usize];
         let &(arrived_at, bytes) = queue.waiting.front()?;
-        // A transfer waits only while a more important class is using the disk.
+        // A transfer waits only while a more important class is using the disk. Reads also wait for the warming that
+        // will make them needless, because its few transfers could not get their share of the disk's own queue.
         let yields_until = match (priority, limit) {
             (Priority::Read, Limit::Estimated { holds_reads: false, .. }) => arrived_at,
-            (Priority::Read, _) => self.log_active_until,
+            (Priority::Read, _) => self.log_active_until.max(self.warming_active_until),
             _ => self.log_active_until.max(self.reads_active_until),
         };
         let within_limit = self.busy_until().earlier_by(priority.lead());

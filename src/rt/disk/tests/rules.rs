@@ -23,6 +23,7 @@ fn a_transfer_waits_only_if_a_more_important_class_has_lately_used_the_disk() {
         (IoClass::Log, Priority::Read, 1000, true),
         (IoClass::Log, Priority::Read, 4000, false),
         (IoClass::Background, Priority::Read, 0, false),
+        (IoClass::Warming, Priority::Read, 1000, true),
         (IoClass::Log, Priority::Background, 1000, true),
         (IoClass::Read, Priority::Background, 1000, true),
         (IoClass::Read, Priority::Background, 4000, false),

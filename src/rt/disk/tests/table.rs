@@ -102,6 +102,13 @@ fn a_few_reads_are_not_harmed_where_the_logs_alone_fill_the_disk() {
 }
 
 #[test]
+fn reads_leave_warming_its_share_even_without_writes() {
+    let work = Work { readers: 64, warms: true, ..Work::default() };
+    let on = schedule(setup(disks::VOLUME, 1, work, 3.0), None);
+    assert!((0.25..0.7).contains(&(on.reads.rate / disks::VOLUME.operations)), "{on:?}");
+}
+
+#[test]
 fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
     // A few multi-gets make hundreds of reads at once.
     for readers in [400, 1000] {
