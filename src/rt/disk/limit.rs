@@ -58,7 +58,7 @@ pub(super) struct Estimator {
     /// No limit is set before this time.
     retry_at: Instant,
     retry_pause: Duration,
-    /// True if the last failed trial has lowered the rate, but not the latency.
+    /// True if the last failed trial has lowered the rate, but not the latency, and no window was on time since.
     seems_slower: bool,
 }
 
@@ -127,7 +127,7 @@ impl Estimator {
             }
             return self.judge(now, window, queue);
         }
-        Some(Finding::Queue(queue))
+        Some(if age == TRIAL_WINDOWS { Finding::OldQueue(queue) } else { Finding::Queue(queue) })
     }
 
     /// Raises the limit if it has halved the queue during a whole trial, and otherwise lifts it.
@@ -157,6 +157,7 @@ impl Estimator {
     fn on_no_queue(&mut self, window: Window, has_held: bool) {
         if window.is_measured {
             self.queue_windows = 0;
+            self.seems_slower = false;
         }
         let Some(rate) = &mut self.rate else { return };
         if has_held {
