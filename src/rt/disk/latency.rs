@@ -185,18 +185,18 @@ impl DiskLatency {
         Some(Window { length, delivered: observed.units / length.as_secs_f64(), queue, is_measured })
     }
 
-    /// Returns the least excess over the usual latency, if all that was measured is late even without `cpu_delay`.
+    /// Returns the greatest excess over the usual latency, if all that was measured is late even without `cpu_delay`.
     fn queue(&self, latencies: [Samples; 2], cpu_delay: Duration) -> Option<Duration> {
-        let mut least: Option<Duration> = None;
+        let mut greatest = None;
         for (latencies, usual) in latencies.into_iter().zip(self.usual) {
             let Some((latency, usual)) = latencies.mean().zip(usual) else { continue };
             let excess = latency.saturating_sub(usual + cpu_delay);
             if excess < usual.max(LATE_MARGIN) {
                 return None;
             }
-            least = Some(least.map_or(excess, |least| least.min(excess)));
+            greatest = greatest.max(Some(excess));
         }
-        least
+        greatest
     }
 
     fn learn_usual(&mut self, observed: &Observations) {
@@ -213,6 +213,6 @@ impl DiskLatency {
 }
 
 /// Updates a moving average over `period` with a value that has held for `length`.
-pub(super) fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
+fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
     *mean += (value - *mean) * length.div_duration_f64(period).min(1.0);
 }

@@ -1,22 +1,20 @@
 //! Pure. Estimates the rate that a disk sustains without a queue, and keeps it as a limit only if that helps.
 //!
-//! A queue sets the limit a little below what the disk delivers. At first it holds back only background work, and if
-//! the queue lasts, reads too. If it has not halved the queue then, it is lifted, and the next try comes later. A limit
-//! that has halved or removed the queue rises ever faster.
+//! A queue sets the limit a little below what the disk delivers, and begins a trial. The first trial holds back only
+//! background work, and the second reads too. If neither halves the queue, the limit is lifted, and the next try comes
+//! later. A limit that has halved or removed the queue rises ever faster.
 
 use std::time::Duration;
 
-use super::latency::{Window, average};
+use super::latency::Window;
 use super::order::Limit;
 use crate::base::time::Instant;
 
 /// The part of the delivered rate that a new limit allows.
 const DECREASE: f64 = 0.9;
-/// The time over which the delivered rate is averaged.
-const RATE_PERIOD: Duration = Duration::from_millis(500);
-/// A queue must show in this many windows in a row to set a limit.
+/// A queue must show in this many windows in a row to begin a trial.
 const QUEUE_WINDOWS: u32 = 2;
-/// A limit has this many windows to shorten the queue: first without holding reads back, and then with that.
+/// A limit has this many windows to halve the queue. The delivered rate is averaged over as many.
 const TRIAL_WINDOWS: u32 = 12;
 /// A limit regains its decrease in about this time, and then rises ever faster. A failed limit is tried again after
 /// this time, which doubles with each failure in a row, up to `LIFETIME`.
@@ -31,9 +29,7 @@ pub(super) const RATE_MAX: f64 = 20_000.0;
 /// What a window has shown about a high latency.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding {
-    /// The disk has a queue of this length, which is to be emptied.
-    Queue(Duration),
-    /// This much is left of the queue that the disk had when a trial began. Nothing may be added to it.
+    /// The disk still has transfers from before the trial. Nothing may be added to them for this long.
     OldQueue(Duration),
     /// The latency does not depend on the rate, so the disk has become slower.
     SlowerDisk,
@@ -45,14 +41,12 @@ pub(super) struct Estimator {
     /// The allowed units per second, or `None` for no limit.
     rate: Option<f64>,
     holds_reads: bool,
-    set_at: Instant,
     /// For how long the limit has risen since it was set.
     risen_for: Duration,
     /// The recent units per second.
     delivered: f64,
-    /// The number of windows in a row that have shown a queue.
+    /// The number of windows in a row that have shown a queue, and their units per second.
     queue_windows: u32,
-    /// The units per second during these windows.
     queue_rate: f64,
     trial: Trial,
     /// No limit is set before this time.
@@ -65,23 +59,20 @@ pub(super) struct Estimator {
 /// What a limit has achieved against the present queue.
 #[derive(Debug, Default)]
 struct Trial {
-    /// The queue and the delivered units per second when the limit was set.
+    began_at: Instant,
+    /// The longest queue that the transfers from before the trial have met, and the units per second at that time.
     queue_before: Duration,
     rate_before: f64,
-    /// The number of windows in which the limit has held transfers back, and their sums.
-    windows: u32,
-    queue_sum: Duration,
-    length: Duration,
-    units: f64,
+    /// The sums of the windows after those transfers.
+    sums: WindowSums,
 }
 
-impl Trial {
-    /// Returns true if the rate has fallen and the latency has not. The logs may also take what the others give up.
-    fn shows_slower_disk(&self) -> bool {
-        let half_decrease = DECREASE.midpoint(1.0);
-        let has_rate_fallen = self.units / self.length.as_secs_f64() < half_decrease * self.rate_before;
-        has_rate_fallen && self.queue_sum / self.windows > self.queue_before.mul_f64(half_decrease)
-    }
+#[derive(Debug, Default)]
+struct WindowSums {
+    count: u32,
+    queue: Duration,
+    length: Duration,
+    units: f64,
 }
 
 impl Estimator {
@@ -91,7 +82,7 @@ impl Estimator {
 
     /// Adds a window, in which the limit `has_held` transfers back or not.
     pub(super) fn observe(&mut self, now: Instant, window: Window, has_held: bool) -> Option<Finding> {
-        average(&mut self.delivered, window.delivered, window.length, RATE_PERIOD);
+        self.delivered += (window.delivered - self.delivered) / f64::from(TRIAL_WINDOWS);
         // A disk that delivers clearly less than lately has stalled or serves a neighbour. The average follows in time.
         let is_disturbed = window.delivered < DECREASE * DECREASE * self.delivered;
         let finding = match window.queue {
@@ -102,7 +93,7 @@ impl Estimator {
                 None
             }
         };
-        if self.rate.is_some_and(|rate| rate > RATE_MAX || now - self.set_at > LIFETIME) {
+        if self.rate.is_some_and(|rate| rate > RATE_MAX || now - self.trial.began_at > LIFETIME) {
             self.lift();
         }
         finding
@@ -111,47 +102,64 @@ impl Estimator {
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
         self.queue_rate += (window.delivered - self.queue_rate) / f64::from(self.queue_windows.min(TRIAL_WINDOWS));
-        let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
-        self.holds_reads |= age >= TRIAL_WINDOWS;
-        // A limit that holds nothing back cannot be judged, so it follows the disk.
-        if age == 0 || age == TRIAL_WINDOWS || !has_held {
-            self.rate = Some(RATE_MIN.max(DECREASE * self.queue_rate));
-            self.set_at = now;
-            self.risen_for = Duration::ZERO;
-            self.trial = Trial { queue_before: queue, rate_before: self.delivered, ..Trial::default() };
-        } else if age > TRIAL_WINDOWS {
-            // The transfers that end until then were queued before the limit, and say nothing about it.
-            let drained_at = self.set_at + self.trial.queue_before;
-            if now < drained_at && queue > self.trial.queue_before / 2 {
-                return Some(Finding::OldQueue(drained_at - now));
-            }
-            return self.judge(now, window, queue);
+        if self.queue_windows < QUEUE_WINDOWS {
+            return None;
         }
-        Some(if age == TRIAL_WINDOWS { Finding::OldQueue(queue) } else { Finding::Queue(queue) })
+        if self.queue_windows == QUEUE_WINDOWS {
+            return Some(self.begin_trial(now, window, queue));
+        }
+        if !has_held {
+            // A limit that holds nothing back cannot be judged. It follows the disk, and extends to reads.
+            let finding = self.begin_trial(now, window, queue);
+            let held_reads = std::mem::replace(&mut self.holds_reads, true);
+            return (!held_reads).then_some(finding);
+        }
+        let Trial { began_at, queue_before, .. } = self.trial;
+        if now - began_at < queue {
+            // These transfers were queued before the trial. They show the disk's rate, but not the limit's effect.
+            return Some(self.begin_trial(began_at, window, queue.max(queue_before)));
+        }
+        self.judge(now, window, queue)
     }
 
-    /// Raises the limit if it has halved the queue during a whole trial, and otherwise lifts it.
+    /// Sets the limit from the rate at which the disk serves its queue.
+    fn begin_trial(&mut self, began_at: Instant, window: Window, queue: Duration) -> Finding {
+        self.rate = Some(RATE_MIN.max(DECREASE * self.queue_rate));
+        self.risen_for = Duration::ZERO;
+        self.trial = Trial { began_at, queue_before: queue, rate_before: self.queue_rate, sums: WindowSums::default() };
+        Finding::OldQueue(queue.min(window.length))
+    }
+
+    /// Raises a limit that has halved the queue during a whole trial. Any other extends to reads, or is lifted.
     fn judge(&mut self, now: Instant, window: Window, queue: Duration) -> Option<Finding> {
-        self.trial.windows += 1;
-        self.trial.queue_sum += queue;
-        self.trial.length += window.length;
-        self.trial.units += window.delivered * window.length.as_secs_f64();
-        if self.trial.windows < TRIAL_WINDOWS {
+        let sums = &mut self.trial.sums;
+        sums.count += 1;
+        sums.queue += queue;
+        sums.length += window.length;
+        sums.units += window.delivered * window.length.as_secs_f64();
+        if sums.count < TRIAL_WINDOWS {
             return None;
         }
-        let next =
-            Trial { queue_before: self.trial.queue_before, rate_before: self.trial.rate_before, ..Trial::default() };
-        let trial = std::mem::replace(&mut self.trial, next);
-        if trial.queue_sum / TRIAL_WINDOWS <= trial.queue_before / 2 {
-            self.rise(trial.length);
+        let sums = std::mem::take(sums);
+        let queue_share = (sums.queue / sums.count).div_duration_f64(self.trial.queue_before);
+        if queue_share <= 0.5 {
+            self.rise(sums.length);
             return None;
+        }
+        if !self.holds_reads {
+            self.holds_reads = true;
+            return Some(self.begin_trial(now, window, queue));
         }
         self.lift();
         self.retry_pause = (2 * self.retry_pause).clamp(PROBE_PERIOD, LIFETIME);
         self.retry_at = now + self.retry_pause;
+        // The rate need not have fallen, because the logs may take what the others give up.
+        let rate_share = sums.units / sums.length.as_secs_f64() / self.trial.rate_before;
+        let half_decrease = DECREASE.midpoint(1.0);
+        let seems_slower = rate_share < half_decrease && queue_share > half_decrease;
         // One trial can mislead on a disk that delivers in bursts.
-        let seemed_slower = std::mem::replace(&mut self.seems_slower, trial.shows_slower_disk());
-        (seemed_slower && self.seems_slower).then_some(Finding::SlowerDisk)
+        let seemed_slower = std::mem::replace(&mut self.seems_slower, seems_slower);
+        (seemed_slower && seems_slower).then_some(Finding::SlowerDisk)
     }
 
     fn on_no_queue(&mut self, window: Window, has_held: bool) {

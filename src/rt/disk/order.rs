@@ -196,14 +196,10 @@ impl DiskOrder {
         }
     }
 
-    /// Holds transfers to their guaranteed shares until the disk has emptied a queue of this length.
-    pub(super) fn pause(&mut self, now: Instant, queue: Duration) {
-        self.spent_until = [now + (READ_LEAD + queue).min(DEBT_MAX); 2];
-    }
-
-    /// Like [`DiskOrder::pause`], but suspends the shares too. The disk serves them from its queue meanwhile.
+    /// Lets no transfer that yields to others begin, not even at its guaranteed share, until the disk has emptied a queue
+    /// of this length.
     pub(super) fn drain(&mut self, now: Instant, queue: Duration) {
-        self.pause(now, queue);
+        self.spent_until = [now + (READ_LEAD + queue).min(DEBT_MAX); 2];
         self.drained_at = now + queue.min(DEBT_MAX);
     }
 

@@ -74,7 +74,6 @@ impl DiskState {
         {
             self.has_held = self.order.take_has_held();
             match self.estimator.observe(now, window, self.has_held) {
-                Some(Finding::Queue(queue)) => self.order.pause(now, queue),
                 Some(Finding::OldQueue(rest)) => self.order.drain(now, rest),
                 Some(Finding::SlowerDisk) => self.latency.forget_usual(),
                 None => {}

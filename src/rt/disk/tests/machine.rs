@@ -20,6 +20,8 @@ const ROUND_TRIP: f64 = 0.0002;
 /// A compaction reads two tables and writes one.
 const COMPACTION_STREAMS: usize = 3;
 const WARMING_STREAMS: usize = 4;
+/// The cores divide this many places in the device's queue. The log has places of its own.
+const DEVICE_PLACES: usize = 80;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Work {
@@ -109,6 +111,9 @@ enum Event {
 struct Core {
     is_limited: bool,
     waiting: [VecDeque<(Transfer, Ticket)>; Priority::ALL.len()],
+    /// The transfers that have begun, except those of the log, and those of them that wait for a place in the device.
+    begun: usize,
+    before_device: VecDeque<Transfer>,
     unreported: Observations,
     reported_at: Instant,
     /// The times of arrival of the writes that wait for the next sync, and of those in the running one.
@@ -225,6 +230,7 @@ impl Machine {
             Event::Arrive(source) => self.arrive(core, source),
             Event::Poll(priority) => self.poll(core, priority),
             Event::End(transfer) => {
+                self.leave_device(core, transfer);
                 self.observe(core, transfer);
                 self.end(core, transfer);
             }
@@ -267,6 +273,27 @@ impl Machine {
     }
 
     fn begin(&mut self, core: usize, transfer: Transfer) {
+        if transfer.source != Source::Log {
+            let core = &mut self.cores[core];
+            core.begun += 1;
+            if core.begun > DEVICE_PLACES / self.setup.cores {
+                return core.before_device.push_back(transfer);
+            }
+        }
+        self.submit(core, transfer);
+    }
+
+    fn leave_device(&mut self, core: usize, transfer: Transfer) {
+        if transfer.source == Source::Log {
+            return;
+        }
+        self.cores[core].begun -= 1;
+        if let Some(next) = self.cores[core].before_device.pop_front() {
+            self.submit(core, next);
+        }
+    }
+
+    fn submit(&mut self, core: usize, transfer: Transfer) {
         let (class, bytes) = transfer.source.class_and_bytes(self.setup.work);
         let ends_at = self.disk.submit((self.now - Instant(0)).as_secs_f64(), class, bytes);
         self.schedule(instant(ends_at), core, Event::End(transfer));
