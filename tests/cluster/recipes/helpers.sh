@@ -7,7 +7,9 @@ retry() { until "$@" >/dev/null 2>&1; do sleep 0.05; done; }
 start_node() {
     local number=$1
     shift
-    kvstore -port "808$number" -dir "data/node$number" "$@" >"node$number.out" 2>&1 &
+    # A redirection of the background job could empty the file only after grep has found an earlier node's line.
+    : >"node$number.out"
+    kvstore -port "808$number" -dir "data/node$number" "$@" >>"node$number.out" 2>&1 &
     retry grep 'running on port' "node$number.out"
 }
 

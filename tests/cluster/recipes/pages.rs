@@ -226,7 +226,7 @@ pub(super) const PAGES: &[Page] = &[
         },
         Recipe {
             prepare: "kvstore cluster add localhost:8084",
-            undo: "stop_port 8084; rm -r data/node4 node4.out; start_node 4 -join; kvstore cluster add localhost:8084",
+            undo: "stop_port 8084; rm -r data/node4; start_node 4 -join; kvstore cluster add localhost:8084",
             ..recipe("cluster remove", Procedure).prints(&["may be stopped"])
         },
     ]),
