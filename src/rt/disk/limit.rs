@@ -29,8 +29,8 @@ pub(super) const RATE_MAX: f64 = 20_000.0;
 /// What a window has shown about a high latency.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding {
-    /// The disk still has transfers from before the trial. Nothing may be added to them for this long.
-    OldQueue(Duration),
+    /// The disk has a queue, to which nothing may be added for this long.
+    Queue(Duration),
     /// The latency does not depend on the rate, so the disk has become slower.
     SlowerDisk,
 }
@@ -41,6 +41,8 @@ pub(super) struct Estimator {
     /// The allowed units per second, or `None` for no limit.
     rate: Option<f64>,
     holds_reads: bool,
+    /// True if the limit has shortened a queue since its last failed trial.
+    has_helped: bool,
     /// For how long the limit has risen since it was set.
     risen_for: Duration,
     /// The recent units per second.
@@ -75,6 +77,19 @@ struct WindowSums {
     units: f64,
 }
 
+impl WindowSums {
+    fn add(&mut self, window: Window, queue: Duration) {
+        self.count += 1;
+        self.queue += queue;
+        self.length += window.length;
+        self.units += window.delivered * window.length.as_secs_f64();
+    }
+
+    fn mean_queue(&self) -> Duration {
+        self.queue / self.count
+    }
+}
+
 impl Estimator {
     pub(super) fn limit(&self) -> Option<Limit> {
         self.rate.map(|rate| Limit::Estimated { rate, holds_reads: self.holds_reads })
@@ -101,62 +116,70 @@ impl Estimator {
 
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
-        self.queue_rate += (window.delivered - self.queue_rate) / f64::from(self.queue_windows.min(TRIAL_WINDOWS));
-        if self.queue_windows < QUEUE_WINDOWS {
-            return None;
+        let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
+        let drain = Finding::Queue(queue.min(window.length));
+        if age == 0 {
+            // Earlier windows do not count, because a volume first spends the budget that it has saved. A queue also
+            // shows that the disk cannot sustain the present limit, whatever one window has delivered.
+            self.queue_rate = window.delivered.min(self.rate.unwrap_or(f64::INFINITY));
+            self.begin_trial(now, queue);
+            return Some(drain);
         }
-        if self.queue_windows == QUEUE_WINDOWS {
-            return Some(self.begin_trial(now, window, queue));
-        }
+        self.queue_rate += (window.delivered - self.queue_rate) / f64::from(TRIAL_WINDOWS.min(age + 1));
         if !has_held {
             // A limit that holds nothing back cannot be judged. It follows the disk, and extends to reads.
-            let finding = self.begin_trial(now, window, queue);
-            let held_reads = std::mem::replace(&mut self.holds_reads, true);
-            return (!held_reads).then_some(finding);
+            self.begin_trial(now, queue);
+            return self.extend_to_reads().then_some(drain);
         }
         let Trial { began_at, queue_before, .. } = self.trial;
         if now - began_at < queue {
             // These transfers were queued before the trial. They show the disk's rate, but not the limit's effect.
-            return Some(self.begin_trial(began_at, window, queue.max(queue_before)));
+            self.begin_trial(began_at, queue.max(queue_before));
+            return Some(drain);
         }
-        self.judge(now, window, queue)
-    }
-
-    /// Sets the limit from the rate at which the disk serves its queue.
-    fn begin_trial(&mut self, began_at: Instant, window: Window, queue: Duration) -> Finding {
-        self.rate = Some(RATE_MIN.max(DECREASE * self.queue_rate));
-        self.risen_for = Duration::ZERO;
-        self.trial = Trial { began_at, queue_before: queue, rate_before: self.queue_rate, sums: WindowSums::default() };
-        Finding::OldQueue(queue.min(window.length))
-    }
-
-    /// Raises a limit that has halved the queue during a whole trial. Any other extends to reads, or is lifted.
-    fn judge(&mut self, now: Instant, window: Window, queue: Duration) -> Option<Finding> {
-        let sums = &mut self.trial.sums;
-        sums.count += 1;
-        sums.queue += queue;
-        sums.length += window.length;
-        sums.units += window.delivered * window.length.as_secs_f64();
-        if sums.count < TRIAL_WINDOWS {
+        if queue.mul_f64(DECREASE) > queue_before {
+            // The queue clearly grows, so the limit is too high. The rate is now known more exactly.
+            self.begin_trial(began_at, queue);
+            return Some(Finding::Queue(queue - queue_before));
+        }
+        self.trial.sums.add(window, queue);
+        if self.trial.sums.count < TRIAL_WINDOWS {
             return None;
         }
-        let sums = std::mem::take(sums);
-        let queue_share = (sums.queue / sums.count).div_duration_f64(self.trial.queue_before);
-        if queue_share <= 0.5 {
+        let sums = std::mem::take(&mut self.trial.sums);
+        if sums.mean_queue() <= queue_before / 2 {
             self.rise(sums.length);
             return None;
         }
-        if !self.holds_reads {
-            self.holds_reads = true;
-            return Some(self.begin_trial(now, window, queue));
+        // A limit that has helped before gets a second trial too, because it may have been set too close to the disk's.
+        if self.extend_to_reads() || std::mem::take(&mut self.has_helped) {
+            self.begin_trial(now, queue);
+            return Some(drain);
         }
+        self.fail_trial(now, &sums)
+    }
+
+    /// Sets the limit from the rate at which the disk serves its queue.
+    fn begin_trial(&mut self, began_at: Instant, queue_before: Duration) {
+        let rate_before = self.queue_rate.max(self.delivered);
+        self.rate = Some(RATE_MIN.max(DECREASE * rate_before));
+        self.risen_for = Duration::ZERO;
+        self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
+    }
+
+    /// Returns false if the limit has already held reads back.
+    fn extend_to_reads(&mut self) -> bool {
+        !std::mem::replace(&mut self.holds_reads, true)
+    }
+
+    fn fail_trial(&mut self, now: Instant, sums: &WindowSums) -> Option<Finding> {
         self.lift();
         self.retry_pause = (2 * self.retry_pause).clamp(PROBE_PERIOD, LIFETIME);
         self.retry_at = now + self.retry_pause;
         // The rate need not have fallen, because the logs may take what the others give up.
-        let rate_share = sums.units / sums.length.as_secs_f64() / self.trial.rate_before;
         let half_decrease = DECREASE.midpoint(1.0);
-        let seems_slower = rate_share < half_decrease && queue_share > half_decrease;
+        let has_rate_fallen = sums.units / sums.length.as_secs_f64() < half_decrease * self.trial.rate_before;
+        let seems_slower = has_rate_fallen && sums.mean_queue() > self.trial.queue_before.mul_f64(DECREASE);
         // One trial can mislead on a disk that delivers in bursts.
         let seemed_slower = std::mem::replace(&mut self.seems_slower, seems_slower);
         (seemed_slower && seems_slower).then_some(Finding::SlowerDisk)
@@ -177,6 +200,7 @@ impl Estimator {
     }
 
     fn rise(&mut self, length: Duration) {
+        self.has_helped = true;
         self.risen_for += length;
         let acceleration = 1.0 + self.risen_for.div_duration_f64(PROBE_PERIOD).powi(4);
         let factor = 1.0 + (1.0 - DECREASE) * acceleration * length.div_duration_f64(PROBE_PERIOD);
@@ -186,6 +210,7 @@ impl Estimator {
     fn lift(&mut self) {
         self.rate = None;
         self.holds_reads = false;
+        self.has_helped = false;
         self.queue_windows = 0;
     }
 }

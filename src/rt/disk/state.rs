@@ -74,7 +74,7 @@ impl DiskState {
         {
             self.has_held = self.order.take_has_held();
             match self.estimator.observe(now, window, self.has_held) {
-                Some(Finding::OldQueue(rest)) => self.order.drain(now, rest),
+                Some(Finding::Queue(queue)) => self.order.drain(now, queue),
                 Some(Finding::SlowerDisk) => self.latency.forget_usual(),
                 None => {}
             }

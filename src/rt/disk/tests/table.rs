@@ -119,6 +119,18 @@ fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
 }
 
 #[test]
+fn a_limit_survives_windows_whose_rate_misleads() {
+    for pause in [0.003, 0.005, 0.008] {
+        for seed in 1..=sized(1, 5) {
+            let work = Work { readers: 400, writes: 3000.0, ..Work::default() };
+            let on = schedule(Setup { seed, ..setup(Model { pause, ..disks::VOLUME }, 1, work, 20.0) }, None);
+            // Writes wait for 40 ms while there is no limit.
+            assert!(on.writes.mean < 0.005, "a pause of {pause} s, seed {seed}: {on:?}");
+        }
+    }
+}
+
+#[test]
 fn saturation_is_reported_if_requests_wait_for_the_disk_and_not_for_the_cpu() {
     for (disk, cpu_delay, is_saturated) in [
         (disks::FEW_OPERATIONS, 0.0, true),
