@@ -42,8 +42,9 @@ const FILES: &[File] = &[
     File { field: ("Refresh", b"0; url=../ui"), ..file("/ui/", ContentType::Text, "the status page is at /ui\n") },
 ];
 
-/// The files that the page loads only for the sections that show keys.
+/// The files that the page loads later, for the sections that show keys or their placement.
 const DEFERRED_FILES: &[File] = &[
+    file("/ui/placement.js", ContentType::Script, include_str!("placement.js")),
     file("/ui/top.js", ContentType::Script, include_str!("top.js")),
     file("/ui/keys.js", ContentType::Script, include_str!("keys.js")),
     file("/ui/keys.css", ContentType::Style, include_str!("keys.css")),
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_never_parses_text_as_html() {
-        for (files, bytes_max) in [(FILES, 48 << 10), (DEFERRED_FILES, 32 << 10)] {
+        for (files, bytes_max) in [(FILES, 45 << 10), (DEFERRED_FILES, 32 << 10)] {
             let all: String = files.iter().map(|file| file.body).collect();
             assert!(all.len() <= bytes_max, "{} bytes", all.len());
             for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {

@@ -28,6 +28,7 @@ const digits = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigit
 const rate = (n) => (n === undefined ? NONE : digits(n));
 const count = (n, thing) => `${digits(n)} ${thing}${n === 1 ? "" : "s"}`;
 const percent = (share) => `${Math.round(share * 100)}\u00a0%`;
+const share = (n) => (n === undefined ? NONE : percent(n / 100));
 const listed = (words) => new Intl.ListFormat("en").format(words.length > 4 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
 const micros = (us) => (us < 1e3 ? `${us} µs` : us < 1e6 ? `${us / 1e3} ms` : `${us / 1e6} s`);
 const millis = (us) => `${digits(us / 1e3)}\u00a0ms`;
@@ -51,7 +52,11 @@ const nameOf = (member) => member.name || location.host;
 const hasTold = (member) => member.age_ms !== undefined;
 const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
 const isShortOfCpu = (member) => isFresh(member) && member.cores_waiting + member.cores_full > 0;
+const isUp = (member) => member.state === "up";
 const isAway = (member) => member.state === "down" || member.state === "mismatch";
+const zonesOf = (members) => [...new Set(members.map((it) => it.zone))];
+const inZone = (members, zone) => members.filter((it) => it.zone === zone);
+const copiesOf = (members) => sum(members.map((it) => it.copies));
 
 /** For each member name: the member's reports within the window, and the latest rates computed from them. */
 let tracks = new Map();
@@ -79,22 +84,21 @@ function follow(member, { told, rates } = { told: [] }) {
   // A member counts each key of /mget as a request. An older one reports neither how many those are, nor its keys.
   const requests = Math.max(0, perSecond("requests") + (perSecond("mgets") - perSecond("mget_keys") || 0));
   const keys = "keys" in member ? perSecond("keys") : undefined;
-  const [hits, misses] = ["cache_hits", "cache_misses"].map((name) => member[name] - kept[0][name]);
-  // A member that runs an older program does not report these two counters.
+  // Nor does it count failed writes and reads, or tell its own failures from other answers with a 5xx status.
   const [failedWrites, failedReads] = ["writes_failed", "reads_failed"].map((name) => perSecond(name) || 0);
-  // Nor does it tell its own failures from other answers with a 5xx status.
   const errors = perSecond("failures" in member ? "failures" : "errors");
+  const [hits, misses] = ["cache_hits", "cache_misses"].map((name) => member[name] - kept[0][name]);
   return { told: [...kept, member], rates: { requests, keys, errors, failedWrites, failedReads, writes, reads, hitRate: hits / (hits + misses), busy: member.core_busy_percent } };
 }
 
 function together(all) {
   if (!all.length) return undefined;
   const known = (name) => all.map((it) => it[name]).filter((it) => it !== undefined);
-  const [requests, errors, failedWrites, failedReads] = ["requests", "errors", "failedWrites", "failedReads"].map((name) => sum(known(name)));
-  const keys = known("keys").length ? sum(known("keys")) : undefined;
+  const total = (name) => (known(name).length ? sum(known(name)) : undefined);
+  const totals = Object.fromEntries(["requests", "keys", "errors", "failedWrites", "failedReads"].map((name) => [name, total(name)]));
   const busy = known("busy").length ? Math.max(...known("busy")) : undefined;
   const reads = READ_KINDS.map((_, at) => merged(all.map((it) => it.reads[at])));
-  return { requests, keys, errors, failedWrites, failedReads, writes: merged(known("writes")), reads, busy, hasOlder: known("keys").length < all.length };
+  return { ...totals, writes: merged(known("writes")), reads, busy, hasOlder: known("keys").length < all.length };
 }
 
 function record(cluster) {
@@ -112,6 +116,9 @@ function percentile(times, share) {
   const at = counts.findIndex((n) => n >= share * count);
   return { us: within_us.at(at), text: `${at < 0 ? ">" : "≤"} ${micros(within_us.at(at))}` };
 }
+
+const p99Text = (times) => percentile(times, 0.99)?.text ?? NONE;
+const median = (times) => times?.count > 0 && `p50 ${percentile(times, 0.5).text}`;
 
 /** Returns the kinds of reads that were made, each with its histogram and its p99. The slowest is the first. */
 function readsByLatency(rates) {
@@ -148,25 +155,27 @@ function ofLink(member, cluster) {
   return state === "mismatch" && ["bad", `${name} and ${cluster.me} refuse each other (${why}): see the log of both.`];
 }
 
+/** True if a member is down without a specific remedy. */
+const isJustDown = (member) => member.state === "down" && !ofLink(member);
+
 /** Reports whole zones that are down, if the zone of the node that serves this page still has its local quorums. */
 function ofCutOffZones({ members, me, n, local_quorum: local }) {
-  const zones = [...new Set(members.map((it) => it.zone))];
-  const isCutOff = (zone) => zone && members.every((it) => it.zone !== zone || (it.state === "down" && !ofLink(it)));
-  const cutOff = zones.filter(isCutOff);
+  const cutOff = zonesOf(members).filter((zone) => zone && inZone(members, zone).every(isJustDown));
   if (!local?.available || !cutOff.length) return undefined;
   const [noun, is] = cutOff.length > 1 ? ["Zones", "are"] : ["Zone", "is"];
-  const left = n - Math.min(members.filter(isAway).length, Math.ceil(sum(members.filter(isAway).map((it) => it.copies)) / SLICES));
+  const away = members.filter(isAway);
+  const left = n - Math.min(away.length, Math.ceil(copiesOf(away) / SLICES));
   const cost = 2 * left > n ? "" : ", but conditional writes and other requests to a majority fail";
   const own = members.find((it) => it.name === me).zone;
   return { cutOff, finding: ["warn", `${noun} ${listed(cutOff)} ${is} down or cut off: start the members there, or check the network. Zone ${own} still serves `, code("local_quorum"), `${cost}.`] };
 }
 
-/** Reports the members that are down without a specific remedy, and which requests fail for lack of a quorum. */
+/** Reports the members that are just down, and which requests fail for lack of a quorum. */
 function* ofAbsent(cluster) {
   const { members, n, w, r, change, local_quorum: local } = cluster;
   const zones = local?.default && ofCutOffZones(cluster);
   if (zones) yield zones.finding;
-  const down = members.filter((it) => it.state === "down" && !ofLink(it, cluster) && !zones?.cutOff?.includes(it.zone)).map(nameOf);
+  const down = members.filter((it) => isJustDown(it) && !zones?.cutOff.includes(it.zone)).map(nameOf);
   const [is, it] = down.length > 1 ? ["are", "them"] : ["is", "it"];
   const left = n - members.filter((it) => isAway(it) && it.role !== "joining").length;
   const fails = (quorum) => (local?.default ? !local.available && members.some(isAway) : left < quorum);
@@ -179,11 +188,11 @@ function* ofAbsent(cluster) {
   const stalls = members.some((it) => down.includes(it.name) && (it.role === "joining" || change?.waits_for?.includes(it.name)));
   const voters = members.filter((it) => it.role !== "joining");
   const hasMajority = 2 * voters.filter(isAway).length < voters.length;
+  const remedy = hasMajority ? ["run ", code("kvstore cluster cancel")] : ["check the network"];
   const what = `${listed(down)} ${is} down`;
   const still = local?.available ? " Requests with local_quorum still work in this zone." : "";
   if (cost) yield ["bad", `${what}, so ${cost}: start ${it}, or check the network.${still}`];
-  else if (stalls && !hasMajority) yield ["warn", `${what}, and the change of members waits: start ${it}, or check the network.`];
-  else if (stalls) yield ["warn", `${what}, and the change of members waits: start ${it}, or run `, code("kvstore cluster cancel"), "."];
+  else if (stalls) yield ["warn", `${what}, and the change of members waits: start ${it}, or `, ...remedy, "."];
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
 
@@ -191,8 +200,8 @@ function* ofAbsent(cluster) {
 function* ofZoneReplicas({ members, me, change, local_quorum: local }) {
   if (change) return;
   const own = members.find((it) => it.name === me)?.zone;
-  for (const zone of new Set(members.map((it) => it.zone).filter(Boolean))) {
-    const copies = sum(members.filter((it) => it.zone === zone).map((it) => it.copies));
+  for (const zone of zonesOf(members).filter(Boolean)) {
+    const copies = copiesOf(inZone(members, zone));
     const what = `Zone ${zone} has no replica of ${copies ? "some keys" : "any key"}`;
     const remedy = ["give the zone replicas with ", code("kvstore cluster set replicas=..")];
     if (zone === own && local?.default && copies < SLICES) {
@@ -210,7 +219,7 @@ function* ofCpu({ members }) {
   const full = short.filter((it) => it.cores_full === it.cores);
   const uneven = short.filter((it) => !waiting.includes(it) && !full.includes(it));
   const where = (some) => `CPU is short on ${listed(some.map(nameOf))}, where`;
-  const most = (some, name) => percent(Math.max(...some.map((it) => it[name])) / 100);
+  const most = (some, name) => share(Math.max(...some.map((it) => it[name])));
   if (waiting.length) yield ["warn", `${where(waiting)} a core waits for a CPU ${most(waiting, "core_cpu_wait_percent")} of the time: move other programs away, or raise the CPU quota.`];
   if (full.length) yield ["warn", `${where(full)} every core is full (${most(full, "core_busy_percent")} busy): add cores or members.`];
   if (uneven.length) yield ["warn", `${where(uneven)} a core is full (${most(uneven, "core_busy_percent")} busy): add cores or members, unless `, code("kvstore top"), " shows a hot key."];
@@ -224,15 +233,12 @@ function* ofSlow(cluster) {
   // A shortage of CPU has its own finding. It slows a member down, and makes the others seem slow to that member.
   const members = cluster.members.filter((it) => !isShortOfCpu(it));
   const reports = members.filter(isFresh).flatMap((by) => (by.slow_peers ?? []).map((it) => ({ ...it, zone: by.zone })));
-  const slow = members.filter((it) => it.state === "up").map(({ name, zone }) => {
+  const slow = members.filter(isUp).map(({ name, zone }) => {
     const all = reports.filter((it) => it.name === name);
-    const near = all.filter((it) => it.zone === zone);
+    const near = inZone(all, zone);
     return { name, zone, isNear: near.length > 0, us: Math.max(...(near.length ? near : all).map((it) => it.latency_us)) };
   });
-  const isZoneDistant = (zone) => {
-    const all = slow.filter((it) => it.zone === zone);
-    return cluster.members.filter((it) => it.state === "up" && it.zone === zone).length > 1 && all.every((it) => it.us > 0);
-  };
+  const isZoneDistant = (zone) => inZone(cluster.members, zone).filter(isUp).length > 1 && inZone(slow, zone).every((it) => it.us > 0);
   for (const isNear of [true, false]) {
     const some = slow.filter((it) => it.us > 0 && it.isNear === isNear && (isNear || !isZoneDistant(it.zone)));
     if (!some.length) continue;
@@ -252,7 +258,8 @@ const endsSoon = (member) => (member.certificate_seconds ?? Infinity) < CERTIFIC
 
 /** Yields the findings that follow from a member's own report. */
 function* ofMember(member, cluster) {
-  const [name, { status, certificate_seconds: seconds }, log] = [nameOf(member), member, () => code("node.log")];
+  const { status, certificate_seconds: seconds } = member;
+  const name = nameOf(member);
   const clock = `The clock of ${name} is ${Math.abs(member.clock_offset_ms)} ms ${member.clock_offset_ms > 0 ? "ahead" : "behind"}`;
   if (status === "clock_skew") yield ["bad", `${clock}, so it takes no writes: check NTP.`];
   else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
@@ -261,26 +268,25 @@ function* ofMember(member, cluster) {
   if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name} most of the time: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
     yield cluster.n > 1
-      ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
+      ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, code("node.log"), "."]
       : ["bad", `${name} has damaged data that nobody else has: restore a backup, or stop it and run `, code("kvstore salvage"), ", which keeps only what can still be read."];
   }
   if (endsSoon(member)) {
-    yield seconds > 0
-      ? ["warn", `The certificate of ${name} ends in ${span(seconds)}: replace its files, which needs no restart.`]
-      : ["bad", `The certificate of ${name} has ended: replace its files, which needs no restart.`];
+    const [tone, ends] = seconds > 0 ? ["warn", `ends in ${span(seconds)}`] : ["bad", "has ended"];
+    yield [tone, `The certificate of ${name} ${ends}: replace its files, which needs no restart.`];
   }
   if (member.history_grace_seconds) yield ["warn", `In ${span(member.history_grace_seconds)}, ${name} erases the history beyond a window that was removed or shortened: its log names the keys.`];
   if (member.history_shortfall_seconds) yield ["warn", `The history of ${name} lacks ${span(member.history_shortfall_seconds)} of its window: keep a fifth of its disk free.`];
-  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, log(), " says why."];
+  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, code("node.log"), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
   if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
   // While a member is unreachable, the remaining findings would only repeat that.
   if (cluster.members.some(isAway)) return;
   if (status === "mismatch" || (status === "degraded" && !isDamaged(member))) {
-    yield ["warn", `${name} has no link to a member that this node reaches: if that lasts, its `, log(), " says why."];
+    yield ["warn", `${name} has no link to a member that this node reaches: if that lasts, its `, code("node.log"), " says why."];
   }
-  if (status === "ok" && tracks.get(member.name)?.rates?.errors > 0) yield ["warn", `${name} answers some requests with errors: see its `, log(), "."];
+  if (status === "ok" && tracks.get(member.name)?.rates?.errors > 0) yield ["warn", `${name} answers some requests with errors: see its `, code("node.log"), "."];
   if (owes(member) && !cluster.change) yield ["note", `${name} is sending writes that others have missed: wait for that before you stop a member.`];
 }
 
@@ -311,8 +317,6 @@ function* ofDifferences(members) {
   yield ["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(members[0])}: give all members the same ${setting}.`];
 }
 
-const progress = (change) => (change.slices ? Math.floor((100 * (change.slices - change.slices_left)) / change.slices) / 100 : 1);
-
 function findings(cluster) {
   const { members, change } = cluster;
   // A node that is not a member has only outdated information about the others, or none.
@@ -323,7 +327,7 @@ function findings(cluster) {
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
   all.push(...ofDifferences(fresh));
-  const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
+  const mute = members.filter((it) => isUp(it) && !isFresh(it)).map(nameOf);
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
@@ -404,19 +408,17 @@ function failures({ failedWrites, failedReads } = {}) {
 
 function tiles({ members }) {
   const { all } = history.at(-1);
-  const [p50, p99] = [0.5, 0.99].map((share) => percentile(all?.writes, share)?.text);
   const hadErrors = history.some((it) => it.all?.errors > 0);
   const [slowest] = readsByLatency(all);
-  const readNote = slowest ? `for ${slowest.kind}, p50 ${percentile(slowest.times, 0.5).text}` : "no reads";
+  const readNote = slowest ? `for ${slowest.kind}, ${median(slowest.times)}` : "no reads";
   const busiest = members.find((it) => isFresh(it) && it.core_busy_percent === all?.busy);
   const note = (words) => (all?.hasOlder ? small("without older members") : words && small(words));
-  const share = (n) => (n === undefined ? NONE : percent(n / 100));
   return el("div", { class: "charts" },
     tile("Requests per second", [rate(all?.requests), all?.hasOlder && small("older members count each key")], (it) => it.all?.requests, digits, "note"),
     tile("Keys per second", [rate(all?.keys), note()], (it) => it.all?.keys, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
-    tile("Read latency, p99", [slowest?.p99.text ?? NONE, all && small(readNote)], (it) => readsByLatency(it.all)[0]?.p99.us, micros, "c2"),
-    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"),
+    tile("Read latency, p99", [p99Text(slowest?.times), all && small(readNote)], (it) => readsByLatency(it.all)[0]?.p99.us, micros, "c2"),
+    tile("Write latency, p99", [p99Text(all?.writes), all && small(median(all.writes) || "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"),
     tile("Busiest core", [share(all?.busy), note(all?.busy > 0 && busiest?.name)], (it) => it.all?.busy, share, members.some(isShortOfCpu) ? "warn" : "c1", 100));
 }
 
@@ -435,7 +437,7 @@ function how(member) {
   return [pill(member.state, { up: "good", suspect: "warn" }[member.state] ?? "bad"),
     member.role && member.role !== "member" && pill(member.role, "note"),
     isFresh(member) && own[status] && pill(status === "joining" ? "starting" : status.replace("_", " "), own[status]),
-    member.state !== "up" && member.why && small(member.why), !isFresh(member) && small(age)];
+    !isUp(member) && member.why && small(member.why), !isFresh(member) && small(age)];
 }
 
 function disk({ data_bytes, disk_bytes, disk_free_bytes, history_bytes, history_since }) {
@@ -451,7 +453,7 @@ function requests(member, rates, at) {
   return [line(rate(rates?.requests)), chart(pick, ceiling(pick), colour(at)), keys];
 }
 
-const latency = (times) => [line(percentile(times, 0.99)?.text ?? NONE), times?.count > 0 && small(`p50 ${percentile(times, 0.5).text}`)];
+const latency = (times) => [line(p99Text(times)), times?.count > 0 && small(median(times))];
 
 function reads(_, rates) {
   const [slowest, ...others] = readsByLatency(rates);
@@ -464,7 +466,7 @@ function busiestCore(member) {
   const { core_busy_percent: busy, core_cpu_wait_percent: wait } = member;
   if (busy === undefined) return line(NONE);
   const tone = isShortOfCpu(member) ? "warn" : "";
-  return [line(`${percent(busy / 100)} busy`, tone), bar(busy / 100, tone), wait > 0 && small(`waits ${percent(wait / 100)} for a CPU`)];
+  return [line(`${share(busy)} busy`, tone), bar(busy / 100, tone), wait > 0 && small(`waits ${share(wait)} for a CPU`)];
 }
 
 function memory({ resident_bytes: used, memory_limit_bytes: limit }) {
@@ -510,50 +512,18 @@ function table(cluster) {
     omitted.length > 0 && small(omitted.join(" · ")));
 }
 
-/** Draws one circle of the ring chart. Each of `parts` has a size (`copies`) and a colour class (`tone`). */
-function arcs(parts, r, width) {
-  const total = sum(parts.map((it) => it.copies));
-  let from = 0;
-  return parts.filter((it) => it.copies).map(({ copies, tone }) => {
-    const length = (100 * copies) / total;
-    const drawn = length < 100 ? Math.max(length - 0.6, length / 2) : length;
-    from += length;
-    return svg("circle", { class: tone, r, pathLength: 100, transform: "rotate(-90)", "stroke-width": width,
-      "stroke-dasharray": `${drawn} ${100 - drawn}`, "stroke-dashoffset": length - from });
-  });
-}
-
-function ring({ members, n }) {
-  const parts = members.map((it, at) => ({ ...it, name: nameOf(it), tone: colour(at) }));
-  const zones = [...new Set(members.map((it) => it.zone))].sort().map((zone, at) => {
-    const within = parts.filter((it) => it.zone === zone);
-    return { name: zone || "no zone", within, copies: sum(within.map((it) => it.copies)), tone: `z${at % 4}` };
-  });
-  const [hasZones, total] = [members.some((it) => it.zone), sum(members.map((it) => it.copies))];
-  // A ring says nothing if every member has all keys, and no zone has more replicas than another.
-  if (members.every((it) => it.copies === SLICES) && zones.every((it) => it.copies === zones[0].copies)) return undefined;
-  const legend = (title, what, all, whole) => el("ul", { class: "legend" }, el("li", {}, small(title), small(what)),
-    all.map((it) => el("li", { class: it.tone }, el("span", {}, it.name), el("span", {}, percent(it.copies / whole)))));
-  const picture = svg("svg", { class: "ring", viewBox: "-50 -50 100 100", "aria-hidden": true },
-    arcs(zones.flatMap((it) => it.within), hasZones ? 36 : 42, 13), hasZones && arcs(zones, 47, 5),
-    svg("text", { y: 2 }, `${n}×`), svg("text", { y: 12 }, "each key"));
-  return el("section", { id: "ring" }, el("h2", {}, "Ring"), el("div", { class: "shares" }, picture,
-    legend("Member", "Share of keys it keeps", parts, SLICES), hasZones && legend("Zone", "Share of all replicas", zones, total)));
-}
-
-function moving(change) {
-  const waits = change.waits_for?.length && small(`Still handing over: ${listed(change.waits_for)}`);
-  return el("section", { id: "change" }, el("h2", {}, "Membership change"),
-    el("p", { class: "figure" }, percent(progress(change)), small(change.what)), bar(progress(change), "note"),
-    el("div", { class: "ends" }, small(`${digits(change.slices_left)} of ${count(change.slices, "slice")} left`), waits));
-}
-
 function tell([[tone, ...sentence], ...others], title) {
   byId("verdict").className = `verdict ${tone}`;
   show("sentence", sentence);
   show("others", others.map(([tone, ...parts]) => el("li", { class: tone }, parts)));
   document.title = `${title ?? { bad: "Trouble", warn: "Warning", note: "Up", good: "Up" }[tone]} · kvstore ${location.host}`;
 }
+
+/** The module that draws the ring and a membership change, once a cluster has needed it. */
+let placement;
+
+/** A ring says nothing if every member has all keys, and all zones have equally many members. */
+const needsRing = (members) => members.some((it) => it.copies !== SLICES || inZone(members, it.zone).length * zonesOf(members).length !== members.length);
 
 function draw(cluster) {
   const fact = (label, value) => el("span", {}, `${label} `, el("b", {}, `${value}`));
@@ -562,7 +532,10 @@ function draw(cluster) {
   show("facts", me && fact("seen from", me), fact("N", replicas ? `${n} (${replicas})` : n), quorums, epoch > 0 && fact("epoch", epoch));
   tell(findings(cluster));
   byId("keys").hidden = false;
-  show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(cluster), table(cluster), ring(cluster));
+  const hasRing = needsRing(cluster.members);
+  const progress = change && placement?.moving(change);
+  show("cluster", el("div", progress ? {} : { hidden: "" }, progress), tiles(cluster), table(cluster), hasRing && placement?.ring(cluster));
+  if (!placement && (change || hasRing)) import("./placement.js").then((it) => (placement = it)).then(refresh);
 }
 
 // ---- Polling
@@ -629,4 +602,4 @@ byId("keys").addEventListener("toggle", () => import("./keys.js").then((it) => i
 document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
 refresh();
 
-export { byId, digits, el, listed, send, show, size, small, span };
+export { SLICES, bar, byId, colour, copiesOf, count, digits, el, listed, nameOf, percent, send, show, size, small, span, svg, zonesOf };
