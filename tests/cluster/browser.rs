@@ -17,6 +17,17 @@ const START_COMMAND: &str = "exec chromium --headless --no-sandbox --disable-gpu
     --host-resolver-rules='MAP *.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost' \
     --remote-debugging-pipe --no-startup-window 3<&0 4>&1 </dev/null >printed 2>&1";
 
+/// A script that changes each response of `/cluster` as if the members had the machine to themselves. Members that are
+/// short of CPU also find each other slow.
+const HIDE_CPU_SHORTAGE: &str = "{
+    const parse = Response.prototype.json;
+    Response.prototype.json = async function () {
+        const body = await parse.call(this);
+        for (const member of body.members ?? []) Object.assign(member, {cores_waiting: 0, cores_full: 0, slow_peers: []});
+        return body;
+    };
+}";
+
 pub(crate) struct Browser {
     child: Child,
     messages: Receiver<Value>,
@@ -55,6 +66,13 @@ impl Browser {
         for domain in ["Log", "Runtime", "Page"] {
             browser.call(&format!("{domain}.enable"), json!({}));
         }
+        Some(browser)
+    }
+
+    /// Like [`Browser::start`], but the status page sees no shortage of CPU, which other tests may cause.
+    pub(crate) fn start_without_cpu_shortage() -> Option<Browser> {
+        let mut browser = Browser::start()?;
+        browser.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": HIDE_CPU_SHORTAGE}));
         Some(browser)
     }
 

@@ -59,7 +59,7 @@ fn static_files_need_no_token_and_may_load_nothing_from_other_origins() {
 
 #[test]
 fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
-    let Some(mut browser) = Browser::start() else {
+    let Some(mut browser) = Browser::start_without_cpu_shortage() else {
         return;
     };
     let dir = scratch();
@@ -93,7 +93,7 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
 #[test]
 #[ignore = "long run"]
 fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() {
-    let Some(mut browser) = Browser::start() else {
+    let Some(mut browser) = Browser::start_without_cpu_shortage() else {
         return;
     };
     let dir = scratch();
@@ -325,7 +325,7 @@ fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
 #[test]
 #[ignore = "long run"]
 fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
-    let Some(mut browser) = Browser::start() else {
+    let Some(mut browser) = Browser::start_without_cpu_shortage() else {
         return;
     };
     let mut cluster = SixNodes::start(&[("MOVE_RATE", "1KB")]);
@@ -342,7 +342,7 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
 
 #[test]
 fn each_problem_has_its_message_and_counters_become_rates() {
-    let Some(mut browser) = Browser::start() else {
+    let Some(mut browser) = Browser::start_without_cpu_shortage() else {
         return;
     };
     let dir = scratch();

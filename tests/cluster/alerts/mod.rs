@@ -52,7 +52,6 @@ fn contend_for_a_lock(holder: &Node, other: &Node) {
 }
 
 /// Runs a workload once, and again until the status page shows all the `words`, because the page shows only rates.
-/// Each of `words` may list alternatives, separated by `|`.
 fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl Fn()) {
     wait_until("shown", || {
         workload();
@@ -60,7 +59,7 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
             return Ok(());
         };
         let text = browser.run("document.body.innerText").to_string();
-        let is_shown = words.iter().all(|choices| choices.split('|').any(|word| text.contains(word)));
+        let is_shown = words.iter().all(|word| text.contains(word));
         is_shown.then_some(()).ok_or(text)
     });
 }
@@ -69,7 +68,7 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
 #[ignore = "long run"]
 fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
     let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
-    let mut browser = Browser::start();
+    let mut browser = Browser::start_without_cpu_shortage();
     // The chart of errors stays red for five minutes after an error.
     let has_shown_errors = |browser: &mut Browser| browser.run("!!document.querySelector('.charts .bad')");
     let nodes = [0, 1, 2].map(|at| cluster.node(at));
@@ -77,8 +76,7 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
     if let Some(browser) = &mut browser {
         browser.open(cluster.port(0), "/ui");
     }
-    // Other tests may take the CPUs.
-    run_until_shown(&mut browser, &["p50 ", "nothing needs doing|CPU is short"], || {
+    run_until_shown(&mut browser, &["p50 ", "nothing needs doing"], || {
         contend_for_a_lock(nodes[0], nodes[1]);
     });
     assert_ne!(browser.as_mut().map(has_shown_errors), Some(true.into()));
