@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use super::batches::BatchGroup;
-use super::rate::RateLimit;
+use super::rate::GroupPacer;
 use super::{Import, Sender, SkippedRows};
 use crate::base::limits::IMPORT_BATCHES;
 use crate::base::time::Instant;
@@ -29,7 +29,7 @@ pub(super) struct Loader {
     clock: Clock,
     /// When `next` stops waiting for more input.
     due: Instant,
-    rate_limit: Option<RateLimit>,
+    pacer: Option<GroupPacer>,
     if_absent: bool,
     skipped: SkippedRows,
     pub(super) progress: Progress,
@@ -52,7 +52,7 @@ impl Loader {
             progress: Progress::start(options.quiet),
             clock: Clock::start(),
             due: Instant(0),
-            rate_limit: import.rate.map(RateLimit::new),
+            pacer: import.rate.map(GroupPacer::new),
             if_absent: import.if_absent,
             skipped: SkippedRows::default(),
             failure: None,
@@ -66,7 +66,7 @@ impl Loader {
             self.due = self.clock.now() + INPUT_WAIT_MAX;
         }
         let is_full = self.next.add(row, length);
-        if is_full || self.rate_limit.as_ref().is_some_and(|limit| self.next.rows() >= limit.group_rows()) {
+        if is_full || self.pacer.as_ref().is_some_and(|pacer| self.next.rows() >= pacer.group_rows()) {
             self.send_next();
         }
     }
@@ -84,8 +84,8 @@ impl Loader {
         }
         debug_assert_eq!(self.senders.len(), IMPORT_BATCHES, "a group is stored before the next is sent");
         let group = std::mem::take(&mut self.next);
-        if let Some(limit) = &mut self.rate_limit {
-            sleep(limit.pause_before(group.rows(), self.clock.now()));
+        if let Some(pacer) = &mut self.pacer {
+            sleep(pacer.pause_before(group.rows(), self.clock.now()));
         }
         let mut senders = std::mem::take(&mut self.senders);
         let if_absent = self.if_absent;

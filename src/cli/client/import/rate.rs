@@ -9,15 +9,15 @@ use crate::base::time::Instant;
 /// write takes a tenth of a second.
 const GROUPS_PER_SECOND: u32 = 10;
 
-pub(super) struct RateLimit {
+pub(super) struct GroupPacer {
     rows_per_second: NonZeroU32,
     /// When the previous group was due, or the import began.
     sent_at: Instant,
 }
 
-impl RateLimit {
-    pub(super) fn new(rows_per_second: NonZeroU32) -> RateLimit {
-        RateLimit { rows_per_second, sent_at: Instant(0) }
+impl GroupPacer {
+    pub(super) fn new(rows_per_second: NonZeroU32) -> GroupPacer {
+        GroupPacer { rows_per_second, sent_at: Instant(0) }
     }
 
     /// Returns the most rows that a group may have.
@@ -38,22 +38,22 @@ impl RateLimit {
 mod tests {
     use super::*;
 
-    fn limit(rows_per_second: u32) -> RateLimit {
-        RateLimit::new(NonZeroU32::new(rows_per_second).unwrap())
+    fn pacer(rows_per_second: u32) -> GroupPacer {
+        GroupPacer::new(NonZeroU32::new(rows_per_second).unwrap())
     }
 
     #[test]
     fn a_group_has_the_rows_of_a_tenth_of_a_second() {
-        assert_eq!([1, 10, 11, 5000].map(|rate| limit(rate).group_rows()), [1, 1, 2, 500]);
+        assert_eq!([1, 10, 11, 5000].map(|rate| pacer(rate).group_rows()), [1, 1, 2, 500]);
     }
 
     #[test]
     fn groups_keep_the_rate_and_do_not_catch_up_after_a_stall() {
-        let mut limit = limit(1000);
+        let mut pacer = pacer(1000);
         for (rows, now_ms, pause_ms) in [(100, 0, 100), (100, 130, 70), (20, 205, 15), (100, 9000, 0), (100, 9010, 90)]
         {
             let now = Instant(0) + Duration::from_millis(now_ms);
-            assert_eq!(limit.pause_before(rows, now), Duration::from_millis(pause_ms), "at {now_ms} ms");
+            assert_eq!(pacer.pause_before(rows, now), Duration::from_millis(pause_ms), "at {now_ms} ms");
         }
     }
 }
