@@ -36,9 +36,9 @@ const EXIT_UNREACHABLE: u8 = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds of requests with `-wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
-/// The headings of the table. Scripts rely on `IO` being the last.
+/// The headings of the table. Scripts rely on their positions, so a new one goes at the end.
 const HEADINGS: [&str; 12] =
-    ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "MEMORY", "BUSY", "IO"];
+    ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO", "MEMORY", "BUSY"];
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct StatusOptions {
@@ -292,12 +292,12 @@ impl NodeReport {
             count("failures").or_else(|| count("errors")),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
-            self.count("resident_bytes").map(show_bytes),
-            self.count("core_busy_percent").map(|percent| format!("{percent}%")),
             self.count("io_uring").map(|flag| match flag {
                 0 => Backend::Epoll.to_string(),
                 _ => Backend::IoUring.to_string(),
             }),
+            self.count("resident_bytes").map(show_bytes),
+            self.count("core_busy_percent").map(|percent| format!("{percent}%")),
         ];
         cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     }
@@ -542,8 +542,15 @@ mod tests {
         let metrics = json!({"dirty_slices": 0, "resident_bytes": 3 << 29, "core_busy_percent": 97, "cores_full": 1});
         let report = report_with(metrics);
         assert_eq!(report.classify(false), Health::Healthy);
-        assert_eq!(report.row()[9..11], ["1.5 GB", "97%"]);
-        assert_eq!(report_with(json!({})).row()[9..11], ["-", "-"]);
+        assert_eq!(report.row()[10..], ["1.5 GB", "97%"]);
+        assert_eq!(report_with(json!({})).row()[10..], ["-", "-"]);
+    }
+
+    #[test]
+    fn released_columns_keep_their_positions() {
+        let released = ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO"];
+        assert!(HEADINGS.starts_with(&released));
+        assert_eq!(report_with(json!({"io_uring": 0, "resident_bytes": 1})).row()[9], "epoll");
     }
 
     #[test]
