@@ -35,6 +35,10 @@ pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
 pub(crate) const LOCK_LATE_GRANTS_MAX: u32 = 5;
 /// How long the processes that a command of `kvstore lock` leaves behind may run on. Then they get SIGTERM.
 pub(crate) const LOCK_LEFTOVERS_WAIT: Duration = Duration::from_secs(5);
+/// A core that has work for this share of the time is reported as full, by its node and by `kvstore bench`.
+pub(crate) const CORE_FULL_PERCENT_MIN: u64 = 90;
+/// A core that is without a CPU for this share of the time is reported as waiting, by its node and by `kvstore bench`.
+pub(crate) const CORE_WAITING_PERCENT_MIN: u64 = 25;
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.

@@ -4,18 +4,17 @@ use std::fmt;
 use std::time::Duration;
 
 use super::sample::NodeLoad;
+use crate::base::limits::{CORE_FULL_PERCENT_MIN, CORE_WAITING_PERCENT_MIN};
 use crate::load::report::bottleneck::BUSY_HIGH;
 
 /// In a shorter run, connecting and the requests for the metrics distort the figures.
 const ELAPSED_MIN: Duration = Duration::from_secs(1);
 /// With a larger share of failed requests, the run has not done the intended work.
 const FAILED_MAX: f64 = 0.01;
-/// A run that reaches this share of `-rate` has kept it.
-const RATE_KEPT_MIN: f64 = 0.98;
-/// A core that has work for this share of the time is full.
-const CORE_BUSY_HIGH: f64 = 0.9;
-/// A core that waits for a CPU for this share of the time is short of one.
-const CPU_WAIT_HIGH: f64 = 0.25;
+/// A run that ends further behind its schedule has not kept `-rate`. The last responses alone explain a smaller lag.
+const LAG_MAX: Duration = Duration::from_millis(500);
+/// The lag must also be within this share of the run's time, because a short run is over before much can build up.
+const LAG_SHARE_MAX: f64 = 0.02;
 /// The disk is at its limit if it holds back this many transfers of requests on average.
 const DISK_WAIT_HIGH: f64 = 1.0;
 /// Flushes and compactions that are held back for this share of the time may have stalled writes.
@@ -29,8 +28,8 @@ pub(super) struct ClientLoad {
     pub(super) elapsed: Duration,
     /// The share of the requests that failed.
     pub(super) failed: f64,
-    /// The achieved share of `-rate`, if one was given.
-    pub(super) rate_kept: Option<f64>,
+    /// How far behind the schedule of `-rate` the run ended, if a rate was given.
+    pub(super) lag: Option<Duration>,
     /// The share of the time for which the threads were busy or waited for a CPU.
     pub(super) busy: f64,
     /// The most requests that were in flight.
@@ -68,7 +67,8 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
         return Limit::Unknown(Doubt::ShortRun);
     }
     let has_failures = client.failed > FAILED_MAX;
-    if !has_failures && client.rate_kept.is_some_and(|share| share >= RATE_KEPT_MIN) {
+    let lag_max = LAG_MAX.min(client.elapsed.mul_f64(LAG_SHARE_MAX));
+    if !has_failures && client.lag.is_some_and(|lag| lag <= lag_max) {
         return Limit::Rate;
     }
     // A slow disk makes a node refuse writes, so it can explain failures.
@@ -79,13 +79,13 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
         return Limit::Unknown(Doubt::Failures);
     }
     if let Some((host, share)) = highest(nodes, |node| node.core_cpu_wait)
-        && share >= CPU_WAIT_HIGH
+        && 100.0 * share >= CORE_WAITING_PERCENT_MIN as f64
     {
         return Limit::CpuWait { host, share };
     }
     // The busiest core of an older node is at least as busy as the mean of all.
     if let Some((host, share)) = highest(nodes, |node| node.core_busy.or(node.mean_core_busy))
-        && share >= CORE_BUSY_HIGH
+        && 100.0 * share >= CORE_FULL_PERCENT_MIN as f64
     {
         return Limit::FullCore { host, share: share.min(1.0) };
     }

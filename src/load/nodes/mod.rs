@@ -3,6 +3,8 @@
 mod limit;
 mod sample;
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use self::limit::{ClientLoad, limit};
@@ -79,11 +81,18 @@ fn client_load(outcome: &Outcome) -> ClientLoad {
     ClientLoad {
         elapsed: outcome.elapsed,
         failed: total.failed() as f64 / total.ended() as f64,
-        rate_kept: run.rate_per_s.map(|rate| outcome.rate() / rate),
+        lag: run.rate_per_s.map(|rate| lag(outcome.elapsed, total.ended(), rate)),
         busy: total.runnable_share(),
         in_flight: run.connections * run.pipeline,
         has_conflicts: run.workload == TRANSFER_WORKLOAD,
     }
+}
+
+/// Returns how far behind its schedule a run is that has ended `requests` after `elapsed`. One more is granted, because
+/// the measurement may begin and end between two of them.
+fn lag(elapsed: Duration, requests: u64, rate_per_s: f64) -> Duration {
+    let scheduled_seconds = (requests + 1) as f64 / rate_per_s;
+    Duration::from_secs_f64((elapsed.as_secs_f64() - scheduled_seconds).max(0.0))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::load::report::{example, json, text};
 const CLIENT: ClientLoad = ClientLoad {
     elapsed: Duration::from_secs(10),
     failed: 0.0,
-    rate_kept: None,
+    lag: None,
     busy: 0.3,
     in_flight: 50,
     has_conflicts: false,
@@ -44,7 +44,7 @@ const DISK: Limit<'_> = Limit::Disk { host: "b", by_reads: false };
 
 #[test]
 fn the_limit_is_what_was_full() {
-    let at_rate = |share| ClientLoad { rate_kept: Some(share), ..CLIENT };
+    let behind = |ms| ClientLoad { lag: Some(Duration::from_millis(ms)), ..CLIENT };
     let busy = ClientLoad { busy: 0.97, ..CLIENT };
     let table: [(ClientLoad, Change, Limit<'_>); 16] = [
         (CLIENT, FULL, FULL_CORE),
@@ -61,11 +61,11 @@ fn the_limit_is_what_was_full() {
         (busy, IDLE, Limit::Client { share: 0.97 }),
         (busy, OLD, Limit::Client { share: 0.97 }),
         (busy, FULL, FULL_CORE),
-        (at_rate(1.0), IDLE, Limit::Rate),
+        (behind(0), IDLE, Limit::Rate),
         // A compaction can fill a core that still keeps up.
-        (at_rate(0.99), FULL, Limit::Rate),
-        (at_rate(0.7), FULL, FULL_CORE),
-        (at_rate(0.7), IDLE, Limit::Connections),
+        (behind(100), FULL, Limit::Rate),
+        (behind(3000), FULL, FULL_CORE),
+        (behind(3000), IDLE, Limit::Connections),
         (CLIENT, IDLE, Limit::Connections),
         // Polling takes CPU time, but is not work.
         (CLIENT, |node| node.cpu = 2.0, Limit::Connections),
@@ -76,11 +76,28 @@ fn the_limit_is_what_was_full() {
 }
 
 #[test]
+fn a_rate_is_kept_only_if_the_run_ends_close_to_its_schedule() {
+    for (seconds, rate_per_s, requests, expected) in [
+        (2, 1000.0, 1980, Limit::Rate),
+        (2, 1000.0, 1800, FULL_CORE),
+        (600, 1000.0, 599_700, Limit::Rate),
+        (600, 1000.0, 599_000, FULL_CORE),
+        (600, 1000.0, 588_000, FULL_CORE),
+        (600, 1000.0, 600_050, Limit::Rate),
+        // The next request is not due yet.
+        (605, 0.1, 60, Limit::Rate),
+    ] {
+        let elapsed = Duration::from_secs(seconds);
+        check_limit(ClientLoad { elapsed, lag: Some(lag(elapsed, requests, rate_per_s)), ..CLIENT }, FULL, expected);
+    }
+}
+
+#[test]
 fn the_limit_is_unknown_without_evidence() {
     let table: [(ClientLoad, Change, Doubt<'_>); 8] = [
         (ClientLoad { elapsed: Duration::from_millis(300), ..CLIENT }, FULL, Doubt::ShortRun),
         (ClientLoad { failed: 0.2, ..CLIENT }, FULL, Doubt::Failures),
-        (ClientLoad { failed: 1.0, rate_kept: Some(1.0), ..CLIENT }, IDLE, Doubt::Failures),
+        (ClientLoad { failed: 1.0, lag: Some(Duration::ZERO), ..CLIENT }, IDLE, Doubt::Failures),
         (CLIENT, |node| node.background_disk_wait = 0.8, Doubt::BackgroundWait { host: "b" }),
         (CLIENT, |node| node.members = 3, Doubt::UnmeasuredMembers),
         (CLIENT, OLD, Doubt::NoCoreMetrics { host: "b" }),

@@ -4,15 +4,12 @@
 
 use std::time::Duration;
 
+use crate::base::limits::{CORE_FULL_PERCENT_MIN, CORE_WAITING_PERCENT_MIN};
 use crate::base::time::Instant;
 use crate::rt::usage::CoreTime;
 
 /// The interval between two samples of a core's times. Recent shares cover between one and two intervals.
 pub(crate) const CPU_SAMPLE_INTERVAL: Duration = Duration::from_secs(3);
-/// A core that has work for this share of the time is full.
-const FULL_PERCENT_MIN: u64 = 90;
-/// A core that is without a CPU for this share of the time is waiting. Its own I/O threads cause shorter waits.
-const WAITING_PERCENT_MIN: u64 = 25;
 /// A node reports no shortage for this long, because its start and those of its neighbours cause a passing one.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
@@ -57,12 +54,12 @@ impl CpuSamples {
 
 impl CoreUsage {
     fn is_waiting(&self) -> bool {
-        self.cpu_wait_percent >= Some(WAITING_PERCENT_MIN)
+        self.cpu_wait_percent >= Some(CORE_WAITING_PERCENT_MIN)
     }
 
     /// A core also counts as busy while it has work but no CPU, so one that is waiting need not be full.
     fn is_full(&self) -> bool {
-        self.busy_percent >= FULL_PERCENT_MIN && !self.is_waiting()
+        self.busy_percent >= CORE_FULL_PERCENT_MIN && !self.is_waiting()
     }
 }
 
