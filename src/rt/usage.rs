@@ -25,7 +25,8 @@ pub struct Usage {
 pub(crate) struct CoreTime {
     /// The time in which the core has had work, also in its other tasks. Polling and sleeping do not count.
     pub busy: Duration,
-    /// The time in which its thread was runnable, but had no CPU. `None` where the kernel does not tell.
+    /// The time in which its thread was runnable but had no CPU, less the CPU time of its I/O threads. `None` where the
+    /// kernel does not tell.
     pub cpu_wait: Option<Duration>,
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use super::alarm::Alarm;
 use super::panics::AbortOnPanic;
+use crate::rt::threaded::threads::processor_time;
 
 /// The most threads of the pools for the log and for other data. Further calls wait in a queue.
 const THREADS_MAX: usize = 16;
@@ -104,6 +105,11 @@ impl IoThreads {
         &self.pools[queue as usize]
     }
 
+    /// Returns the CPU time that all threads have used up to the end of their last calls.
+    pub(super) fn cpu_time(&self) -> Duration {
+        self.pools.iter().map(|pool| lock(&pool.state).cpu_time).sum()
+    }
+
     /// True if a call has finished since [`IoThreads::clear_completions`]. Its task is polled after the next run of the
     /// reactor.
     pub(super) fn has_completions(&self) -> bool {
@@ -146,6 +152,8 @@ struct State {
     threads: usize,
     /// Threads that run a job.
     busy: usize,
+    /// The CPU time of all threads, including those that have ended.
+    cpu_time: Duration,
     is_stopped: bool,
 }
 
@@ -194,12 +202,16 @@ impl Pool {
         let _abort = AbortOnPanic;
         let mut state = lock(&self.state);
         let mut has_timed_out = false;
+        let mut counted_cpu_time = Duration::ZERO;
         loop {
             if let Some(job) = state.jobs.pop_front() {
                 state.busy += 1;
                 drop(state);
                 job();
+                let cpu_time = processor_time();
                 state = lock(&self.state);
+                state.cpu_time += cpu_time - counted_cpu_time;
+                counted_cpu_time = cpu_time;
                 state.busy -= 1;
                 has_timed_out = false;
             } else if state.is_stopped || has_timed_out && state.threads > 1 {
@@ -261,6 +273,17 @@ mod tests {
         assert_eq!(lock(&threads.pool(Queue::Data).state).threads, THREADS_MAX);
         release.wait();
         assert_eq!(finished.recv(), Ok("read"));
+    }
+
+    #[test]
+    fn the_cpu_time_of_calls_is_counted_beyond_the_end_of_their_threads() {
+        const WORK: Duration = Duration::from_millis(2);
+        let threads = threads();
+        for queue in [Queue::Log, Queue::Data] {
+            threads.pool(queue).push(Box::new(|| while processor_time() < WORK {}));
+        }
+        threads.stop();
+        assert!(threads.cpu_time() >= 2 * WORK);
     }
 
     #[test]

@@ -184,7 +184,7 @@ impl Core {
     }
 
     pub(super) fn time(&self) -> CoreTime {
-        self.timer().read(self.now())
+        self.timer().read(self.now(), self.io_threads().cpu_time())
     }
 
     pub(super) fn trim_heap(&self) {

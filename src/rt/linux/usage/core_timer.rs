@@ -2,6 +2,9 @@
 //!
 //! A core counts as busy whenever it is not in an idle wait or parked. That includes the system calls between two
 //! iterations of its event loop, such as the submission of disk reads, which no class of work covers.
+//!
+//! A core's I/O threads share its CPU. Their CPU time is deducted from its wait, because moving other programs away
+//! would not shorten that part.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,8 +21,29 @@ pub(in crate::rt::linux) struct CoreTimer {
     /// When the core opened its sockets.
     started_at: Cell<Option<Instant>>,
     idle: Cell<Duration>,
-    /// The last reading of the time without a CPU, and when it was taken.
-    cpu_wait: Cell<Option<(Instant, Option<Duration>)>>,
+    /// When `cpu_wait` was last brought up to date.
+    read_at: Cell<Option<Instant>>,
+    /// It is `None` if the kernel does not tell.
+    cpu_wait: Cell<Option<CpuWait>>,
+}
+
+/// The time for which something other than its own I/O threads has kept a core from its CPU.
+#[derive(Clone, Copy, Default)]
+struct CpuWait {
+    total: Duration,
+    /// The last reading of the core's run-queue delay.
+    delay: Duration,
+    /// The last reading of the CPU time of the core's I/O threads.
+    io_time: Duration,
+}
+
+impl CpuWait {
+    /// Adds the wait since the last readings. I/O threads also run while the core sleeps, so their time may exceed the
+    /// delay. That excess must not hide a later wait.
+    fn with(self, delay: Duration, io_time: Duration) -> CpuWait {
+        let added = delay.saturating_sub(self.delay).saturating_sub(io_time.saturating_sub(self.io_time));
+        CpuWait { total: self.total + added, delay, io_time }
+    }
 }
 
 impl CoreTimer {
@@ -34,17 +58,22 @@ impl CoreTimer {
         self.idle.update(|sum| sum + idle);
     }
 
-    pub(in crate::rt::linux) fn read(&self, now: Instant) -> CoreTime {
-        let reusable = self.cpu_wait.get().filter(|(read_at, _)| now.since(*read_at) < READING_LIFETIME);
-        let (read_at, cpu_wait) = reusable.unwrap_or_else(|| (now, read_cpu_wait()));
-        self.cpu_wait.set(Some((read_at, cpu_wait)));
+    /// Returns the times of the core, whose I/O threads have used `io_time` of its CPU so far.
+    pub(in crate::rt::linux) fn read(&self, now: Instant, io_time: Duration) -> CoreTime {
+        if self.read_at.get().is_none_or(|read_at| now.since(read_at) >= READING_LIFETIME) {
+            self.read_at.set(Some(now));
+            if let Some(delay) = read_run_queue_delay() {
+                self.cpu_wait.update(|wait| Some(wait.unwrap_or_default().with(delay, io_time)));
+            }
+        }
+        let cpu_wait = self.cpu_wait.get().map(|wait| wait.total);
         let elapsed = now.since(self.started_at.get().unwrap_or(now));
         CoreTime { busy: elapsed.saturating_sub(self.idle.get()), cpu_wait }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-fn read_cpu_wait() -> Option<Duration> {
+fn read_run_queue_delay() -> Option<Duration> {
     let schedstat = std::fs::read("/proc/thread-self/schedstat").ok()?;
     run_queue_delay(str::from_utf8(&schedstat).ok()?)
 }
@@ -70,11 +99,21 @@ mod tests {
     }
 
     #[test]
+    fn a_core_does_not_wait_for_its_own_io_threads() {
+        let ms = Duration::from_millis;
+        let mut wait = CpuWait::default();
+        for (delay, io_time, total) in [(400, 400, 0), (900, 600, 300), (900, 5000, 300), (1600, 5000, 1000)] {
+            wait = wait.with(ms(delay), ms(io_time));
+            assert_eq!(wait.total, ms(total), "after a delay of {delay} ms");
+        }
+    }
+
+    #[test]
     fn a_core_is_busy_from_its_start_unless_it_is_idle() {
         let timer = CoreTimer::default();
-        assert_eq!(timer.read(Instant(100)).busy, Duration::ZERO);
+        assert_eq!(timer.read(Instant(100), Duration::ZERO).busy, Duration::ZERO);
         timer.start(Instant(100));
         timer.add_idle(Duration::from_nanos(600));
-        assert_eq!(timer.read(Instant(1000)).busy, Duration::from_nanos(300));
+        assert_eq!(timer.read(Instant(1000), Duration::ZERO).busy, Duration::from_nanos(300));
     }
 }
