@@ -175,7 +175,7 @@ function* ofAbsent(cluster) {
   const { members, n, w, r, change, local_quorum: local } = cluster;
   const zones = local?.default && ofCutOffZones(cluster);
   if (zones) yield zones.finding;
-  const down = members.filter((it) => isJustDown(it) && !zones?.cutOff.includes(it.zone)).map(nameOf);
+  const down = members.filter((it) => isJustDown(it) && !zones?.cutOff?.includes(it.zone)).map(nameOf);
   const [is, it] = down.length > 1 ? ["are", "them"] : ["is", "it"];
   const left = n - members.filter((it) => isAway(it) && it.role !== "joining").length;
   const fails = (quorum) => (local?.default ? !local.available && members.some(isAway) : left < quorum);
