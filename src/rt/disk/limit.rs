@@ -47,6 +47,8 @@ pub(super) struct Estimator {
     risen_for: Duration,
     /// The recent units per second.
     delivered: f64,
+    /// The most units per second that the disk has delivered under the limit since its last certain queue.
+    sustained: f64,
     /// The number of windows in a row that have shown a queue, and their units per second.
     queue_windows: u32,
     queue_rate: f64,
@@ -117,6 +119,12 @@ impl Estimator {
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
         let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
+        // A queue that is both short and new may be a pause of the disk, which ends whatever the limit is. It therefore
+        // neither extends the limit to reads, nor lowers it far below what the disk has sustained.
+        let is_certain = age >= TRIAL_WINDOWS || queue > window.length;
+        if is_certain {
+            self.sustained = 0.0;
+        }
         let drain = Finding::Queue(queue.min(window.length));
         if age == 0 {
             // Earlier windows do not count, because a volume first spends the budget that it has saved. A queue also
@@ -127,9 +135,9 @@ impl Estimator {
         }
         self.queue_rate += (window.delivered - self.queue_rate) / f64::from(TRIAL_WINDOWS.min(age + 1));
         if !has_held {
-            // A limit that holds nothing back cannot be judged. It follows the disk, and extends to reads.
+            // A limit that holds nothing back cannot be judged, so it follows the disk.
             self.begin_trial(now, queue);
-            return self.extend_to_reads().then_some(drain);
+            return (is_certain && self.extend_to_reads()).then_some(drain);
         }
         let Trial { began_at, queue_before, .. } = self.trial;
         if now - began_at < queue {
@@ -142,26 +150,31 @@ impl Estimator {
             self.begin_trial(began_at, queue);
             return Some(Finding::Queue(queue - queue_before));
         }
+        self.judge(now, window, queue)
+    }
+
+    /// Adds a window to the trial. At its end, a limit that has halved the queue rises.
+    fn judge(&mut self, now: Instant, window: Window, queue: Duration) -> Option<Finding> {
         self.trial.sums.add(window, queue);
         if self.trial.sums.count < TRIAL_WINDOWS {
             return None;
         }
         let sums = std::mem::take(&mut self.trial.sums);
-        if sums.mean_queue() <= queue_before / 2 {
+        if sums.mean_queue() <= self.trial.queue_before / 2 {
             self.rise(sums.length);
             return None;
         }
-        // A limit that has helped before gets a second trial too, because it may have been set too close to the disk's.
+        // A limit that has helped before gets a second trial too, because it may lie too close to the disk's rate.
         if self.extend_to_reads() || std::mem::take(&mut self.has_helped) {
             self.begin_trial(now, queue);
-            return Some(drain);
+            return Some(Finding::Queue(queue.min(window.length)));
         }
         self.fail_trial(now, &sums)
     }
 
     /// Sets the limit from the rate at which the disk serves its queue.
     fn begin_trial(&mut self, began_at: Instant, queue_before: Duration) {
-        let rate_before = self.queue_rate.max(self.delivered);
+        let rate_before = self.queue_rate.max(self.sustained);
         self.rate = Some(RATE_MIN.max(DECREASE * rate_before));
         self.risen_for = Duration::ZERO;
         self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
@@ -191,6 +204,7 @@ impl Estimator {
             self.seems_slower = false;
         }
         let Some(rate) = &mut self.rate else { return };
+        self.sustained = self.sustained.max(self.delivered);
         if has_held {
             self.retry_pause = Duration::ZERO;
             self.rise(window.length);
@@ -211,6 +225,7 @@ impl Estimator {
         self.rate = None;
         self.holds_reads = false;
         self.has_helped = false;
+        self.sustained = 0.0;
         self.queue_windows = 0;
     }
 }

@@ -5,7 +5,7 @@ use crate::rt::disk::{DiskLimits, IoClass};
 /// A volume saves up unused budget for this long.
 const BURST: f64 = 0.05;
 const CACHE_HIT_LATENCY: f64 = 0.0002;
-const PAUSE_PERIOD: f64 = 0.053;
+const PAUSE_PERIOD: f64 = 0.017;
 
 /// A time in which a disk has only a part of its usual rates.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(super) struct Model {
     pub hit_share: f64,
     /// The end of each period is slow.
     pub slowdown: Option<Slowdown>,
-    /// No transfer ends during this time at the end of each `PAUSE_PERIOD`, as when the host takes the CPU away.
+    /// No transfer ends for up to this time at the end of each `PAUSE_PERIOD`, as when the host takes the CPU away.
     pub pause: f64,
     /// Until each of these times, all transfers have the latency that is paired with it.
     pub early_latencies: &'static [(f64, f64)],
@@ -145,7 +145,8 @@ impl Disk {
         let early = model.early_latencies.iter().find(|(until, _)| now < *until);
         let latency = early.map_or(latency, |(_, latency)| *latency);
         let ends_at = now.max(admitted) + latency * (1.0 + model.jitter * (2.0 * self.rng.f64() - 1.0));
-        let period_end = (ends_at / PAUSE_PERIOD).ceil() * PAUSE_PERIOD;
-        if period_end - ends_at < model.pause { period_end } else { ends_at }
+        let period = (ends_at / PAUSE_PERIOD).ceil();
+        let pause = model.pause * fastrand::Rng::with_seed(period as u64).f64().powi(2);
+        if period * PAUSE_PERIOD - ends_at < pause { period * PAUSE_PERIOD } else { ends_at }
     }
 }

@@ -119,14 +119,17 @@ fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
 }
 
 #[test]
-fn a_limit_survives_windows_whose_rate_misleads() {
-    for pause in [0.003, 0.005, 0.008] {
-        for seed in 1..=sized(1, 5) {
-            let work = Work { readers: 400, writes: 3000.0, ..Work::default() };
-            let on = schedule(Setup { seed, ..setup(Model { pause, ..disks::VOLUME }, 1, work, 20.0) }, None);
-            // Writes wait for 40 ms while there is no limit.
-            assert!(on.writes.mean < 0.005, "a pause of {pause} s, seed {seed}: {on:?}");
-        }
+fn short_pauses_of_the_disk_neither_lift_a_limit_nor_lower_it_ever_further() {
+    for seed in 1..=sized(1, 5) {
+        let run_both = |pause, readers, writes| {
+            let work = Work { readers, writes, ..Work::default() };
+            let setup = Setup { seed, ..setup(Model { pause, ..disks::VOLUME }, 1, work, 20.0) };
+            (schedule(setup, None), run(setup, None))
+        };
+        let (on, off) = run_both(0.008, 400, 3000.0);
+        assert!(on.writes.mean < off.writes.mean / 10.0, "seed {seed}\n on: {on:?}\noff: {off:?}");
+        let (on, off) = run_both(0.016, 64, 20.0);
+        assert!(is_harmless(on, off), "seed {seed}\n on: {on:?}\noff: {off:?}");
     }
 }
 
