@@ -8,7 +8,8 @@ use super::sandbox::{RunResult, Sandbox};
 /// Sizes and durations in the manual, and what the tests use instead.
 const SCALED_DOWN: [(&str, &str); 4] = [
     ("-n 10000 ", "-n 100 "),
-    ("-z 10s", "-z 200ms -keys 100"),
+    // A short duration could pass without an answer on a busy machine.
+    ("-z 10s", "-n 200 -keys 100"),
     ("-duration 60s", "-duration 1s"),
     ("wait=30s", "wait=1s"),
 ];
