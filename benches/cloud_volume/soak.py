@@ -14,9 +14,9 @@ from results import say
 from cloud_volume.servers import PEAK_RSS, Server, Setup, Store
 
 MEMORY_MIB = 256
-SETUP = Setup(1000, memory_mb=MEMORY_MIB, members=3, env=("CLUSTER_CONSISTENCY=quorum",), starts_empty=True)
+SETUP = Setup(1000, memory_mb=MEMORY_MIB, cores=2, members=3, env=("CLUSTER_CONSISTENCY=quorum",), starts_empty=True)
 RATE, READ_PERCENT = 600, 50
-# These send requests as fast as they are answered, so more of them would fill the members' core.
+# These send requests as fast as they are answered, so more of them would fill the members' CPUs.
 VERIFY_CLIENTS = 2
 # Writers stall at this many tables in level 0: L0_FILES_WAIT_MIN in src/base/limits.rs.
 STALL_TABLES = 20
