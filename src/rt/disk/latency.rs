@@ -7,7 +7,7 @@ use super::order::{UNIT_BYTES, units};
 use crate::base::time::Instant;
 
 /// A window ends once it has this length and `WINDOW_UNITS_MIN`, or has lasted for `SATURATION_PERIOD`.
-const WINDOW_MIN: Duration = Duration::from_millis(20);
+pub(super) const WINDOW_MIN: Duration = Duration::from_millis(20);
 const WINDOW_UNITS_MIN: f64 = 40.0;
 /// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
@@ -213,6 +213,6 @@ impl DiskLatency {
 }
 
 /// Updates a moving average over `period` with a value that has held for `length`.
-fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
+pub(super) fn average(mean: &mut f64, value: f64, length: Duration, period: Duration) {
     *mean += (value - *mean) * length.div_duration_f64(period).min(1.0);
 }

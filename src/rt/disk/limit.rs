@@ -1,12 +1,12 @@
 //! Pure. Estimates the rate that a disk sustains without a queue, and keeps it as a limit only if that helps.
 //!
-//! A queue sets the limit a little below what the disk delivers, and begins a trial. The first trial holds back only
-//! background work, and the second reads too. If neither halves the queue, the limit is lifted, and the next try comes
-//! later. A limit that has halved or removed the queue rises ever faster.
+//! A queue sets the limit a little below what the disk delivers, and begins a trial. At first the limit holds back only
+//! background work, and if that is not enough, reads too. A limit that has halved or removed the queue rises ever
+//! faster. Any other is lifted, and the next try comes later.
 
 use std::time::Duration;
 
-use super::latency::Window;
+use super::latency::{WINDOW_MIN, Window, average};
 use super::order::Limit;
 use crate::base::time::Instant;
 
@@ -14,7 +14,8 @@ use crate::base::time::Instant;
 const DECREASE: f64 = 0.9;
 /// A queue must show in this many windows in a row to begin a trial.
 const QUEUE_WINDOWS: u32 = 2;
-/// A limit has this many windows to halve the queue. The delivered rate is averaged over as many.
+/// A limit has this many windows to halve the queue. The delivered rate is averaged over as many of the
+/// shortest ones.
 const TRIAL_WINDOWS: u32 = 12;
 /// A limit regains its decrease in about this time, and then rises ever faster. A failed limit is tried again after
 /// this time, which doubles with each failure in a row, up to `LIFETIME`.
@@ -41,16 +42,18 @@ pub(super) struct Estimator {
     /// The allowed units per second, or `None` for no limit.
     rate: Option<f64>,
     holds_reads: bool,
-    /// True if the limit has shortened a queue since its last failed trial.
+    /// True if the limit has risen since its last failed trial.
     has_helped: bool,
     /// For how long the limit has risen since it was set.
     risen_for: Duration,
     /// The recent units per second.
     delivered: f64,
-    /// The most units per second that the disk has delivered under the limit since its last certain queue.
-    sustained: f64,
-    /// The number of windows in a row that have shown a queue, and their units per second.
+    /// The number of windows in a row that have shown a queue.
     queue_windows: u32,
+    /// The most windows that a queue has lasted while the limit was too low to be its cause.
+    pause_windows: u32,
+    /// The number of windows since the present queue has set the limit, if it has, and their units per second.
+    age: Option<u32>,
     queue_rate: f64,
     trial: Trial,
     /// No limit is set before this time.
@@ -99,7 +102,7 @@ impl Estimator {
 
     /// Adds a window, in which the limit `has_held` transfers back or not.
     pub(super) fn observe(&mut self, now: Instant, window: Window, has_held: bool) -> Option<Finding> {
-        self.delivered += (window.delivered - self.delivered) / f64::from(TRIAL_WINDOWS);
+        average(&mut self.delivered, window.delivered, window.length, WINDOW_MIN * TRIAL_WINDOWS);
         // A disk that delivers clearly less than lately has stalled or serves a neighbour. The average follows in time.
         let is_disturbed = window.delivered < DECREASE * DECREASE * self.delivered;
         let finding = match window.queue {
@@ -116,27 +119,43 @@ impl Estimator {
         finding
     }
 
+    /// Returns true if the present queue may be caused by the rate. A pause of the disk is not, and ends whatever the
+    /// limit is, so that each would lower the limit further.
+    fn may_set_limit(&mut self, is_long: bool, is_limit_reached: bool) -> bool {
+        let windows_min = if self.rate.is_none() || (is_long && !is_limit_reached) {
+            QUEUE_WINDOWS
+        } else if is_limit_reached && self.risen_for >= PROBE_PERIOD {
+            QUEUE_WINDOWS.max(self.pause_windows + 1)
+        } else {
+            // The disk has sustained more than this before.
+            self.pause_windows = self.pause_windows.max(self.queue_windows);
+            TRIAL_WINDOWS
+        };
+        self.queue_windows >= windows_min
+    }
+
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
         self.queue_windows += 1;
-        let age = self.queue_windows.checked_sub(QUEUE_WINDOWS)?;
-        // A queue that is both short and new may be a pause of the disk, which ends whatever the limit is. It therefore
-        // neither extends the limit to reads, nor lowers it far below what the disk has sustained.
-        let is_certain = age >= TRIAL_WINDOWS || queue > window.length;
-        if is_certain {
-            self.sustained = 0.0;
-        }
+        let is_long = queue > window.length;
         let drain = Finding::Queue(queue.min(window.length));
-        if age == 0 {
-            // Earlier windows do not count, because a volume first spends the budget that it has saved. A queue also
-            // shows that the disk cannot sustain the present limit, whatever one window has delivered.
-            self.queue_rate = window.delivered.min(self.rate.unwrap_or(f64::INFINITY));
+        let Some(age) = self.age.map(|age| age + 1) else {
+            let reached_limit = self.rate.filter(|rate| self.delivered > DECREASE * DECREASE * rate);
+            if !self.may_set_limit(is_long, reached_limit.is_some()) {
+                return None;
+            }
+            // A volume first spends the budget that it has saved. So earlier windows do not count, and a rising limit
+            // has clearly passed the disk's rate by now.
+            self.queue_rate = window.delivered.min(reached_limit.map_or(f64::INFINITY, |rate| DECREASE * rate));
+            self.age = Some(0);
             self.begin_trial(now, queue);
             return Some(drain);
-        }
+        };
+        self.age = Some(age);
         self.queue_rate += (window.delivered - self.queue_rate) / f64::from(TRIAL_WINDOWS.min(age + 1));
         if !has_held {
             // A limit that holds nothing back cannot be judged, so it follows the disk.
             self.begin_trial(now, queue);
+            let is_certain = is_long || self.queue_windows > TRIAL_WINDOWS;
             return (is_certain && self.extend_to_reads()).then_some(drain);
         }
         let Trial { began_at, queue_before, .. } = self.trial;
@@ -174,9 +193,10 @@ impl Estimator {
 
     /// Sets the limit from the rate at which the disk serves its queue.
     fn begin_trial(&mut self, began_at: Instant, queue_before: Duration) {
-        let rate_before = self.queue_rate.max(self.sustained);
+        let rate_before = self.queue_rate;
         self.rate = Some(RATE_MIN.max(DECREASE * rate_before));
         self.risen_for = Duration::ZERO;
+        self.pause_windows = 0;
         self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
     }
 
@@ -201,10 +221,10 @@ impl Estimator {
     fn on_no_queue(&mut self, window: Window, has_held: bool) {
         if window.is_measured {
             self.queue_windows = 0;
+            self.age = None;
             self.seems_slower = false;
         }
         let Some(rate) = &mut self.rate else { return };
-        self.sustained = self.sustained.max(self.delivered);
         if has_held {
             self.retry_pause = Duration::ZERO;
             self.rise(window.length);
@@ -225,7 +245,7 @@ impl Estimator {
         self.rate = None;
         self.holds_reads = false;
         self.has_helped = false;
-        self.sustained = 0.0;
+        self.age = None;
         self.queue_windows = 0;
     }
 }

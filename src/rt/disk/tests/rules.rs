@@ -92,6 +92,24 @@ fn short_slowdowns_hold_no_reads_back() {
 }
 
 #[test]
+fn pauses_that_come_at_any_rate_do_not_keep_a_limit_low() {
+    for (period_ms, queue_ms) in [(300, 3), (1000, 3), (1000, 50), (2000, 50)] {
+        let mut estimator = Estimator::default();
+        let mut last_rates = Vec::new();
+        for ms in (0..30_000).step_by(WINDOW_MS as usize) {
+            let demand = if ms < 5000 { 1000.0 } else { 10_000.0 };
+            let delivered = estimator.limit().map_or(demand, |limit| limit.rate().min(demand));
+            let queue = (ms % period_ms < 3 * WINDOW_MS).then_some(Duration::from_millis(queue_ms));
+            let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
+            estimator.observe(at(ms), window, delivered < demand);
+            last_rates.extend((ms >= 20_000).then_some(delivered));
+        }
+        let mean = last_rates.iter().sum::<f64>() / last_rates.len() as f64;
+        assert!(mean >= 9000.0, "{mean} with a queue of {queue_ms} ms every {period_ms} ms");
+    }
+}
+
+#[test]
 fn very_high_stated_limits_count_as_none() {
     for (operations_per_second, megabytes, is_limited) in
         [(200_000, 2000, false), (200_000, 125, true), (3000, 2000, true)]

@@ -4,7 +4,7 @@
 //! iterations of its event loop, such as the submission of disk reads, which no class of work covers.
 //!
 //! A core's I/O threads share its CPU. Their CPU time is deducted from its wait, because moving other programs away
-//! would not shorten that part.
+//! would not shorten that part. They also run while the core sleeps, so the result is a lower bound.
 
 use std::cell::Cell;
 use std::time::Duration;
