@@ -155,8 +155,9 @@ impl Estimator {
         if !has_held {
             // A limit that holds nothing back cannot be judged, so it follows the disk.
             self.begin_trial(now, queue);
-            let is_certain = is_long || self.queue_windows > TRIAL_WINDOWS;
-            return (is_certain && self.extend_to_reads()).then_some(drain);
+            let is_extended = (is_long || self.queue_windows > TRIAL_WINDOWS) && self.extend_to_reads();
+            // The lower rate alone empties a short queue within the trial.
+            return (is_extended && is_long).then_some(drain);
         }
         let Trial { began_at, queue_before, .. } = self.trial;
         if now - began_at < queue {
