@@ -74,6 +74,8 @@ def silent(certificates=None):
     if certificates:
         server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server.tls.load_cert_chain(f"{certificates}/node.pem", f"{certificates}/node.key")
+        # A server that is late to send its tickets would receive the reset in that write, which OpenSSL ignores.
+        server.tls.num_tickets = 0
     return running(server)
 
 
