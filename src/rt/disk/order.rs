@@ -196,8 +196,8 @@ impl DiskOrder {
         }
     }
 
-    /// Lets no transfer that yields to others begin, not even at its guaranteed share, until the disk has emptied a queue
-    /// of this length.
+    /// Lets no transfer that yields to others begin, not even at its guaranteed share, until the disk has emptied a
+    /// queue of this length.
     pub(super) fn drain(&mut self, now: Instant, queue: Duration) {
         self.spent_until = self.spent_until.map(|until| until.max(now + (READ_LEAD + queue).min(DEBT_MAX)));
         self.drained_at = now + queue.min(DEBT_MAX);
