@@ -15,10 +15,6 @@ const MINUTES: u32 = 5;
 /// These alerts describe the machine on which the tests run.
 const HOST_DEPENDENT_ALERTS: &str = "KvstoreSlowDisk|KvstoreDiskFilling|KvstoreClockOff";
 
-/// Other tests can keep the machine's disk busy. This alert is then right, which slow syncs of the log show.
-const BUSY_HOST_DISK: &str = "ALERTS{alertname=\"KvstoreDiskSaturated\"} and on (instance) \
-    rate(kvstore_wal_sync_duration_seconds_sum[5m]) / rate(kvstore_wal_sync_duration_seconds_count[5m]) > 0.002";
-
 /// What the rules and the dashboard must show for a workload.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Expected {
@@ -67,8 +63,7 @@ impl Workload {
     fn tests(&self) -> Value {
         let test = |query: &str, samples: Vec<Value>| json!({"expr": query, "eval_time": format!("{MINUTES}m"), "exp_samples": samples});
         let alert = |name| json!({"labels": format!("{{alertname=\"{name}\"}}"), "value": 1});
-        let of_product = format!("ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}} unless ({BUSY_HOST_DISK})");
-        let alerts = format!("group by (alertname) ({of_product})");
+        let alerts = format!("group by (alertname) (ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}})");
         let mut tests = vec![test(&alerts, self.expected.alerts.iter().map(alert).collect())];
         for query in dashboard_queries() {
             tests.push(if query.contains("kvstore_failed_") {
