@@ -14,8 +14,7 @@ use crate::base::time::Instant;
 const DECREASE: f64 = 0.9;
 /// A queue must show in this many windows in a row to begin a trial.
 const QUEUE_WINDOWS: u32 = 2;
-/// A limit has this many windows to halve the queue. The delivered rate is averaged over as many of the
-/// shortest ones.
+/// A limit has this many windows to halve the queue. The delivered rate is averaged over about the same time.
 const TRIAL_WINDOWS: u32 = 12;
 /// A limit regains its decrease in about this time, and then rises ever faster. A failed limit is tried again after
 /// this time, which doubles with each failure in a row, up to `LIFETIME`.
@@ -52,8 +51,9 @@ pub(super) struct Estimator {
     queue_windows: u32,
     /// The most windows that a queue has lasted while the limit was too low to be its cause.
     pause_windows: u32,
-    /// The number of windows since the present queue has set the limit, if it has, and their units per second.
+    /// The number of windows since the present queue has set the limit, or `None` if it has not.
     age: Option<u32>,
+    /// The units per second at which the disk serves the present queue.
     queue_rate: f64,
     trial: Trial,
     /// No limit is set before this time.
@@ -119,15 +119,15 @@ impl Estimator {
         finding
     }
 
-    /// Returns true if the present queue may be caused by the rate. A pause of the disk is not, and ends whatever the
-    /// limit is, so that each would lower the limit further.
+    /// Returns true if the present queue has lasted long enough to set the limit. A short pause of the disk also looks
+    /// like a queue, but happens at any rate. If each pause counted, the limit would keep falling.
     fn may_set_limit(&mut self, is_long: bool, is_limit_reached: bool) -> bool {
         let windows_min = if self.rate.is_none() || (is_long && !is_limit_reached) {
             QUEUE_WINDOWS
         } else if is_limit_reached && self.risen_for >= PROBE_PERIOD {
             QUEUE_WINDOWS.max(self.pause_windows + 1)
         } else {
-            // The disk has sustained more than this before.
+            // The rate is probably too low to cause a queue, so this one shows how long the disk's pauses last.
             self.pause_windows = self.pause_windows.max(self.queue_windows);
             TRIAL_WINDOWS
         };
@@ -201,7 +201,7 @@ impl Estimator {
         self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
     }
 
-    /// Returns false if the limit has already held reads back.
+    /// Makes the limit hold reads back too. Returns false if it already did.
     fn extend_to_reads(&mut self) -> bool {
         !std::mem::replace(&mut self.holds_reads, true)
     }
