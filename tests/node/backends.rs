@@ -44,12 +44,7 @@ fn assert_serves_on(node: &Node, backend: &str) {
     let url = format!("localhost:{}", node.port);
     let status = output(command(&node.cwd).args(["status", &url])).stdout;
     let status = String::from_utf8_lossy(&status);
-    let tenth_column: Vec<_> = status
-        .lines()
-        .take(2)
-        .map(|line| line.split("  ").filter(|cell| !cell.is_empty()).nth(9).map(str::trim))
-        .collect();
-    assert_eq!(tenth_column, [Some("IO"), Some(backend)], "{status}");
+    assert!(status.contains("  IO\n") && status.ends_with(&format!("  {backend}\n")), "{status}");
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn keys_are_deleted_one_by_one_or_by_their_prefix() {
 
 /// The `script` utility gives the command a pseudo-terminal.
 #[test]
-fn on_a_terminal_prefix_deletion_prompts_and_values_end_in_a_newline() {
+fn on_a_terminal_prefix_deletion_prompts_values_end_in_a_newline_and_status_is_wide() {
     if Command::new("script").arg("--version").output().is_err() {
         println!("skipped: script (util-linux) is not installed");
         return;
@@ -118,6 +118,8 @@ fn on_a_terminal_prefix_deletion_prompts_and_values_end_in_a_newline() {
     };
     printed(&node.run("put tmp:1 one"), 0);
     assert_eq!(on_terminal("get tmp:1", ""), (Some(0), "one\n".to_owned()));
+    let (_, screen) = on_terminal("status", "");
+    assert!(screen.contains("  MEMORY  ") && screen.contains("  BUSY\n"), "{screen}");
     let (code, screen) = on_terminal("del -prefix tmp:", "n\n");
     assert!(screen.contains("delete 1 key? [y/N]"), "{screen}");
     assert_eq!(code, Some(3), "{screen}");

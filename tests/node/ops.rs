@@ -189,7 +189,8 @@ fn the_exit_code_of_status_reports_health() {
     assert_eq!(code, Some(0));
     assert_eq!(json["nodes"][0]["health"]["status"], "ok");
     assert_eq!(json["nodes"][0]["metrics"]["writes"], 0);
-    assert!(screen.contains(" MB  ") && screen.contains("%\n"), "the memory and the busiest core: {screen}");
+    let (_, wide) = status(&url, &["-wide"]);
+    assert!(wide.contains(" MB  ") && wide.contains("%\n"), "the memory and the busiest core: {wide}");
     // Without a URL it asks the node that has the same settings, as the health check of a container does.
     let port = node.port.to_string();
     output(command(dir.path()).env("NET_PORT", &port).args(["status", "-q"])).exits(0);

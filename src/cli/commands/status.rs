@@ -9,7 +9,7 @@ mod cpu;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -36,15 +36,19 @@ const EXIT_UNREACHABLE: u8 = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds of requests with `-wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
-/// The headings of the table. Scripts rely on their positions, so a new one goes at the end.
+/// The headings of the wide table.
 const HEADINGS: [&str; 12] =
     ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO", "MEMORY", "BUSY"];
+/// The number of columns that a pipe gets without `-wide`. It must not change, because scripts count the columns from
+/// both ends.
+const NARROW_COLUMNS: usize = 10;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct StatusOptions {
     quiet: bool,
     json: bool,
     ready: bool,
+    wide: bool,
     /// How long to wait until all nodes are healthy, warm and without hints.
     wait: Option<Duration>,
     authorities: Vec<String>,
@@ -102,10 +106,11 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         }
         sleep(WAIT_INTERVAL.min(deadline - clock.now()));
     };
+    let is_wide = options.wide || std::io::stdout().is_terminal();
     match (options.quiet, options.json) {
         (true, _) => {}
         (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
-        (false, false) => print_to(out, &format_table(&reports)),
+        (false, false) => print_to(out, &format_table(&reports, is_wide)),
     }
     Ok(exit_code(&states))
 }
@@ -126,6 +131,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
         about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured here.",
         flags: vec![
             flag("url", "urls", "", "nodes to ask, separated by commas").repeatable(),
+            switch("wide", "also show memory and the load of the busiest core, as on a terminal"),
             switch("json", "print the nodes' full responses as JSON"),
             switch("ready", "check only that these nodes serve requests, and ignore the state of their peers"),
             flag("wait", "duration", "", "wait up to this long until all nodes are healthy, warm and without hints"),
@@ -154,6 +160,7 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
         quiet: line.is_on("q")?,
         json: line.is_on("json")?,
         ready: line.is_on("ready")?,
+        wide: line.is_on("wide")?,
         authorities,
     })
 }
@@ -430,9 +437,14 @@ impl NodeReport {
 }
 
 /// Formats the table of nodes, followed by their problems.
-fn format_table(reports: &[NodeReport]) -> String {
+fn format_table(reports: &[NodeReport], is_wide: bool) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     rows.extend(reports.iter().map(NodeReport::row));
+    if !is_wide {
+        for row in &mut rows {
+            row[NARROW_COLUMNS..].fill(String::new());
+        }
+    }
     let mut lines = text_table::align(&rows, [0; HEADINGS.len()]);
     for node in reports {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
@@ -547,10 +559,13 @@ mod tests {
     }
 
     #[test]
-    fn released_columns_keep_their_positions() {
-        let released = ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO"];
-        assert!(HEADINGS.starts_with(&released));
-        assert_eq!(report_with(json!({"io_uring": 0, "resident_bytes": 1})).row()[9], "epoll");
+    fn the_narrow_table_has_exactly_the_released_columns() {
+        let reports = [report_with(json!({"io_uring": 0, "resident_bytes": 1}))];
+        let narrow = "NODE  STATE  PEERS  HINTS  L0  OPS  ERRORS  UPTIME  VERSION  IO\n\
+                      a:1   ok     -      -      -   -    -       -       -        epoll\n";
+        assert_eq!(format_table(&reports, false), narrow);
+        let wide = format_table(&reports, true);
+        assert!(wide.contains("  IO     MEMORY  BUSY\n") && wide.ends_with("  epoll  1 B     -\n"), "{wide}");
     }
 
     #[test]
