@@ -47,10 +47,7 @@ pub(super) struct Estimator {
     risen_for: Duration,
     /// The recent units per second.
     delivered: f64,
-    /// The number of windows in a row that have shown a queue.
-    queue_windows: u32,
-    /// The most windows that a queue has lasted while the limit was too low to be its cause.
-    pause_windows: u32,
+    streak: QueueStreak,
     /// The number of windows since the present queue has set the limit, or `None` if it has not.
     age: Option<u32>,
     /// The units per second at which the disk serves the present queue.
@@ -61,6 +58,44 @@ pub(super) struct Estimator {
     retry_pause: Duration,
     /// True if the last failed trial has lowered the rate, but not the latency, and no window was on time since.
     seems_slower: bool,
+}
+
+/// Tells a queue from a short pause of the disk, which looks the same but happens at any rate. If each pause counted,
+/// the limit would keep falling.
+#[derive(Debug, Default)]
+struct QueueStreak {
+    /// The number of windows in a row that have shown a queue.
+    windows: u32,
+    /// The most windows that a queue has lasted while the limit was too low to be its cause.
+    pause_windows: u32,
+}
+
+/// The likely cause of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// There is no limit, or the queue is long although the load is far below the limit.
+    Overload,
+    /// The load has reached a limit that has had time to rise above the disk's rate.
+    RisenLimit,
+    /// The rate is too low to cause a queue, so this one shows how long the disk's pauses last.
+    Pause,
+}
+
+impl QueueStreak {
+    /// Remembers the length of a pause, which a queue must exceed to be blamed on a risen limit.
+    fn record_pause(&mut self) {
+        self.pause_windows = self.pause_windows.max(self.windows);
+    }
+
+    /// Returns true if the queue has lasted long enough to set the limit.
+    fn is_lasting(&self, cause: Cause) -> bool {
+        let windows_min = match cause {
+            Cause::Overload => QUEUE_WINDOWS,
+            Cause::RisenLimit => QUEUE_WINDOWS.max(self.pause_windows + 1),
+            Cause::Pause => TRIAL_WINDOWS,
+        };
+        self.windows >= windows_min
+    }
 }
 
 /// What a limit has achieved against the present queue.
@@ -119,28 +154,27 @@ impl Estimator {
         finding
     }
 
-    /// Returns true if the present queue has lasted long enough to set the limit. A short pause of the disk also looks
-    /// like a queue, but happens at any rate. If each pause counted, the limit would keep falling.
-    fn may_set_limit(&mut self, is_long: bool, is_limit_reached: bool) -> bool {
-        let windows_min = if self.rate.is_none() || (is_long && !is_limit_reached) {
-            QUEUE_WINDOWS
+    fn likely_cause(&self, is_long: bool, is_limit_reached: bool) -> Cause {
+        if self.rate.is_none() || (is_long && !is_limit_reached) {
+            Cause::Overload
         } else if is_limit_reached && self.risen_for >= PROBE_PERIOD {
-            QUEUE_WINDOWS.max(self.pause_windows + 1)
+            Cause::RisenLimit
         } else {
-            // The rate is probably too low to cause a queue, so this one shows how long the disk's pauses last.
-            self.pause_windows = self.pause_windows.max(self.queue_windows);
-            TRIAL_WINDOWS
-        };
-        self.queue_windows >= windows_min
+            Cause::Pause
+        }
     }
 
     fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
-        self.queue_windows += 1;
+        self.streak.windows += 1;
         let is_long = queue > window.length;
         let drain = Finding::Queue(queue.min(window.length));
         let Some(age) = self.age.map(|age| age + 1) else {
             let reached_limit = self.rate.filter(|rate| self.delivered > DECREASE * DECREASE * rate);
-            if !self.may_set_limit(is_long, reached_limit.is_some()) {
+            let cause = self.likely_cause(is_long, reached_limit.is_some());
+            if cause == Cause::Pause {
+                self.streak.record_pause();
+            }
+            if !self.streak.is_lasting(cause) {
                 return None;
             }
             // A volume first spends the budget that it has saved. So earlier windows do not count, and a rising limit
@@ -155,7 +189,7 @@ impl Estimator {
         if !has_held {
             // A limit that holds nothing back cannot be judged, so it follows the disk.
             self.begin_trial(now, queue);
-            let is_extended = (is_long || self.queue_windows > TRIAL_WINDOWS) && self.extend_to_reads();
+            let is_extended = (is_long || self.streak.windows > TRIAL_WINDOWS) && self.extend_to_reads();
             // The lower rate alone empties a short queue within the trial.
             return (is_extended && is_long).then_some(drain);
         }
@@ -197,7 +231,7 @@ impl Estimator {
         let rate_before = self.queue_rate;
         self.rate = Some(RATE_MIN.max(DECREASE * rate_before));
         self.risen_for = Duration::ZERO;
-        self.pause_windows = 0;
+        self.streak.pause_windows = 0;
         self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
     }
 
@@ -221,7 +255,7 @@ impl Estimator {
 
     fn on_no_queue(&mut self, window: Window, has_held: bool) {
         if window.is_measured {
-            self.queue_windows = 0;
+            self.streak.windows = 0;
             self.age = None;
             self.seems_slower = false;
         }
@@ -247,6 +281,6 @@ impl Estimator {
         self.holds_reads = false;
         self.has_helped = false;
         self.age = None;
-        self.queue_windows = 0;
+        self.streak.windows = 0;
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::rt::disk::latency::Window;
-use crate::rt::disk::limit::Estimator;
+use crate::rt::disk::limit::{Estimator, Finding};
 use crate::rt::disk::order::{DiskOrder, Limit, Priority};
 use crate::rt::disk::state::DiskState;
 use crate::rt::disk::{DiskLimits, DiskSettings, IoClass};
@@ -83,6 +83,36 @@ fn a_limit_stays_only_if_it_shortens_the_queue_and_is_otherwise_tried_ever_more_
         is_vain.windows(2).map(|pair| (pair[1] - pair[0]) / 1000).filter(|pause| *pause > 0).collect();
     assert_eq!(pauses, [3, 6]);
     assert!(is_vain.len() < 60, "{is_vain:?}");
+}
+
+#[test]
+fn a_limit_that_has_helped_gets_one_more_trial_at_a_lower_rate() {
+    // The first limit, 2,700, halves the queue for a second. After that, the queue stays unless the rate is lower.
+    for (helpful_rate, is_kept) in [(2600.0, true), (1000.0, false)] {
+        let times = times_held(|ms, allowed| {
+            let helps = allowed < if ms < 1000 { 3000.0 } else { helpful_rate };
+            (allowed, Some(if helps { 4 } else { 10 }))
+        });
+        assert!(times.contains(&1200), "{times:?}");
+        assert_eq!(times.contains(&2500), is_kept, "{times:?}");
+    }
+}
+
+#[test]
+fn a_queue_that_grows_under_a_limit_lowers_it_before_the_trial_ends() {
+    let mut estimator = Estimator::default();
+    let mut observe = |index: u64, delivered, queue_ms| {
+        let queue = Some(Duration::from_millis(queue_ms));
+        let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
+        let finding = estimator.observe(at(index * WINDOW_MS), window, estimator.limit().is_some());
+        (finding, estimator.limit().map(|limit| limit.rate().round()))
+    };
+    observe(0, 3000.0, 5);
+    assert_eq!(observe(1, 3000.0, 5).1, Some(2700.0));
+    // The disk has spent its saved budget, and delivers less than the limit.
+    let (finding, rate) = observe(2, 2000.0, 15);
+    assert!(matches!(finding, Some(Finding::Queue(growth)) if growth.as_millis() == 10), "{finding:?}");
+    assert_eq!(rate, Some(2250.0));
 }
 
 #[test]
