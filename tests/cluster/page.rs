@@ -341,6 +341,22 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
 }
 
 #[test]
+#[ignore = "long run"]
+fn a_ring_that_cannot_be_loaded_asks_for_a_reload() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    browser.call("Network.enable", json!({}));
+    browser.call("Network.setBlockedURLs", json!({"urls": ["*/placement.js"]}));
+    browser.open(node.port, "/ui");
+    wait_for_element_text(&mut browser, "#cluster", "Members");
+    mock_response(&mut browser, &as_three_members(&node), &json!({"copies": 2048}));
+    wait_for_element_text(&mut browser, "#cluster", "Reload the page.");
+}
+
+#[test]
 fn each_problem_has_its_message_and_counters_become_rates() {
     let Some(mut browser) = Browser::start_without_cpu_shortage() else {
         return;

@@ -58,9 +58,9 @@ const zonesOf = (members) => [...new Set(members.map((it) => it.zone))];
 const inZone = (members, zone) => members.filter((it) => it.zone === zone);
 const copiesOf = (members) => sum(members.map((it) => it.copies));
 
-/** For each member name: the member's reports within the window, and the latest rates computed from them. */
+/** For each member name: its reports within the window, and the latest rates from them. */
 let tracks = new Map();
-/** The samples for the charts, oldest first. Each has its time, the total rates and the rates of each member. */
+/** The samples for the charts, oldest first. Each has its time, the total rates and each member's. */
 let history = [];
 
 /** Subtracts two latency histograms. Older members lack those of some reads. */
@@ -519,7 +519,7 @@ function tell([[tone, ...sentence], ...others], title) {
   document.title = `${title ?? { bad: "Trouble", warn: "Warning", note: "Up", good: "Up" }[tone]} · kvstore ${location.host}`;
 }
 
-/** The module that draws the ring and a membership change, once a cluster has needed it. */
+/** The module that draws the ring and a membership change, once it is needed. */
 let placement;
 
 /** A ring says nothing if every member has all keys, and all zones have equally many members. */
@@ -535,7 +535,7 @@ function draw(cluster) {
   const hasRing = needsRing(cluster.members);
   const progress = change && placement?.moving(change);
   show("cluster", el("div", progress ? {} : { hidden: "" }, progress), tiles(cluster), table(cluster), hasRing && placement?.ring(cluster));
-  if (!placement && (change || hasRing)) import("./placement.js").then((it) => (placement = it)).then(refresh);
+  if (!placement && (change || hasRing)) import("./placement.js").then((it) => (placement = it)).then(refresh, () => byId("cluster").append("Reload the page."));
 }
 
 // ---- Polling
