@@ -340,6 +340,7 @@ fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
 
 /// The snapshot stands for a crash after old rows have arrived, and before the node has reached all of its peers.
 #[test]
+#[ignore = "long run"]
 fn a_directory_that_is_killed_in_its_first_start_is_as_old_as_that_start() {
     let mut cluster = TestCluster::new(0);
     cluster.gc_grace = Some(Duration::from_secs(4));

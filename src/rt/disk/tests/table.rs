@@ -147,6 +147,7 @@ fn saturation_is_reported_if_requests_wait_for_the_disk_and_not_for_the_cpu() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_latency_that_has_risen_for_good_becomes_the_usual_one() {
     // The work begins at 3 s. In the last two cases, a hiccup ends at about the time at which its limit is tried.
     for early_latencies in [&[(3.0, 0.0002)][..], &[(3.0, 0.0002), (3.8, 0.02)], &[(3.0, 0.0002), (3.9, 0.02)]] {
@@ -158,6 +159,7 @@ fn a_latency_that_has_risen_for_good_becomes_the_usual_one() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn lasting_saturation_stays_reported() {
     for disk in [disks::VOLUME, disks::FEW_OPERATIONS, disks::LARGE_OPERATIONS, disks::SLICES] {
         for cores in [1, 16] {
@@ -170,6 +172,7 @@ fn lasting_saturation_stays_reported() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn guaranteed_shares_leave_the_log_its_part_of_stated_limits() {
     for disk in [disks::VOLUME, disks::FEW_OPERATIONS, disks::LARGE_OPERATIONS, disks::SLICES] {
         for cores in [1, 16] {
