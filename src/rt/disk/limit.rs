@@ -77,7 +77,7 @@ enum Cause {
     Overload,
     /// The load has reached a limit that has had time to rise above the disk's rate.
     RisenLimit,
-    /// The rate is too low to cause a queue, so this one shows how long the disk's pauses last.
+    /// The limit is new or not reached, so the queue probably shows how long the disk's pauses last.
     Pause,
 }
 

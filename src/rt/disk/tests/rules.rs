@@ -93,26 +93,30 @@ fn a_limit_that_has_helped_gets_one_more_trial_at_a_lower_rate() {
             let helps = allowed < if ms < 1000 { 3000.0 } else { helpful_rate };
             (allowed, Some(if helps { 4 } else { 10 }))
         });
-        assert!(times.contains(&1200), "{times:?}");
-        assert_eq!(times.contains(&2500), is_kept, "{times:?}");
+        // One trial fails at 1.2 s, and the next ends a quarter of a second later.
+        assert!(times.contains(&1300), "{times:?}");
+        assert_eq!(times.contains(&1500), is_kept, "{times:?}");
     }
 }
 
 #[test]
 fn a_queue_that_grows_under_a_limit_lowers_it_before_the_trial_ends() {
     let mut estimator = Estimator::default();
-    let mut observe = |index: u64, delivered, queue_ms| {
-        let queue = Some(Duration::from_millis(queue_ms));
+    let mut observe = |index: u64, delivered, queue_ms: Option<u64>| {
+        let queue = queue_ms.map(Duration::from_millis);
         let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
         let finding = estimator.observe(at(index * WINDOW_MS), window, estimator.limit().is_some());
         (finding, estimator.limit().map(|limit| limit.rate().round()))
     };
-    observe(0, 3000.0, 5);
-    assert_eq!(observe(1, 3000.0, 5).1, Some(2700.0));
+    for index in 0..100 {
+        observe(index, 3000.0, None);
+    }
+    observe(100, 3000.0, Some(5));
+    assert_eq!(observe(101, 3000.0, Some(5)).1, Some(2700.0));
     // The disk has spent its saved budget, and delivers less than the limit.
-    let (finding, rate) = observe(2, 2000.0, 15);
+    let (finding, rate) = observe(102, 2500.0, Some(15));
     assert!(matches!(finding, Some(Finding::Queue(growth)) if growth.as_millis() == 10), "{finding:?}");
-    assert_eq!(rate, Some(2250.0));
+    assert_eq!(rate, Some(2475.0));
 }
 
 #[test]
