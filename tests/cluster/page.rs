@@ -353,7 +353,7 @@ fn a_ring_that_cannot_be_loaded_asks_for_a_reload() {
     browser.open(node.port, "/ui");
     wait_for_element_text(&mut browser, "#cluster", "Members");
     mock_response(&mut browser, &as_three_members(&node), &json!({"copies": 2048}));
-    wait_for_element_text(&mut browser, "#cluster", "Reload the page.");
+    wait_for_element_text(&mut browser, "#cluster", "Reload the page to see the ring.");
 }
 
 #[test]

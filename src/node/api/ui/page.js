@@ -355,7 +355,7 @@ const pill = (text, tone) => el("span", { class: `pill ${tone}` }, text);
 const bar = (share, tone) => svg("svg", { class: `bar ${tone}`, "aria-hidden": true }, svg("rect", { width: `${share * 100}%`, height: "100%" }));
 const colour = (at) => `c${at % 7}`;
 
-/** Updates only the DOM nodes that differ, so that a selection survives and a screen reader does not repeat itself. */
+/** Updates only the DOM nodes that differ, so that a selection survives and a screen reader repeats nothing. */
 function patch(old, wanted) {
   const [olds, news] = [[...old.childNodes], [...wanted.childNodes]];
   olds.slice(news.length).forEach((it) => it.remove());
@@ -369,7 +369,7 @@ function patch(old, wanted) {
 
 const show = (id, ...children) => patch(byId(id), el("div", {}, ...children));
 
-/** Returns the time span of the charts in minutes, which grows with the history. */
+/** Returns the charts' span in minutes, which grows with the history. */
 const minutes = () => Math.max(1, Math.ceil((history.at(-1).at - history[0].at) / 60_000));
 
 /** Draws the values that `pick` takes from the history, with a gap wherever it returns undefined. */
@@ -521,6 +521,7 @@ function tell([[tone, ...sentence], ...others], title) {
 
 /** The module that draws the ring and a membership change, once it is needed. */
 let placement;
+const UNLOADED = { ring: () => "Reload the page to see the ring.", moving() {} };
 
 /** A ring says nothing if every member has all keys, and all zones have equally many members. */
 const needsRing = (members) => members.some((it) => it.copies !== SLICES || inZone(members, it.zone).length * zonesOf(members).length !== members.length);
@@ -535,14 +536,14 @@ function draw(cluster) {
   const hasRing = needsRing(cluster.members);
   const progress = change && placement?.moving(change);
   show("cluster", el("div", progress ? {} : { hidden: "" }, progress), tiles(cluster), table(cluster), hasRing && placement?.ring(cluster));
-  if (!placement && (change || hasRing)) import("./placement.js").then((it) => (placement = it)).then(refresh, () => byId("cluster").append("Reload the page."));
+  if (!placement && (change || hasRing)) import("./placement.js").catch(() => UNLOADED).then((it) => (placement = it)).then(refresh);
 }
 
 // ---- Polling
 
 let token = "";
 let timer;
-/** Counts the requests, so that the response to a superseded request can be dropped. */
+/** Counts the requests, so that an outdated response can be dropped. */
 let asked = 0;
 
 const send = (url, options) => fetch(url, {
@@ -550,7 +551,7 @@ const send = (url, options) => fetch(url, {
   headers: { ...options?.headers, ...(token && { Authorization: `Bearer ${token}` }) },
 });
 
-/** Fetches the status. Resolves to `{cluster}`, to `{isLocked}` after a 401, or to `{failure}` with a message. */
+/** Resolves to `{cluster}`, to `{isLocked}` after a 401, or to `{failure}` with a message. */
 async function ask() {
   try {
     const answer = await send("cluster");
