@@ -80,11 +80,21 @@ fn answer(count: Arc<AtomicU64>) {
     });
 }
 
+/// Checks each child in a thread of its own, so that their waits overlap.
+fn side_by_side(commands: impl IntoIterator<Item = Command>, check: impl Fn(Counter) + Sync) {
+    thread::scope(|scope| {
+        for command in commands {
+            scope.spawn(|| check(Counter::start(command)));
+        }
+    });
+}
+
 /// With glommio's default preemption timer (100 ms) one such stop in seven puts the executor to sleep for good.
 #[test]
 fn a_stopped_process_resumes() {
     const NAME: &str = "hangs::a_stopped_process_resumes";
     const STOPS: usize = 80;
+    const CHILDREN: usize = 2;
     if in_child(NAME) {
         let count = Arc::new(AtomicU64::new(0));
         answer(Arc::clone(&count));
@@ -103,14 +113,15 @@ fn a_stopped_process_resumes() {
     if skip_without_io_uring(NAME) {
         return;
     }
-    let mut child = Counter::start(command(NAME));
-    assert!(child.advances(), "it runs");
-    for stop in 0..STOPS {
-        child.signal(SIGSTOP);
-        thread::sleep(Duration::from_millis(120));
-        child.signal(SIGCONT);
-        assert!(child.advances(), "hung after stop {stop}");
-    }
+    side_by_side((0..CHILDREN).map(|_| command(NAME)), |mut child| {
+        assert!(child.advances(), "it runs");
+        for stop in 0..STOPS / CHILDREN {
+            child.signal(SIGSTOP);
+            thread::sleep(Duration::from_millis(120));
+            child.signal(SIGCONT);
+            assert!(child.advances(), "hung after stop {stop}");
+        }
+    });
 }
 
 /// Two tasks that wake each other around their yields keep the queue busy; a yield that ends at any wake-up
@@ -218,12 +229,11 @@ fn the_watchdog_ignores_recovery_and_a_stopped_process() {
             });
         panic!("{ended:?}");
     }
-    for command in on_each_backend(NAME) {
-        let mut child = Counter::start(command);
+    side_by_side(on_each_backend(NAME), |mut child| {
         assert!(child.advances(), "a blocked recovery is no reason to end");
         child.signal(SIGSTOP);
         thread::sleep(Duration::from_millis(2500));
         child.signal(SIGCONT);
         assert!(child.advances(), "a stopped process goes on");
-    }
+    });
 }
