@@ -120,6 +120,8 @@ fn on_a_terminal_prefix_deletion_prompts_values_end_in_a_newline_and_status_is_w
     assert_eq!(on_terminal("get tmp:1", ""), (Some(0), "one\n".to_owned()));
     let (_, screen) = on_terminal("status", "");
     assert!(screen.contains("  MEMORY  ") && screen.contains("  BUSY\n"), "{screen}");
+    let (_, screen) = on_terminal("status -wide=false", "");
+    assert!(screen.contains("  IO\n"), "{screen}");
     let (code, screen) = on_terminal("del -prefix tmp:", "n\n");
     assert!(screen.contains("delete 1 key? [y/N]"), "{screen}");
     assert_eq!(code, Some(3), "{screen}");

@@ -106,11 +106,10 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         }
         sleep(WAIT_INTERVAL.min(deadline - clock.now()));
     };
-    let is_wide = options.wide || std::io::stdout().is_terminal();
     match (options.quiet, options.json) {
         (true, _) => {}
         (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
-        (false, false) => print_to(out, &format_table(&reports, is_wide)),
+        (false, false) => print_to(out, &format_table(&reports, options.wide)),
     }
     Ok(exit_code(&states))
 }
@@ -155,12 +154,13 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     }
     let not_a_duration = |text| line.usage_error(format!("-wait: {text:?} is not a duration, such as 10m"));
     let wait = line.text("wait").map(|text| parse_duration(text).ok_or_else(|| not_a_duration(text))).transpose()?;
+    let wide = if line.text("wide").is_some() { line.is_on("wide")? } else { std::io::stdout().is_terminal() };
     Ok(StatusOptions {
         wait,
+        wide,
         quiet: line.is_on("q")?,
         json: line.is_on("json")?,
         ready: line.is_on("ready")?,
-        wide: line.is_on("wide")?,
         authorities,
     })
 }
