@@ -60,7 +60,7 @@ const copiesOf = (members) => sum(members.map((it) => it.copies));
 
 /** For each member name: its reports within the window, and the latest rates from them. */
 let tracks = new Map();
-/** The samples for the charts, oldest first. Each has its time, the total rates and each member's. */
+/** The samples for the charts, oldest first. Each has its time, and rates in total and by member. */
 let history = [];
 
 /** Subtracts two latency histograms. Older members lack those of some reads. */
@@ -369,7 +369,7 @@ function patch(old, wanted) {
 
 const show = (id, ...children) => patch(byId(id), el("div", {}, ...children));
 
-/** Returns the charts' span in minutes, which grows with the history. */
+/** Returns the minutes that the charts show, which grow with the history. */
 const minutes = () => Math.max(1, Math.ceil((history.at(-1).at - history[0].at) / 60_000));
 
 /** Draws the values that `pick` takes from the history, with a gap wherever it returns undefined. */
@@ -521,7 +521,7 @@ function tell([[tone, ...sentence], ...others], title) {
 
 /** The module that draws the ring and a membership change, once it is needed. */
 let placement;
-const UNLOADED = { ring: () => "Reload the page to see the ring.", moving() {} };
+const LOAD_FAILED = { ring: () => "Reload the page to see the ring.", moving() {} };
 
 /** A ring says nothing if every member has all keys, and all zones have equally many members. */
 const needsRing = (members) => members.some((it) => it.copies !== SLICES || inZone(members, it.zone).length * zonesOf(members).length !== members.length);
@@ -536,7 +536,7 @@ function draw(cluster) {
   const hasRing = needsRing(cluster.members);
   const progress = change && placement?.moving(change);
   show("cluster", el("div", progress ? {} : { hidden: "" }, progress), tiles(cluster), table(cluster), hasRing && placement?.ring(cluster));
-  if (!placement && (change || hasRing)) import("./placement.js").catch(() => UNLOADED).then((it) => (placement = it)).then(refresh);
+  if (!placement && (change || hasRing)) import("./placement.js").catch(() => LOAD_FAILED).then((it) => (placement = it)).then(refresh);
 }
 
 // ---- Polling
@@ -551,7 +551,7 @@ const send = (url, options) => fetch(url, {
   headers: { ...options?.headers, ...(token && { Authorization: `Bearer ${token}` }) },
 });
 
-/** Resolves to `{cluster}`, to `{isLocked}` after a 401, or to `{failure}` with a message. */
+/** Fetches `{cluster}`, or `{isLocked}` after a 401, or `{failure}` with a message. */
 async function ask() {
   try {
     const answer = await send("cluster");
