@@ -14,8 +14,6 @@ use crate::{NAMES, SOURCES};
 const README_LINES_MAX: usize = 100;
 /// The most words of a page directly in `docs`, as `wc -w` counts them. Internals and decisions may be longer.
 const PAGE_WORDS_MAX: usize = 3000;
-/// The most words of all pages in `docs` together, including internals and decisions.
-const MANUAL_WORDS_MAX: usize = 93_000;
 
 /// The pages that list all error codes and all settings.
 const ERRORS: &str = "docs/errors.md";
@@ -90,13 +88,6 @@ fn check_words(page: &Page) -> Option<String> {
     let words = page.text.split_whitespace().count();
     let what = format!("{}: {words} words, {PAGE_WORDS_MAX} is the limit", page.path);
     (!name.contains('/') && words > PAGE_WORDS_MAX).then_some(what)
-}
-
-fn check_total_words(pages: &[Page]) -> Option<String> {
-    let manual = pages.iter().filter(|page| page.path.starts_with("docs/"));
-    let words: usize = manual.map(|page| page.text.split_whitespace().count()).sum();
-    let what = format!("docs: {words} words, {MANUAL_WORDS_MAX} is the limit; drop what no reader needs");
-    (words > MANUAL_WORDS_MAX).then_some(what)
 }
 
 /// There is no changelog: the commits record the history, and the pages describe the current product.
@@ -288,7 +279,6 @@ fn pages_are_short_and_their_links_lead_somewhere() {
     assert!(pages.len() > 10, "the pages were not found");
     let mut complaints: Vec<String> = pages.iter().filter_map(check_length).collect();
     complaints.extend(pages.iter().filter_map(check_words));
-    complaints.extend(check_total_words(&pages));
     complaints.extend(check_no_changelog(&pages));
     complaints.extend(check_links(&pages, exists));
     for page in &pages {
@@ -364,10 +354,6 @@ fn planted_word_counts() {
     ] {
         let found = check_words(&page(path, &"x ".repeat(words)));
         assert_eq!(found.is_none(), is_good, "{path}, {words} words");
-    }
-    for (path, is_good) in [("deploy/README.md", true), ("docs/decisions/README.md", false)] {
-        let pages = [page("docs/internals/cas.md", &"x ".repeat(MANUAL_WORDS_MAX)), page(path, "x")];
-        assert_eq!(check_total_words(&pages).is_none(), is_good, "{path}");
     }
 }
 

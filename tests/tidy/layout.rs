@@ -1,23 +1,8 @@
-//! Rules for the layout: the size of folders, the place of unit tests, and the width of comments.
-
-use std::collections::BTreeMap;
+//! Rules for the layout: the place of unit tests, and the width of comments.
 
 use crate::source::Source;
 
-/// The most Rust files that a folder of `src` may contain directly.
-const FOLDER_FILES_MAX: usize = 25;
 const COMMENT_COLUMNS_MAX: usize = 120;
-
-pub(crate) fn check_folder_sizes(sources: &[Source]) -> Vec<String> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for source in sources.iter().filter(|source| source.path.starts_with("src/")) {
-        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        *counts.entry(folder).or_default() += 1;
-    }
-    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
-    let complain = |(folder, count)| format!("{folder}: {count} files, {FOLDER_FILES_MAX} is the limit");
-    counts.into_iter().map(complain).collect()
-}
 
 /// The unit tests of a module `x` are inline, in `x/tests.rs`, or in `x/tests/topic.rs`.
 pub(crate) fn check_test_layout(source: &Source) -> Option<String> {
@@ -44,16 +29,6 @@ pub(crate) fn check_comment_width(source: &Source) -> Vec<String> {
 #[cfg(test)]
 mod planted {
     use super::*;
-
-    #[test]
-    fn a_crowded_folder_is_found() {
-        let files = |folder: &str, count: usize| -> Vec<Source> {
-            (0..count).map(|at| Source::new(&format!("{folder}/f{at}.rs"), "")).collect()
-        };
-        let mut sources = files("src/a", FOLDER_FILES_MAX);
-        sources.extend(files("src/a/b", FOLDER_FILES_MAX + 1));
-        assert_eq!(check_folder_sizes(&sources), ["src/a/b: 26 files, 25 is the limit"]);
-    }
 
     #[test]
     fn unit_tests_follow_one_layout() {

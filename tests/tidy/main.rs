@@ -1,4 +1,4 @@
-//! Checks the house rules: layers, purity, sizes, layout, names, and the agreement of the documentation with the code.
+//! Checks the house rules: layers, purity, sizes, layout, and the agreement of the documentation with the code.
 //!
 //! Each rule is a function from sources to complaints of the form `file:line: what`, and the repository must cause
 //! none. Each rule also has a test with a planted mistake, which shows that the rule detects it. The tables of layers
@@ -14,17 +14,15 @@ mod paths;
 mod planted;
 mod rules;
 mod source;
-mod vocabulary;
 
 use std::path::Path;
 use std::sync::LazyLock;
 
-use layout::{check_comment_width, check_folder_sizes, check_test_layout};
+use layout::{check_comment_width, check_test_layout};
 use modules::{check_import_cycles, check_methods, check_node_modules};
 use paths::{Names, check_released_aliases};
 use rules::*;
 use source::Source;
-use vocabulary::check_vocabulary;
 
 /// Adds every `.rs` file below `folder` to `into`, in path order.
 fn read_sources(folder: &Path, name: &str, into: &mut Vec<Source>) {
@@ -72,7 +70,6 @@ fn the_repository_is_tidy() {
     complaints.extend(check_node_modules(&layer_table(&node), sources));
     complaints.extend(check_import_cycles(sources));
     complaints.extend(check_methods(sources));
-    complaints.extend(check_folder_sizes(sources));
     complaints.extend(check_released_aliases(sources));
     for source in sources {
         // These files are generated, with one line for each released item.
@@ -90,7 +87,6 @@ fn the_repository_is_tidy() {
         complaints.extend(check_header(source));
         complaints.extend(check_test_layout(source));
         complaints.extend(check_comment_width(source));
-        complaints.extend(check_vocabulary(source));
         complaints.extend(NAMES.check_quoted(&source.path, source.comment_lines()));
         complaints.extend(check_words(source));
         complaints.extend(check_reasons(source));

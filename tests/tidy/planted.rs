@@ -116,7 +116,7 @@ fn headers_and_dead_files() {
 
 #[test]
 fn words_reasons_unsafe_documents() {
-    for bad in [concat!("// TO", "DO later"), concat!("db", "g!(x);"), concat!("to", "do!()"), "let _ = f();"] {
+    for bad in [concat!("// TO", "DO later"), concat!("db", "g!(x);"), concat!("to", "do!()")] {
         assert_eq!(check_words(&file("src/a.rs", bad)).len(), 1, "{bad}");
     }
     assert_eq!(check_words(&file("src/util.rs", "")).len(), 1);

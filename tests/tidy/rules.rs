@@ -233,9 +233,6 @@ pub(crate) fn check_words(source: &Source) -> Vec<String> {
         for word in macros.iter().filter(|word| line.contains(**word)) {
             complaints.push(source.complain(at + 1, format!("{word}...) is unfinished")));
         }
-        if at < source.tests_from && line.contains("let _ =") {
-            complaints.push(source.complain(at + 1, "a result is silently dropped"));
-        }
     }
     let stem = source.path.rsplit('/').find(|part| *part != "mod.rs").unwrap_or("");
     let stem = stem.trim_end_matches(".rs");

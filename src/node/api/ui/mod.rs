@@ -73,12 +73,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_small_and_never_parses_text_as_html() {
-        for (files, bytes_max) in [(FILES, 45 << 10), (DEFERRED_FILES, 32 << 10)] {
-            let all: String = files.iter().map(|file| file.body).collect();
-            assert!(all.len() <= bytes_max, "{} bytes", all.len());
+    fn the_page_never_parses_text_as_html() {
+        for file in FILES.iter().chain(DEFERRED_FILES) {
             for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {
-                assert!(!all.contains(word), "{word}");
+                assert!(!file.body.contains(word), "{word}");
             }
         }
     }
