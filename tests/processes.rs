@@ -7,8 +7,12 @@
 
 #[path = "support/client.rs"]
 mod client;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "support/nodes.rs"]
 mod nodes;
+#[path = "support/ports.rs"]
+mod ports;
 #[path = "support/process.rs"]
 mod process;
 #[path = "support/seccomp.rs"]

@@ -19,6 +19,7 @@ impl Dev {
         let printed = cwd.join("printed");
         let file = File::create(&printed).expect("a scratch directory");
         let mut program = command(cwd);
+        program.env_remove("KVSTORE_SHARED_CPUS");
         // The shell of a user may have the settings for another cluster.
         program.envs([("CLIENT_TOKEN", "0123456789abcdef"), ("KVSTORE_ADVERTISE", "localhost:1")]);
         program

@@ -45,7 +45,6 @@ impl Fixture {
             ("CLIENT_TOKEN_FILE", &write("tokens", &tokens)),
             ("PREFIX_RULES_FILE", &write("rules", RULES)),
             ("CLUSTER_SECRET", "the-secret-of-the-members"),
-            ("NETWORK_TIMEOUT", "30s"),
         ]);
         Some(Fixture { nodes, dir })
     }

@@ -10,7 +10,7 @@ use kvstore::checker::live::{Node, summary};
 use kvstore::rt::stop::Stop;
 use kvstore::rt::threaded::Clock;
 
-use crate::three_nodes::{ThreeNodes, get, log, plan, wait_for_health, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, get, log, plan, wait_for_health, wait_until};
 
 const ROUNDS: usize = 3;
 /// Requests that must arrive while a fault lasts: enough for every client to have run into it.
@@ -19,7 +19,7 @@ const REQUESTS_PER_FAULT: u64 = 200;
 #[test]
 #[ignore = "long run"]
 fn guarantees_hold_while_nodes_are_killed_and_paused() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[SHORT_TIMEOUT]);
     let nodes = [0, 1, 2].map(|at| Node {
         host: format!("localhost:{}", cluster.port(at)),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.port(at))),

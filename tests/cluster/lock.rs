@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::client::Connection;
 use crate::process::{Node, command, free_port, output, scratch};
 use crate::test_ca::{Authority, replace, settings};
-use crate::three_nodes::{ThreeNodes, get, put, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, get, put, wait_until};
 
 /// A lease that no test waits for, so a lock that is free again has been released.
 const LONG_LEASE: &str = "-ttl 1h";
@@ -362,7 +362,7 @@ fn a_command_is_terminated_when_no_node_renews_its_lease() {
 #[test]
 #[ignore = "long run"]
 fn renewals_move_on_from_a_node_that_hangs() {
-    let cluster = ThreeNodes::start(&[]);
+    let cluster = ThreeNodes::start(&[SHORT_TIMEOUT]);
     let dir = scratch();
     let urls = [0, 1, 2].map(|at| format!("localhost:{}", cluster.port(at)));
     let mut command = lock(dir.path(), &urls.join(","), "-ttl 15s");

@@ -11,7 +11,7 @@ use kvstore::rt::threaded::Clock;
 
 use crate::cluster::six_nodes::SixNodes;
 
-use crate::three_nodes::{get, plan, wait_for_health, wait_for_log, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, plan, wait_for_health, wait_for_log, wait_until};
 
 /// A streaming rate so low that the preloaded keys never arrive.
 const SLOW_STREAMING: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
@@ -71,7 +71,7 @@ fn spawn_steady_client(cluster: &SixNodes, over: &Stop) -> JoinHandle<Vec<String
 #[test]
 #[ignore = "long run"]
 fn a_cluster_grows_and_shrinks_and_no_request_fails() {
-    let mut cluster = SixNodes::start(&[]);
+    let mut cluster = SixNodes::start(&[SHORT_TIMEOUT]);
     let over = Stop::default();
     let failed = spawn_steady_client(&cluster, &over);
     with_verification(&mut cluster, |cluster| {
@@ -101,7 +101,7 @@ fn a_cluster_grows_and_shrinks_and_no_request_fails() {
 #[test]
 #[ignore = "long run"]
 fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
-    let mut cluster = SixNodes::start(&[]);
+    let mut cluster = SixNodes::start(&[SHORT_TIMEOUT]);
     with_verification(&mut cluster, |cluster| {
         cluster.kill(2);
         cluster.start_node_with(2, &SLOW_STREAMING);
@@ -127,7 +127,7 @@ fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
 #[test]
 #[ignore = "long run"]
 fn lost_disks_and_lost_hosts_are_replaced() {
-    let mut cluster = SixNodes::start(&[]);
+    let mut cluster = SixNodes::start(&[SHORT_TIMEOUT]);
     with_verification(&mut cluster, |cluster| {
         cluster.kill_and_wipe(2);
         cluster.start_node(2);

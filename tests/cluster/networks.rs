@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kvstore::checker::live;
 
 use crate::nodes::{Nodes, deref_to_nodes};
-use crate::three_nodes::{HEALTH_POLLS, wait_until};
+use crate::process::TEST_SETTINGS;
+use crate::three_nodes::{HEALTH_POLLS, SHORT_TIMEOUT, wait_until};
 
 const PORT: u16 = 8081;
 /// All rules of the bridge are in one table, so that deleting it heals the network.
@@ -113,6 +114,8 @@ impl Networks {
             .current_dir(self.cwd(at))
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .envs(TEST_SETTINGS)
+            .envs([SHORT_TIMEOUT])
             .env("CLUSTER_WRITE_QUORUM", "2")
             .env("CLUSTER_READ_QUORUM", "2")
             .envs(settings.iter().copied());

@@ -7,11 +7,12 @@ use serde_json::Value;
 
 use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, command, output};
-use crate::three_nodes::{get, put, wait_for_health, wait_for_log, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, put, wait_for_health, wait_for_log, wait_until};
 
 /// A node keeps tombstones this long, although `GC_GRACE` is shorter.
 const GRACE: Duration = Duration::from_secs(5);
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 6] = [
+    SHORT_TIMEOUT,
     ("GC_GRACE", "1s"),
     ("REPAIR_INTERVAL", "200ms"),
     ("MEMTABLE_SIZE", "512KB"),
@@ -163,7 +164,7 @@ fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
 
 #[test]
 fn salvage_keeps_the_record_of_received_tombstones() {
-    let mut six_members = start();
+    let mut six_members = SixNodes::start(&[("GC_GRACE", "1s"), ("REPAIR_INTERVAL", "200ms")]);
     let record = six_members.data(2).join("PURGE");
     wait_until("recorded", || record.exists().then_some(()).ok_or_else(String::new));
     six_members.kill(2);

@@ -15,7 +15,7 @@ fn tag(answer: &Answer) -> String {
 #[test]
 #[ignore = "long run"]
 fn an_idempotency_key_alone_counts_only_with_a_majority() {
-    let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let mut cluster = ThreeNodes::start(&[]);
     let write = |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));
     let first = write(&cluster, 0, "k?w=2");
     assert_eq!([1, 2].map(|at| write(&cluster, at, "k?w=2")), [&*first; 2]);
@@ -27,7 +27,7 @@ fn an_idempotency_key_alone_counts_only_with_a_majority() {
 
 #[test]
 fn exactly_one_of_the_clients_with_the_same_etag_list_writes() {
-    let cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let cluster = ThreeNodes::start(&[]);
     for key in 0..10 {
         let current = tag(&put(&cluster, 0, &key.to_string(), "If-None-Match: *"));
         let field = format!("If-Match: \"other\", {current}, \"7fffffffffffffff.00000001\"");

@@ -4,13 +4,13 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use crate::process::{Node, command, finish, output, scratch};
-use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
 #[test]
 #[ignore = "long run"]
 fn verify_runs_through_the_crash_and_restart_of_a_node() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[SHORT_TIMEOUT]);
     let dir = scratch();
     let urls = [0, 1, 2].map(|at| format!("http://localhost:{}", cluster.port(at)));
     let mut child = command(dir.path())
@@ -54,7 +54,7 @@ fn the_total_of_a_bank_holds_in_paged_scans_of_the_past_while_nodes_are_killed()
 /// Returns the output of `verify`. A node is killed once the accounts have changed again, so that it dies amid
 /// transactions.
 fn verify_bank_amid_kills(settings: &[(&str, &str)]) -> String {
-    let mut cluster = ThreeNodes::start(settings);
+    let mut cluster = ThreeNodes::start(&[settings, &[SHORT_TIMEOUT]].concat());
     let dir = scratch();
     let mut child = command(dir.path())
         .args(["verify", "-duration", "6s", "-c", "4", "-transactions"])
@@ -136,7 +136,7 @@ fn verify_authenticates_with_the_token_of_a_cluster() {
     let urls = ports.map(|port| format!("localhost:{port}"));
     let verify = |settings: &[(&str, &str)]| {
         let mut command = command(dir.path());
-        command.args(["verify", "-duration", "1s"]).args(&urls);
+        command.args(["verify", "-duration", "4s", "-c", "2"]).args(&urls);
         output(command.envs(settings.iter().copied()))
     };
     let found = verify(&settings);

@@ -40,7 +40,7 @@ fn a_deletion_through_one_node_wins_over_a_put_through_another() {
 
 #[test]
 fn writes_of_one_connection_keep_their_order() {
-    let cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let cluster = ThreeNodes::start(&[]);
     let mut client = cluster.connect(0);
     let targets = ["k?w=2", "k?w=1", "k?if=any", "k?w=3"];
     for round in 0..64 {

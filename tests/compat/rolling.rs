@@ -16,7 +16,7 @@ use kvstore::rt::threaded::Clock;
 use crate::nodes::{Nodes, deref_to_nodes};
 use crate::process::{Node, command, command_of, has_io_uring, scratch};
 use crate::test_ca::{Authority, settings};
-use crate::three_nodes::{get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until};
 
 mod transactions;
 
@@ -91,6 +91,7 @@ impl MixedCluster {
             // Tables and comparisons are part of every step.
             ("MEMTABLE_SIZE", "64KB"),
             ("REPAIR_INTERVAL", "1s"),
+            SHORT_TIMEOUT,
         ]);
         if !self.may_compress {
             run.env("COMPRESSION", "off");

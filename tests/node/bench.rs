@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
+use crate::node::real_clients::runs;
 use crate::process::{Ended, Node, command, output, scratch, signal};
 
 fn bench(cwd: &std::path::Path, words: &[&str]) -> (Ended, String) {
@@ -293,8 +294,8 @@ fn servers_that_are_compared_do_not_share_a_log() {
                   on_core_0 echo first; on_core_0 printf second; wait";
     let mut bash = std::process::Command::new("bash");
     bash.args(["-c", starts, "bash", script]).arg(dir.path());
-    if std::process::Command::new("taskset").output().is_err() {
-        return println!("skipped: taskset is not installed");
+    if !runs("taskset", &["-c", "0", "true"]) {
+        return println!("skipped: it needs taskset, and CPU 0");
     }
     output(&mut bash).exits(0);
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a log");

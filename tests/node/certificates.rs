@@ -23,7 +23,7 @@ leaf() { issuer=$1 names=$2; shift 2; issue node $issuer -addext basicConstraint
 "#;
 
 fn has_openssl() -> bool {
-    is_installed("openssl", runs("openssl", &["version"]))
+    is_installed("OpenSSL 3", runs("openssl", &["list", "-providers"]))
 }
 
 fn shell(dir: &Path, script: &str) {

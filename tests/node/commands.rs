@@ -7,6 +7,7 @@ mod prefixes;
 mod rotation;
 mod silence;
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -16,12 +17,15 @@ use std::process::{Command, Stdio};
 
 use crate::node::start::refused;
 use crate::process::{Ended, Node, Run, command, finish, free_port, output, scratch};
+use crate::three_nodes::{freeze, wait_until};
 
 const TOKEN: &str = "a-token-of-all-clients";
 
 /// Runs a command whose arguments need not be text.
 fn run_with(node: &Node, words: &[&[u8]], input: &[u8]) -> Ended {
-    output(node.command().input(input).args(words.iter().map(|word| std::ffi::OsStr::from_bytes(word))))
+    let mut words: Vec<_> = words.iter().map(|word| OsStr::from_bytes(word)).collect();
+    words.insert(1, OsStr::new("-timeout=60s"));
+    output(node.command().input(input).args(words))
 }
 
 /// Asserts the exit code and an empty stderr, and returns stdout.
@@ -289,12 +293,10 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let url = format!("127.0.0.1:{}", node.port);
-    node.signal("STOP");
+    freeze(&node);
     std::thread::scope(|scope| {
         let put = scope.spawn(|| command(dir.path()).env("KVSTORE_URL", &url).run("put -timeout 60s k 1"));
-        while !has_unread(node.port) && !put.is_finished() {
-            std::thread::yield_now();
-        }
+        wait_until("sent", || (has_unread(node.port) || put.is_finished()).then_some(()).ok_or_else(String::new));
         node.kill();
         refused(&put.join().expect("it ends"), 4);
     });

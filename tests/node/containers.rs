@@ -105,8 +105,7 @@ fn too_few_and_too_many_shards_are_warned_of() {
         [("1", "2", "only 1 of the 2 cores can store data"), ("5", "1", "a core serves 5 shards")]
     {
         let dir = scratch();
-        let settings = [("KVSTORE_SHARED_CPUS", "true")];
-        let node = Node::start(dir.path(), &settings, &["-shards", shards, "-cores", cores]);
+        let node = Node::start(dir.path(), &[], &["-shards", shards, "-cores", cores]);
         let matching = warnings(&node, warning);
         let remedy = format!("kvstore reshard -shards {cores} ");
         assert!(matching.len() == 1 && matching[0].contains(&remedy), "{}", node.printed());

@@ -8,10 +8,6 @@ fn changing_the_core_count_loses_and_duplicates_no_row() {
     let dir = scratch();
     let mut expected: Vec<(String, String)> = Vec::new();
     for (round, cores) in ["2", "1", "2"].iter().enumerate() {
-        if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
-            println!("skipped: this machine has one core");
-            return;
-        }
         let settings = [("MEMTABLE_SIZE", "64KB"), ("MAX_L0_FILES", "2")];
         let node = Node::start(dir.path(), &settings, &["-cores", cores]);
         let printed = node.printed();

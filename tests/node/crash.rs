@@ -119,7 +119,7 @@ fn every_acknowledged_write_survives_kill_9() {
             .collect();
         let enough = |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|writer| writer.is_finished());
         while !enough(answers.load(Ordering::Relaxed)) {
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(1));
         }
         node.kill();
         keys = writers.into_iter().map(|writer| writer.join().expect("a writer saw a wrong answer")).collect();

@@ -4,9 +4,9 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::client::{Answer, Connection};
+use crate::client::Answer;
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::three_nodes::wait_until;
+use crate::three_nodes::{wait_until, wait_until_closed};
 
 const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
 
@@ -160,7 +160,7 @@ fn a_stopping_node_is_not_ready() {
     let mut client = node.connect();
     client.send(b"GET /ready HTTP/1.1\r\n").expect("it reads");
     node.signal("TERM");
-    while Connection::open(node.port).is_ok() {}
+    wait_until_closed(&node);
     client.send(b"Host: localhost\r\n\r\n").expect("it reads");
     let answer = client.answer().expect("an answer");
     let stopping = "{\"status\":\"not_ready\",\"reasons\":[\"stopping\"]}\n";
@@ -264,7 +264,9 @@ fn a_node_without_its_peer_is_degraded_and_ready() {
 #[test]
 fn systemd_is_notified_of_readiness_and_shutdown() {
     let dir = scratch();
-    let path = dir.path().join("notify");
+    // The path of a socket has at most 107 bytes, which one in the checkout may exceed.
+    let sockets = tempfile::tempdir().expect("there is a /tmp");
+    let path = sockets.path().join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");
     let timeout = Some(Duration::from_secs(60));
     systemd.set_read_timeout(timeout).expect("a socket");

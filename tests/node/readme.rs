@@ -146,7 +146,7 @@ fn run_by_curl(commands: &[(&str, &str)]) {
     for (command, expected) in commands {
         let port = node.port.to_string();
         let command = ["8081", "8083"].iter().fold((*command).to_owned(), |line, theirs| line.replace(theirs, &port));
-        let run = Command::new("sh").args(["-c", &command]).output().expect("there is a shell");
+        let run = Command::new("sh").args(["-c", &command]).env("no_proxy", "*").output().expect("there is a shell");
         assert_eq!(String::from_utf8_lossy(&run.stdout), *expected, "{command}\n{run:?}");
     }
 }

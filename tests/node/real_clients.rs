@@ -2,10 +2,11 @@
 //! scripts are in `tests/node/clients`, written as a user would write them.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::client::Connection;
-use crate::process::{Node, output, scratch};
+use crate::process::{Node, finish, output, scratch, signal};
+use crate::three_nodes::wait_until;
 
 /// A key of every kind of character that a URL gives a meaning to, or cannot hold.
 const SPECIAL_KEY: &str = "a/b+c%ü";
@@ -120,6 +121,12 @@ impl LoadTarget {
         let kept = direct.get(&format!("/kv/{SPECIAL_KEY_ENCODED}"));
         kept.expect("an answer").body == self.value
     }
+
+    /// Returns the number of reads and writes that the node has received.
+    fn requests(&self) -> u64 {
+        let metrics: serde_json::Value = self.node.request("GET /metrics", "", "").text().parse().expect("JSON");
+        ["reads", "writes"].iter().map(|name| metrics[name].as_u64().expect("a number")).sum()
+    }
 }
 
 #[test]
@@ -149,8 +156,12 @@ fn wrk() {
     let dir = scratch();
     let loaded = LoadTarget::start(dir.path());
     let run = |mut wrk: Command| {
-        wrk.args(["-t1", "-c8", "-d1s", &loaded.url]);
-        let stdout = output(&mut wrk).exits(0).out();
+        let enough = loaded.requests() + 100;
+        wrk.args(["-t1", "-c8", "-d60s", "--timeout", "60s", &loaded.url]);
+        let running = wrk.stdout(Stdio::piped()).spawn().expect("it starts");
+        wait_until("under load", || (loaded.requests() >= enough).then_some(()).ok_or_else(String::new));
+        signal(running.id(), "INT");
+        let stdout = finish(running).exits(0).out();
         assert!(stdout.contains(" requests in "), "{stdout}");
         assert!(!stdout.contains("\n  0 requests in "), "{stdout}");
         for problem in ["Non-2xx", "Socket errors"] {

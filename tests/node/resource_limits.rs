@@ -117,7 +117,7 @@ fn reaching_the_connection_limit_is_logged() {
     let log = || std::fs::read_to_string(dir.path().join("data/node.log")).expect("it exists");
     let since = std::time::Instant::now();
     while !log().contains(text) {
-        assert!(since.elapsed().as_secs() < 20, "no word of it: {}", log());
+        assert!(since.elapsed() < WAIT_TIMEOUT, "no word of it: {}", log());
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     std::thread::sleep(std::time::Duration::from_millis(300));

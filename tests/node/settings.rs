@@ -179,7 +179,7 @@ fn sharing_the_machine_with_other_users() {
 #[test]
 fn keeping_a_data_folder_that_everybody_can_read() {
     // The directories of `scratch` are inaccessible to other users, so this test uses `/tmp`.
-    let dir = tempfile::tempdir().expect("there is a /tmp");
+    let dir = tempfile::tempdir_in("/tmp").expect("there is a /tmp");
     let data = dir.path().join("data");
     std::fs::create_dir(&data).expect("it is ours");
     for folder in [dir.path(), &data] {

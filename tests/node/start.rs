@@ -169,7 +169,7 @@ fn bad_settings_are_named_with_their_source() {
         ("", ("KVSTORE_CORES", "1000"), "KVSTORE_CORES (environment): 1000 cores", "fewer cores"),
     ] {
         std::fs::write(&env_file, file).expect("scratch is writable");
-        let run = output(command(dir.path()).env(environment.0, environment.1));
+        let run = output(command(dir.path()).env_remove("KVSTORE_SHARED_CPUS").env(environment.0, environment.1));
         let (found, advice) = refused(&run, 1);
         assert!(found.contains(error), "{error}: {found}");
         assert!(advice.contains(hint), "{hint}: {advice}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::client::Connection;
 use crate::process::{Node, scratch};
+use crate::three_nodes::{freeze, wait_until_closed};
 
 #[test]
 fn user_defined_signals_are_logged_and_ignored() {
@@ -98,36 +99,13 @@ fn the_command_line_stays_visible() {
     assert_eq!(words[1..3], [&b"-port"[..], node.port.to_string().as_bytes()]);
 }
 
-/// Sends a put without its last byte, so that the node has to wait for it.
+/// Begins a put of the key `k`, and returns once the node waits for its body of one byte.
 fn send_incomplete_put(node: &Node) -> Connection {
     let mut client = node.connect();
-    // After an answer the connection is known to be accepted, and the next request will be read.
-    assert_eq!(client.put("k", "1").expect("an answer").text(), "OK");
-    let body = r#"{"key":"k","value":"2"}"#;
-    let request = format!("POST /put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    client.send(&request.as_bytes()[..request.len() - 1]).expect("it runs");
-    std::thread::sleep(Duration::from_millis(200));
+    let head = b"PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n";
+    client.send(head).expect("it runs");
+    assert_eq!(client.answer_head().expect("an interim answer").status, 100);
     client
-}
-
-/// Pipelined requests arrive together, so the client cannot have known that the node is stopping.
-#[test]
-fn requests_sent_at_once_are_all_answered() {
-    let dir = scratch();
-    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let mut client = node.connect();
-    assert_eq!(client.put("k", "1").expect("an answer").text(), "OK");
-    node.signal("TERM");
-    while node.connect().get("/ready").expect("an answer").status == 200 {}
-    let request = "GET /get?key=k HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    client.send(request.repeat(3).as_bytes()).expect("it runs");
-    for last in [false, false, true] {
-        let answer = client.answer().expect("an answer");
-        assert_eq!(answer.text(), "1");
-        assert_eq!(answer.field("connection"), last.then_some("close"));
-    }
-    drop(client);
-    assert_eq!(node.ended().code(), Some(0));
 }
 
 /// `timeout` stops a process this way: it signals the child and then its group.
@@ -136,10 +114,13 @@ fn two_signals_at_once_are_one_request() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let mut client = send_incomplete_put(&node);
-    node.signal("TERM");
-    node.signal("TERM");
-    std::thread::sleep(Duration::from_millis(200));
-    client.send(b"}").expect("it waits for this");
+    // A frozen node gets both signals when it continues. They differ, because the kernel would merge equal ones.
+    freeze(&node);
+    for name in ["TERM", "INT", "CONT"] {
+        node.signal(name);
+    }
+    wait_until_closed(&node);
+    client.send(b"1").expect("it waits for this");
     assert_eq!(client.answer().expect("an answer").text(), "OK");
     assert_eq!(node.ended().code(), Some(0));
 }

@@ -36,8 +36,7 @@ fn every_connection_to_a_node_with_many_cores_must_use_tls() {
     let dir = scratch();
     let authority = Authority::new();
     authority.issue(dir.path(), "localhost", 4000);
-    let variables = [&settings("require")[..], &[("KVSTORE_SHARED_CPUS", "true")]].concat();
-    let node = Node::start(dir.path(), &variables, &["-cores", "4", "-shards", "1"]);
+    let node = Node::start(dir.path(), &settings("require"), &["-cores", "4", "-shards", "1"]);
     let mut open = Vec::new();
     for _ in 0..8 {
         let mut plain = node.connect();

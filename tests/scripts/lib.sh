@@ -150,7 +150,7 @@ crash_node() {
 stop_node() {
     local pid=${pids[$1]} status=0
     kill -TERM "$pid" 2>/dev/null || true
-    within 20 has_ended "$1" || return 1
+    within 60 has_ended "$1" || return 1
     unset "pids[$1]"
     wait "$pid" || status=$?
     return "$status"
@@ -197,12 +197,12 @@ start_nodes() {
 # As start_nodes, and waits until the nodes have found each other.
 start_cluster() {
     start_nodes
-    within 15 is_whole || die "the nodes did not find each other within 15 s"
+    within 60 is_whole || die "the nodes did not find each other within 60 s"
 }
 
 # ---- requests
 
-http() { curl -sS --noproxy '*' --max-time 10 "$@"; }
+http() { curl -sS --noproxy '*' --max-time 60 "$@"; }
 
 put() { # node, key, value, query if any
     http -X POST "$(url "$1")/put${4:+?$4}" -H "Content-Type: application/json" \

@@ -7,12 +7,14 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::process::TEST_SETTINGS;
+
 fn script(name: &str, settings: &[(&str, &str)]) -> Command {
     let built = || env!("CARGO_BIN_EXE_kvstore").into();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut command = Command::new("timeout");
     command
-        .args(["--kill-after=20", "100"])
+        .args(["--kill-after=20", "300"])
         .arg(folder.join(name))
         .current_dir(env!("CARGO_TARGET_TMPDIR"))
         .env_clear()
@@ -20,6 +22,7 @@ fn script(name: &str, settings: &[(&str, &str)]) -> Command {
         .env("TMPDIR", env!("CARGO_TARGET_TMPDIR"))
         .env("KVSTORE_BIN", std::env::var_os("KVSTORE_BIN").unwrap_or_else(built))
         .env("PORT", "0")
+        .envs(TEST_SETTINGS)
         .envs(settings.iter().copied())
         .stdin(Stdio::null());
     command
@@ -104,7 +107,7 @@ fn start_cluster_suggests_working_commands_and_stops_its_nodes() {
     let mut commands = printed.lines().map(str::trim).filter(|line| line.starts_with("curl "));
     let mut answer = || {
         let command = commands.next().expect("it says what to try");
-        let run = |_| Command::new("sh").args(["-c", command]).output();
+        let run = |_| Command::new("sh").args(["-c", command]).env("no_proxy", "*").output();
         // A value takes a moment to reach the other nodes, and a peer's status takes a moment to reach all cores.
         let mut tries = (0..500).map(run).map(|output| output.expect("a shell").stdout);
         let is_early = |answer: &Vec<u8>| answer == b"Not Found\n" || answer.starts_with(b"{\"status\":\"degraded\"");

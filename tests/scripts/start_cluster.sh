@@ -31,7 +31,7 @@ all_are_up() {
 
 prepare
 start_nodes
-within 15 all_are_up || echo "the nodes do not see each other; what they say about it is in $work/node1.out"
+within 60 all_are_up || echo "the nodes do not see each other; what they say about it is in $work/node1.out"
 trap stop_all INT TERM
 
 cat <<TEXT

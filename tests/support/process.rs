@@ -3,7 +3,6 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::JoinHandle;
@@ -12,14 +11,24 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::client::{Answer, Connection};
+use crate::deadline;
+use crate::ports::ports;
 
-/// How long a test waits for a node to start, stop or print a text before it fails.
+/// How long a test waits for an expected state before it fails.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command may run. Some move much data.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A directory for one test, below `target/tmp`, removed at its end.
+/// The settings that make a node independent of the machine: it has two cores however many CPUs there are, and waits
+/// long for a busy member. A test may override them.
+pub(crate) const TEST_SETTINGS: [(&str, &str); 3] =
+    [("KVSTORE_CORES", "2"), ("KVSTORE_SHARED_CPUS", "true"), ("NETWORK_TIMEOUT", "30s")];
+/// The commands whose default `-timeout` is too short for a busy machine.
+const QUICK_COMMANDS: [&str; 9] = ["get", "put", "del", "scan", "ls", "du", "incr", "expire", "txn"];
+
+/// A directory for one test, below `target/tmp`, removed at its end. The test also gets its deadline here.
 pub(crate) fn scratch() -> TempDir {
+    deadline::set();
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("target/tmp is writable")
 }
 
@@ -29,11 +38,11 @@ pub(crate) fn program() -> OsString {
     std::env::var_os("KVSTORE_BIN").unwrap_or_else(built)
 }
 
-/// The program, in `cwd` (where it looks for `.env`), without this process' settings in its environment. The exception
-/// is `IO_BACKEND`, with which any suite runs on a chosen backend.
+/// The program, in `cwd` (where it looks for `.env`), with [`TEST_SETTINGS`]. From this process' environment it gets
+/// only `IO_BACKEND`, with which any suite runs on a chosen backend.
 pub(crate) fn command(cwd: &Path) -> Command {
     let mut command = command_of(program(), cwd);
-    command.envs(backend());
+    command.envs(TEST_SETTINGS).envs(backend());
     command
 }
 
@@ -106,7 +115,8 @@ fn read_in_thread(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
 pub(crate) trait Run {
     /// Sets the standard input.
     fn input(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self;
-    /// Adds the words of `line` as arguments, and runs the command to its end.
+    /// Adds the words of `line` as arguments, and runs the command to its end. One of [`QUICK_COMMANDS`] gets a long
+    /// `-timeout`, unless the line has its own.
     fn run(&mut self, line: &str) -> Ended;
 }
 
@@ -118,7 +128,14 @@ impl Run for Command {
     }
 
     fn run(&mut self, line: &str) -> Ended {
-        output(self.args(line.split(' ')))
+        let mut words = line.split(' ').peekable();
+        if self.get_program() == program()
+            && self.get_args().len() == 0
+            && let Some(name) = words.next_if(|word| QUICK_COMMANDS.contains(word))
+        {
+            self.args([name, "-timeout", "60s"]);
+        }
+        output(self.args(words))
     }
 }
 
@@ -165,15 +182,10 @@ impl std::fmt::Debug for Ended {
     }
 }
 
-/// A port that was free a moment ago, on both loopback addresses.
+/// A port that no other test gets.
 pub(crate) fn free_port() -> u16 {
-    loop {
-        let v4 = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = v4.local_addr().expect("it has an address").port();
-        if TcpListener::bind(("::1", port)).is_ok() || TcpListener::bind("[::1]:0").is_err() {
-            return port;
-        }
-    }
+    let [port] = ports();
+    port
 }
 
 /// A running node. Killed when dropped.
@@ -195,21 +207,13 @@ impl Node {
         let script = format!("{before} && exec \"$0\" \"$@\"");
         Node::on_free_port(|port| {
             let mut shell = command_of("bash", cwd);
-            shell.envs(backend()).args(["-c", &script]).arg(program());
+            shell.envs(TEST_SETTINGS).envs(backend()).args(["-c", &script]).arg(program());
             Node::try_run(shell, cwd, port, flags)
         })
     }
 
     fn on_free_port(start: impl Fn(u16) -> Result<Node, String>) -> Node {
-        // Another process may take the port between the check and the start: then another port is tried.
-        for _ in 0..10 {
-            match start(free_port()) {
-                Ok(node) => return node,
-                Err(text) if text.contains("is in use") => {}
-                Err(text) => panic!("the node does not start:\n{text}"),
-            }
-        }
-        panic!("no free port stays free");
+        start(free_port()).unwrap_or_else(|text| panic!("the node does not start:\n{text}"))
     }
 
     /// As [`Node::start`], but on a given port. The error is everything the node printed.

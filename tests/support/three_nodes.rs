@@ -1,18 +1,18 @@
 //! A fixture of three nodes on loopback, each with its own directory, that list each other as peers.
 
-use std::net::TcpListener;
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use kvstore::checker::live::Plan;
 
 use crate::client::Connection;
 use crate::nodes::{Nodes, deref_to_nodes};
-use crate::process::{Node, command};
+pub(crate) use crate::ports::ports;
+use crate::process::{Node, WAIT_TIMEOUT, command};
 
-/// How long a test waits for an expected state before it fails.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The product's default, for a test that waits for this timeout: until the nodes give up on a frozen member, finish
+/// the transactions of a killed one, or purge tombstones.
+pub(crate) const SHORT_TIMEOUT: (&str, &str) = ("NETWORK_TIMEOUT", "2s");
 
 /// Repeats a check until it succeeds. Panics after [`WAIT_TIMEOUT`] with the last error of the check.
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> Result<(), String>) {
@@ -24,22 +24,6 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> Result<(), S
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }
-}
-
-/// Returns ports that are free and stay free. They lie below the range that the kernel gives to clients, in which a
-/// dial to a node that is not running could connect to itself (TCP's simultaneous open) and occupy the port.
-pub(crate) fn ports<const N: usize>() -> [u16; N] {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = std::process::id() as u16;
-    std::array::from_fn(|_| {
-        loop {
-            let step = NEXT.fetch_add(1, Ordering::Relaxed);
-            let port = 10_240 + start.wrapping_mul(97).wrapping_add(step) % 20_000;
-            if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-                return port;
-            }
-        }
-    })
 }
 
 /// Returns a list of peers, such as `localhost:8081,localhost:8082`.
@@ -69,6 +53,21 @@ pub(crate) fn wait_for_log(node: &Node, text: &str) {
         let log = log(node);
         log.contains(text).then_some(()).ok_or(log)
     });
+}
+
+/// Stops a node, and waits until none of its threads runs.
+pub(crate) fn freeze(node: &Node) {
+    node.signal("STOP");
+    wait_until("frozen", || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it exists");
+        let mut states = threads.flatten().flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+        states.find(|state| !state.contains(") T ") && !state.contains("(iou-")).map_or(Ok(()), Err)
+    });
+}
+
+/// Waits until a stopping node accepts no more connections.
+pub(crate) fn wait_until_closed(node: &Node) {
+    wait_until("closed", || Connection::open(node.port).map_or(Ok(()), |_| Err("it accepts".to_owned())));
 }
 
 /// The number of consecutive health checks of a node. Each connection reaches one of its cores, and each core has its

@@ -1,9 +1,11 @@
 //! Files on the real disk.
 
+use std::fs::DirEntry;
 use std::future::{Future, poll_fn};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::task::Poll;
+use std::time::Duration;
 
 use kvstore::base::limits::DISK_PAGE_BYTES;
 use kvstore::rt::Rt;
@@ -184,25 +186,19 @@ fn dropped_files_are_closed() {
         on_one_core(dir.path(), |rt, dir| async move {
             let path = dir.join("file");
             written(&rt, &path, &pattern(DISK_PAGE_BYTES)).await;
-            let open = || std::fs::read_dir("/proc/self/fd").expect("proc").count();
-            rt.yield_now().await;
-            let before = open();
-            for _ in 0..300 {
+            let mut abandoned = 0;
+            while abandoned < 300 {
                 let file = rt.open(&path, Mode::Read).await.expect("open");
                 // Also with a read that is dropped half way.
                 let mut read = std::pin::pin!(file.read_at(0, 10));
                 let begun = poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx).is_pending())).await;
-                assert!(begun);
+                abandoned += usize::from(begun);
             }
-            let mut left = open();
-            for _ in 0..1000 {
-                if left <= before {
-                    break;
-                }
-                rt.yield_now().await;
-                left = open();
+            // A descriptor that stays open makes the test fail at its deadline.
+            let is_ours = |fd: DirEntry| fd.path().read_link().is_ok_and(|target| target.ends_with("file"));
+            while std::fs::read_dir("/proc/self/fd").expect("proc").flatten().any(is_ours) {
+                rt.sleep(Duration::from_millis(1)).await;
             }
-            assert!(left <= before, "{left} descriptors open, {before} before");
         });
     });
 }

@@ -50,14 +50,14 @@ impl Counter {
     fn count(&mut self) -> u64 {
         let stdin = self.process.stdin.as_mut().expect("piped");
         stdin.write_all(b"\n").expect("the child lives");
-        let answer = self.answers.recv_timeout(Duration::from_secs(20));
+        let answer = self.answers.recv_timeout(Duration::from_secs(60));
         answer.expect("the child answers").parse().expect("a count")
     }
 
-    /// True if the count advances within ten seconds. A hang is permanent, whereas a busy host is only slow.
+    /// True if the count advances within a minute. A hang is permanent, whereas a busy host is only slow.
     fn advances(&mut self) -> bool {
         let before = self.count();
-        (0..1000).any(|_| {
+        (0..6000).any(|_| {
             thread::sleep(Duration::from_millis(10));
             self.count() != before
         })

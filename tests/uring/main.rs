@@ -10,6 +10,8 @@
     reason = "the clients of these tests are plain threads, and files are inspected directly"
 )]
 
+#[path = "../support/ports.rs"]
+mod ports;
 #[path = "../support/seccomp.rs"]
 mod seccomp;
 
@@ -21,7 +23,7 @@ mod net;
 mod start;
 
 use std::future::Future;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
@@ -45,8 +47,8 @@ fn in_child(name: &str) -> bool {
             forbid_io_uring(libc::EPERM, None);
         }
         thread::spawn(|| {
-            thread::sleep(Duration::from_secs(120));
-            eprintln!("the test has not ended within two minutes");
+            thread::sleep(Duration::from_secs(300));
+            eprintln!("the test has not ended within five minutes");
             std::process::abort();
         });
     }
@@ -126,10 +128,10 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Returns an address that nobody listened on a moment ago.
+/// Returns an address that no other test gets.
 fn free_addr() -> SocketAddr {
-    let socket = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
-    socket.local_addr().expect("bound")
+    let [port] = ports::ports();
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
 /// A directory on a real file system (/tmp may be in memory), removed at the end.

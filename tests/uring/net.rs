@@ -98,6 +98,10 @@ fn echo_of_64_connections_with_a_mebibyte_each() {
                 .collect();
             echo(&rt, &mut net, CONNECTIONS).await;
             for client in clients {
+                // The watchdog would take a long wait in `join` for a hang of the core.
+                while !client.is_finished() {
+                    rt.sleep(Duration::from_millis(1)).await;
+                }
                 client.join().expect("a client failed");
             }
         });
@@ -518,15 +522,25 @@ fn running_out_of_descriptors_is_a_transient_error() {
             let mut net = rt.net(&[addr]).expect("listen");
             let client = TcpStream::connect(addr).expect("connect");
             assert_eq!(next(&mut net).await, [Event::Accept]);
-            let mut hoard = Vec::new();
-            while let Ok(file) = std::fs::File::open("/dev/null") {
-                hoard.push(file);
-            }
+            // Opening files until that fails would not do, because other threads close theirs at any time.
+            let usual = limit_descriptors(0);
             let error = net.accept().expect_err("no descriptor is left");
             assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
-            hoard.clear();
+            limit_descriptors(usual);
             assert!(net.accept().expect("accept").is_some());
             drop(client);
         });
     });
+}
+
+/// Sets the soft limit of open files, and returns the former one.
+#[expect(unsafe_code, reason = "resource limits have no safe wrapper")]
+fn limit_descriptors(count: u64) -> u64 {
+    let mut former = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: each call uses only the struct that it is given, which is alive.
+    unsafe {
+        assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut former), 0);
+        assert_eq!(libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: count, ..former }), 0);
+    }
+    former.rlim_cur
 }

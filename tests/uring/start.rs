@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvstore::rt::stop::Stop;
 use kvstore::rt::uring::{Holder, RunError, StartError, claim_port, lock_dir, preflight, raise_on_signals, run};
@@ -71,37 +71,41 @@ fn a_second_node_reports_the_holder_of_its_port_and_directory() {
 /// A machine has many loopback addresses, and each has all ports.
 #[test]
 fn two_nodes_may_have_one_port_on_different_addresses() {
-    let addr = free_addr();
-    let with = |ip: &str| SocketAddr::new(ip.parse().expect("an address"), addr.port());
-    let _one = claim_port(&[with("127.0.0.1")]).expect("free");
-    let _other = claim_port(&[with("127.0.0.2")]).expect("free");
-    for taken in ["127.0.0.1", "0.0.0.0"] {
-        let error = claim_port(&[with(taken)]).map(drop).expect_err(taken);
-        assert_eq!(holder(error).pid, std::process::id(), "{taken}");
-    }
+    isolated("start::two_nodes_may_have_one_port_on_different_addresses", || {
+        let addr = free_addr();
+        let with = |ip: &str| SocketAddr::new(ip.parse().expect("an address"), addr.port());
+        let _one = claim_port(&[with("127.0.0.1")]).expect("free");
+        let _other = claim_port(&[with("127.0.0.2")]).expect("free");
+        for taken in ["127.0.0.1", "0.0.0.0"] {
+            let error = claim_port(&[with(taken)]).map(drop).expect_err(taken);
+            assert_eq!(holder(error).pid, std::process::id(), "{taken}");
+        }
+    });
 }
 
 #[test]
 fn another_program_on_the_port_is_reported() {
-    let other_listener = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
-    let addr = other_listener.local_addr().expect("bound");
-    let error = claim_port(&[addr]).map(drop).expect_err("in use");
-    assert!(error.to_string().starts_with(&format!("port {} is in use by pid {} (", addr.port(), std::process::id())));
-    drop(other_listener);
-    // Connections left over from an earlier process are not a listener. Another process may be given the freed port for
-    // a connection of its own, and then there is nobody to name: try again with another port.
-    let claimed = (0..10).find_map(|_| {
-        let former = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
-        let addr = former.local_addr().expect("bound");
+    isolated("start::another_program_on_the_port_is_reported", || {
+        let other_listener = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
+        let addr = other_listener.local_addr().expect("bound");
+        let error = claim_port(&[addr]).map(drop).expect_err("in use");
+        assert!(error.to_string().starts_with(&format!(
+            "port {} is in use by pid {} (",
+            addr.port(),
+            std::process::id()
+        )));
+        drop(other_listener);
+        // Connections left over from an earlier process are not a listener.
+        let addr = free_addr();
+        let former = TcpListener::bind(addr).expect("loopback exists");
         let client = TcpStream::connect(addr).expect("connect");
         let (accepted, _) = former.accept().expect("accept");
         drop((accepted, former));
         drop(client);
-        claim_port(&[addr]).ok().map(|claim| (claim, addr))
+        // A plain std listener sets SO_REUSEADDR, as ours do, so its connections in TIME_WAIT do not conflict.
+        let claim = claim_port(&[addr]).expect("nobody listens");
+        assert_eq!(claim.addrs(), [addr]);
     });
-    // A plain std listener sets SO_REUSEADDR, as ours do, so its connections in TIME_WAIT do not conflict.
-    let (claim, addr) = claimed.expect("nobody listens");
-    assert_eq!(claim.addrs(), [addr]);
 }
 
 #[test]
@@ -165,29 +169,22 @@ fn an_impossible_cpu_or_folder_is_an_error_not_a_panic() {
 #[test]
 fn the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit() {
     const NAME: &str = "start::the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit";
-    const PAUSE_MS: &str = "KVSTORE_TEST_PAUSE_MS";
     if in_child(NAME) {
-        let pause = std::env::var(PAUSE_MS).expect("the parent sets it");
-        let pause = Duration::from_millis(pause.parse().expect("a number"));
         let stop = Stop::default();
         raise_on_signals(&stop, || {}, "error: enough\n").expect("handlers can be set");
         signal_hook::low_level::raise(SIGTERM).expect("to ourselves");
-        while !stop.is_raised() {
-            thread::yield_now();
+        loop {
+            if stop.is_raised() {
+                signal_hook::low_level::raise(SIGTERM).expect("to ourselves");
+            }
+            thread::sleep(Duration::from_millis(10));
         }
-        thread::sleep(pause);
-        signal_hook::low_level::raise(SIGTERM).expect("to ourselves");
-        thread::sleep(Duration::from_millis(500));
-        std::process::exit(0);
     }
-    // Two signals at once, as timeout(1) sends them (to child and group), and two from a person tired of waiting.
-    for (pause_ms, code) in [(0, 0), (1100, 130)] {
-        let output = command(NAME).env(PAUSE_MS, pause_ms.to_string()).output();
-        let output = output.expect("it runs");
-        assert_eq!(output.status.code(), Some(code), "after {pause_ms} ms");
-        let stderr = text(&output.stderr);
-        assert_eq!(stderr.contains("error: enough\n"), code == 130, "{stderr}");
-    }
+    let began = Instant::now();
+    let output = command(NAME).output().expect("it runs");
+    assert_eq!((output.status.code(), &*text(&output.stderr)), (Some(130), "error: enough\n"));
+    // A slow machine can only make this time longer.
+    assert!(began.elapsed() > Duration::from_secs(1), "the signals of the first second are one request");
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
 #[test]
 #[ignore = "long run"]
 fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
-    let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let mut cluster = ThreeNodes::start(&[]);
     let mut browser = Browser::start_without_cpu_shortage();
     // The chart of errors stays red for five minutes after an error.
     let has_shown_errors = |browser: &mut Browser| browser.run("!!document.querySelector('.charts .bad')");

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use crate::node::real_clients::{is_installed, runs};
 use crate::process::finish;
-use crate::three_nodes::{ThreeNodes, peer_list};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, peer_list};
 
 const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/scenarios.py");
 
@@ -16,11 +16,11 @@ pub(super) fn has_python() -> bool {
     is_installed("Python 3.10", runs("python3", &["-c", "import sys; assert sys.version_info >= (3, 10)"]))
 }
 
-fn run_scenario(name: &str) {
+fn run_scenario(name: &str, settings: &[(&str, &str)]) {
     if !has_python() {
         return;
     }
-    let mut nodes = ThreeNodes::start(&[]);
+    let mut nodes = ThreeNodes::start(settings);
     let mut python = Command::new("python3");
     python.args(["-B", SCENARIOS, name, &peer_list(&nodes.ports)]);
     run_with_faults(&mut python, &mut nodes);
@@ -47,58 +47,58 @@ pub(super) fn run_with_faults(python: &mut Command, nodes: &mut ThreeNodes) {
 
 #[test]
 fn the_client_pages_retries_and_resumes_a_watch() {
-    run_scenario("client");
+    run_scenario("client", &[]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_receipt_makes_an_update_apply_once() {
-    run_scenario("updates");
+    run_scenario("updates", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_guard_key_and_quorum_reads_prevent_overlaps() {
-    run_scenario("bookings");
+    run_scenario("bookings", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn an_outbox_that_is_scanned_from_its_start_loses_no_event() {
-    run_scenario("outbox");
+    run_scenario("outbox", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn leases_let_each_job_finish_once() {
-    run_scenario("queue");
+    run_scenario("queue", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn the_sqlite_mirror_fetches_the_state_only_once() {
-    run_scenario("mirror");
+    run_scenario("mirror", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_session_is_its_users_own_and_stays_logged_out() {
-    run_scenario("sessions");
+    run_scenario("sessions", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_rate_limit_holds_and_says_how_long_to_wait() {
-    run_scenario("rates");
+    run_scenario("rates", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn workers_renew_leases_limit_attempts_and_rarely_compete() {
-    run_scenario("workers");
+    run_scenario("workers", &[SHORT_TIMEOUT]);
 }
 
 #[test]
 fn threads_and_forks_share_a_client_that_resets_what_it_gives_up() {
-    run_scenario("sharing");
+    run_scenario("sharing", &[]);
 }

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::restore::fill;
 use crate::process::{Node, Run, command, scratch};
-use crate::three_nodes::{get, peer_list, ports, start_member, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, ports, start_member, wait_until};
 
 /// Starts a member with N = 1 in the folder that is named after its port.
 fn start(dir: &Path, port: u16, members: &[u16], places: Option<&str>) -> Node {
-    let mut settings = vec![("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s")];
+    let mut settings = vec![("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s"), SHORT_TIMEOUT];
     settings.extend(places.map(|places| ("CLUSTER_PLACES", places)));
     start_member(dir, &port.to_string(), port, &settings, &["-cores", "1", "-peers", &peer_list(members)])
 }

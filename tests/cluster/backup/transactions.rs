@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::replace_data_dir;
 use crate::process::{Ended, Node, Run, command, scratch};
-use crate::three_nodes::{ThreeNodes, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, wait_until};
 
 const TELLERS: usize = 3;
 /// The number of accounts that each teller has, and changes in each transfer.
@@ -142,7 +142,7 @@ fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
 #[test]
 #[ignore = "long run"]
 fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
-    let mut cluster = ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]);
+    let mut cluster = ThreeNodes::start(&[SHORT_TIMEOUT, ("CLUSTER_REPLICATION_FACTOR", "1")]);
     let scratch = scratch();
     let dir = scratch.path();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 1, |_| {
@@ -163,7 +163,7 @@ fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
 #[test]
 #[ignore = "long run"]
 fn a_bank_keeps_its_total_in_backups_without_a_member() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[SHORT_TIMEOUT]);
     let scratch = scratch();
     let dir = scratch.path();
     cluster.kill(2);

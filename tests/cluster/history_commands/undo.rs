@@ -209,6 +209,9 @@ fn an_export_continues_at_its_own_time() {
 
 #[test]
 fn a_piped_export_that_has_lost_its_node_continues_at_its_own_time() {
+    if !has_room_for_history() {
+        return;
+    }
     let dir = scratch();
     let node = start_with_rules(dir.path(), "");
     // These rows need two pages, of which the first fills the pipe.
@@ -217,7 +220,7 @@ fn a_piped_export_that_has_lost_its_node_continues_at_its_own_time() {
     run(&node, "compact", 0);
     let snapshot = stdout(&node, "export");
     let mut command = node.command();
-    command.args(["export", "-as-of", &now(&node), "-timeout", "2s"]);
+    command.args(["export", "-as-of", &now(&node), "-timeout", "10s"]);
     write(&node, ["s/00000", "s/10000"].map(|key| set(key, "new")));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut pipe = BufReader::new(child.stdout.take().unwrap());

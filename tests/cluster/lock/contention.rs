@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use super::{Running, SHORT_LEASE, assert_lease_was_too_short, lock};
 use crate::process::scratch;
-use crate::three_nodes::{ThreeNodes, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, wait_until};
 
 const COMMANDS: usize = 20;
 
@@ -29,7 +29,7 @@ fn holders(dir: &Path) -> Vec<(String, usize)> {
 #[test]
 #[ignore = "long run"]
 fn twenty_lock_commands_on_three_nodes_never_overlap_while_nodes_and_holders_are_killed() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[SHORT_TIMEOUT]);
     let scratch = scratch();
     let dir = scratch.path();
     let ports = [0, 1, 2].map(|at| cluster.port(at));

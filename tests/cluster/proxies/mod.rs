@@ -21,12 +21,8 @@ const HOST: &str = "kv.example";
 
 /// Starts three nodes with the settings that docs/operating.md recommends behind a proxy.
 fn cluster() -> ThreeNodes {
-    let three_members = ThreeNodes::start(&[
-        ("CLUSTER_WRITE_QUORUM", "2"),
-        ("CLUSTER_READ_QUORUM", "2"),
-        ("NETWORK_TIMEOUT", "30s"),
-        ("NET_HOST_NAMES", HOST),
-    ]);
+    let three_members =
+        ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "2"), ("CLUSTER_READ_QUORUM", "2"), ("NET_HOST_NAMES", HOST)]);
     three_members.running().for_each(wait_until_ready);
     three_members
 }

@@ -61,7 +61,7 @@ impl Sandbox {
             .env("REAL_PATH", real_path)
             .env("HOME", dir.path())
             .env("KVSTORE_CORES", "1")
-            .env("NETWORK_TIMEOUT", "30s")
+            .env_remove("KVSTORE_SHARED_CPUS")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

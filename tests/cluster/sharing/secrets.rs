@@ -57,7 +57,7 @@ fn a_rotation_under_load_fails_no_request() {
     let ports = ports::<3>();
     let flags = ["-cores", "1", "-peers", &peer_list(&ports)];
     let file = write_private(dir, "secrets", OLD);
-    let settings = [("CLUSTER_SECRET_FILE", &*file), ("NETWORK_TIMEOUT", "30s")];
+    let settings = [("CLUSTER_SECRET_FILE", &*file)];
     let nodes = ports.map(|port| start_member(dir, &port.to_string(), port, &settings, &flags));
     nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     std::thread::scope(|scope| {

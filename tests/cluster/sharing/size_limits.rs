@@ -91,7 +91,6 @@ fn the_limit_of_a_key_group_holds_with_a_member_down_and_after_a_restart() {
         ("PREFIX_RULES_FILE", &rules),
         ("CLUSTER_REPLICATION_FACTOR", "2"),
         ("KEY_GROUP_SEPARATOR", "/"),
-        ("NETWORK_TIMEOUT", "30s"),
     ]);
     assert_eq!(send(cluster.node(0), "PUT /kv/a/big?w=2", &"v".repeat(2000)).status, 200);
     cluster.running().for_each(|node| drop(wait_for_status(node, 507)));

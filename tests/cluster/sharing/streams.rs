@@ -147,7 +147,7 @@ fn a_terminal_is_refused() {
 #[ignore = "long run"]
 fn a_cluster_is_restored_from_a_stream_that_lacks_a_member() {
     let scratch = scratch();
-    let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let mut cluster = ThreeNodes::start(&[]);
     let port = cluster.port(0);
     let run = |script: &str, code| expect(scratch.path(), port, script, code);
     let data_dirs = [0, 1, 2].map(|at| cluster.node(at).cwd.join("data"));

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use self::link::Link;
 use crate::client::Connection;
 use crate::process::{Node, Run, command, scratch};
-use crate::three_nodes::{get, peer_list, ports, put, start_member, wait_for_health, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, ports, put, start_member, wait_for_health, wait_until};
 
 /// The number of keys that both zones write.
 const SHARED_KEYS: usize = 20;
@@ -104,6 +104,7 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
             // A killed node may lose its latest hints, and anti-entropy skips rows that are younger than `GC_GRACE`.
             ("REPAIR_INTERVAL", "2s"),
             ("GC_GRACE", "20s"),
+            SHORT_TIMEOUT,
         ];
         let flags = ["-cores", "1", "-advertise", &name(at)];
         start_member(dir.path(), &at.to_string(), own[at], &settings, &flags)

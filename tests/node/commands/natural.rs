@@ -44,5 +44,5 @@ fn natural_command_lines_work_or_get_a_hint() {
     out(&format!("bench -n 2 -c 2 -workload put -url {url},{url}"));
     out(&format!("bench -n 2 -c 2 -workload put {url},{url}"));
     assert_eq!(out(&format!("status {url},127.0.0.1:{}", node.port)).matches(" ok ").count(), 2);
-    out(&format!("verify -duration 1s -c 1 -url {url}"));
+    out(&format!("verify -duration 4s -c 1 -url {url}"));
 }

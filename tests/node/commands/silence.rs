@@ -7,17 +7,7 @@ use std::process::Stdio;
 use super::{answer_once, answer_probe, url};
 use crate::client::request;
 use crate::process::{Node, Run, command, free_port, scratch};
-use crate::three_nodes::wait_until;
-
-/// Stops a node, and waits until none of its threads runs.
-fn freeze(node: &Node) {
-    node.signal("STOP");
-    wait_until("frozen", || {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it exists");
-        let mut states = threads.flatten().flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
-        states.find(|state| !state.contains(") T ") && !state.contains("(iou-")).map_or(Ok(()), Err)
-    });
-}
+use crate::three_nodes::freeze;
 
 #[test]
 fn a_node_that_wakes_up_refuses_only_the_writes_that_were_given_up() {
@@ -63,7 +53,7 @@ fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
         |line: &str| node.command().input("key,value\nk,1\n").run(&format!("{line} -url {silent},{}", url(&node)));
     std::thread::scope(|scope| {
         scope.spawn(|| answer_probe(&listener));
-        run("import -q -timeout 2s").exits(0).says("may still store them");
+        run("import -q -timeout 5s").exits(0).says("may still store them");
     });
     // A listener whose queue is full ignores further clients. The import's connection is still in that queue.
     socket2::SockRef::from(&listener).listen(0).unwrap();

@@ -38,7 +38,7 @@ const ONLINE: &[&str] = &[
     "config",
     "status URL",
     "bench -n 2 -c 1 URL/kv/k",
-    "verify -duration 1s -c 1 -keys 2 URL",
+    "verify -duration 4s -c 1 -keys 2 URL",
 ];
 const OFFLINE: &[&str] = &[
     "restore backups/latest restored",

@@ -10,7 +10,7 @@ use crate::client::Connection;
 use crate::node::backends::with_failing_syscall;
 use crate::process::Node;
 use crate::seccomp;
-use crate::three_nodes::{peer_list, ports, wait_for_health, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, peer_list, ports, wait_for_health, wait_until};
 
 /// The target of each client's requests, and the number of keys in one.
 const CLIENTS: [(&str, usize); 6] =
@@ -108,6 +108,7 @@ fn check(node: &Node, writes: &[Write]) -> Result<(), String> {
 /// Starts a node on each disk, and waits until all are healthy.
 fn start(disks: &[Disk], ports: &[u16], memtable: &str) -> Vec<Node> {
     let settings = [
+        SHORT_TIMEOUT,
         ("KVSTORE_DIR", "disk/data"),
         ("CLUSTER_CONSISTENCY", "quorum"),
         ("MEMTABLE_SIZE", memtable),
