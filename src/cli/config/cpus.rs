@@ -1,5 +1,7 @@
 //! Pure. Chooses the number of serving cores and their CPUs, and checks that the number of shards suits them.
 
+use std::collections::BTreeMap;
+
 use super::Settings;
 use crate::cli::StartError;
 use crate::rt::linux::CpuQuota;
@@ -12,6 +14,8 @@ const SHARDS_PER_CORE_MAX: usize = 4;
 pub(in crate::cli) struct HostCpus {
     /// The CPUs that the process may run on.
     pub(in crate::cli) cpus: Vec<usize>,
+    /// Returns the same number for all CPUs that are threads of one physical core.
+    pub(in crate::cli) physical_core: fn(usize) -> usize,
     pub(in crate::cli) quota: Option<CpuQuota>,
     /// A random number that picks the first CPU of a node with a quota. Nodes in different containers cannot see each
     /// other's CPU claims, so this spreads them over the CPUs.
@@ -35,7 +39,8 @@ pub(in crate::cli) fn plan(
     member: usize,
     shards: Option<u16>,
 ) -> Result<CpuPlan, StartError> {
-    let HostCpus { cpus: mut order, quota, random } = host_cpus;
+    let HostCpus { cpus, physical_core, quota, random } = host_cpus;
+    let mut order = siblings_last(cpus, physical_core);
     let quota = quota.filter(|quota| quota.cpus < order.len());
     let (cores, warning) = match (settings.cores, &quota) {
         (Some(cores), _) => (cores, None),
@@ -45,6 +50,8 @@ pub(in crate::cli) fn plan(
     if cores <= order.len() {
         let first = quota.map_or(member * cores, |_| random) % order.len();
         order.rotate_left(first);
+        // If only some physical cores have two threads, the rotation can bring siblings together again.
+        order = siblings_last(order, physical_core);
     } else if settings.shares_cpus {
         order = order.into_iter().cycle().take(cores).collect();
     } else {
@@ -58,6 +65,19 @@ pub(in crate::cli) fn plan(
         ));
     }
     Ok(CpuPlan { order, cores, warning })
+}
+
+/// Puts one CPU of each physical core first, then a second one of each, and so on. Siblings slow each other down.
+fn siblings_last(cpus: Vec<usize>, physical_core: fn(usize) -> usize) -> Vec<usize> {
+    let mut seen = BTreeMap::new();
+    let mut ranked = Vec::new();
+    for cpu in cpus {
+        let earlier_siblings = seen.entry(physical_core(cpu)).or_insert(0);
+        ranked.push((*earlier_siblings, cpu));
+        *earlier_siblings += 1;
+    }
+    ranked.sort_by_key(|(earlier_siblings, _)| *earlier_siblings);
+    ranked.into_iter().map(|(_, cpu)| cpu).collect()
 }
 
 /// Returns the default number of cores under a CPU quota, and a warning if it exceeds the quota. A directory with more
@@ -117,7 +137,12 @@ mod tests {
 
     fn host_cpus(cpus: &[usize], quota: Option<usize>) -> HostCpus {
         let file = "/sys/fs/cgroup/cpu.max".into();
-        HostCpus { cpus: cpus.to_vec(), quota: quota.map(|cpus| CpuQuota { cpus, file }), random: 1000 }
+        HostCpus {
+            cpus: cpus.to_vec(),
+            physical_core: |cpu| cpu,
+            quota: quota.map(|cpus| CpuQuota { cpus, file }),
+            random: 1000,
+        }
     }
 
     /// Returns the CPUs that a node chooses if other nodes have claimed those in `taken`.
@@ -155,6 +180,20 @@ mod tests {
         // A node of another cluster has the same member index, and avoids the CPUs only through the claims.
         assert_eq!(of(0, &[0, 1]).unwrap(), [4, 5]);
         assert_eq!(of(0, &[0, 4, 5, 6]).unwrap(), [1, 0]);
+    }
+
+    #[test]
+    fn separate_physical_cores_come_first() {
+        let chosen = |physical_core: fn(usize) -> usize, cores, member| {
+            let mut settings = Settings::defaults();
+            settings.cores = Some(cores);
+            let host = HostCpus { physical_core, ..host_cpus(&Vec::from_iter(0..8), None) };
+            choose(plan(&settings, host, member, None).unwrap().order, cores, |_| true)
+        };
+        assert_eq!([0, 1, 2].map(|member| chosen(|cpu| cpu / 2, 2, member)), [[0, 2], [4, 6], [1, 3]]);
+        assert_eq!([0, 1, 2].map(|member| chosen(|cpu| cpu % 4, 2, member)), [[0, 1], [2, 3], [4, 5]]);
+        // Only the first two physical cores have two threads.
+        assert_eq!(chosen(|cpu| if cpu < 4 { cpu / 2 } else { cpu }, 3, 2), [1, 3, 4]);
     }
 
     #[test]

@@ -132,6 +132,7 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
 fn plan_cores(settings: &Settings, member: usize) -> Result<cpus::CpuPlan, StartError> {
     let machine = cpus::HostCpus {
         cpus: linux::available_cpus()?,
+        physical_core: linux::physical_core,
         quota: linux::cpu_quota(),
         random: linux::random_u64() as usize,
     };

@@ -111,6 +111,14 @@ pub fn available_cpus() -> Result<Vec<usize>, StartError> {
         .collect())
 }
 
+/// Returns the lowest CPU on the same physical core as `cpu`, or `cpu` itself if the kernel does not tell.
+pub(crate) fn physical_core(cpu: usize) -> usize {
+    let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+    // The list looks like `2-3` or `2,10`.
+    let siblings = std::fs::read_to_string(path).unwrap_or_default();
+    siblings.trim().split([',', '-']).next().and_then(|first| first.parse().ok()).unwrap_or(cpu)
+}
+
 /// Ties the calling thread, and the threads that it starts, to `cpu`. In a sandbox that forbids the call, they run on
 /// any CPU.
 pub(super) fn pin_to(cpu: usize) -> Result<(), StartError> {
