@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::limits::TOP_ENTRIES_MAX;
 
+/// An estimate from fewer samples is mostly chance: two accesses may both be sampled, and then count as 128.
+const SAMPLES_MIN: u64 = 4;
+
 /// Estimated numbers of accesses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Accesses {
@@ -49,10 +52,20 @@ pub(crate) struct Counted<T> {
     pub item: T,
     #[serde(flatten)]
     pub accesses: Accesses,
-    /// True if `accesses` rests on one sample, which says nothing about how busy the item is. Members send no such
-    /// keys.
+    /// The number of samples behind `accesses`. It is `None` for an item that is listed in any case: a client, or a key
+    /// that another member has listed.
     #[serde(skip)]
-    pub is_sampled_once: bool,
+    pub samples: Option<u64>,
+}
+
+impl<T> Counted<T> {
+    /// True if the item has enough samples for an estimate, or if it has repeated while every access was counted.
+    fn is_significant(&self) -> bool {
+        let Some(samples) = self.samples else {
+            return true;
+        };
+        samples >= SAMPLES_MIN || (samples > 1 && samples == self.accesses.sum())
+    }
 }
 
 /// The accesses of the last `seconds`.
@@ -80,10 +93,10 @@ impl Top {
         self.seconds = self.seconds.max(other.seconds);
     }
 
-    /// Removes the keys and groups that were sampled only once.
-    pub(crate) fn remove_single_samples(&mut self) {
-        self.keys.retain(|counted| !counted.is_sampled_once);
-        self.groups.retain(|counted| !counted.is_sampled_once);
+    /// Removes the keys and groups that have too few samples.
+    pub(crate) fn remove_insignificant(&mut self) {
+        self.keys.retain(Counted::is_significant);
+        self.groups.retain(Counted::is_significant);
     }
 
     pub(crate) fn to_json(&self) -> String {
@@ -92,25 +105,21 @@ impl Top {
 }
 
 fn add_entries<T: Ord>(entries: &mut Vec<Counted<T>>, others: Vec<Counted<T>>) {
-    let mut sums = BTreeMap::<T, (Accesses, bool)>::new();
-    for Counted { item, accesses, is_sampled_once } in entries.drain(..).chain(others) {
+    let mut sums = BTreeMap::<T, (Accesses, Option<u64>)>::new();
+    for Counted { item, accesses, samples } in entries.drain(..).chain(others) {
         match sums.entry(item) {
             Entry::Vacant(entry) => {
-                entry.insert((accesses, is_sampled_once));
+                entry.insert((accesses, samples));
             }
             Entry::Occupied(entry) => {
-                let (sum, is_sampled_once) = entry.into_mut();
+                let (sum, all_samples) = entry.into_mut();
                 *sum += accesses;
-                *is_sampled_once = false;
+                *all_samples = all_samples.zip(samples).map(|(earlier, more)| earlier + more);
             }
         }
     }
-    entries.extend(sums.into_iter().map(|(item, (accesses, is_sampled_once))| Counted {
-        item,
-        accesses,
-        is_sampled_once,
-    }));
-    // A single sample may have a high weight, but must not displace an item that is known to repeat.
-    entries.sort_by_key(|entry| (entry.is_sampled_once, Reverse(entry.accesses.sum())));
+    entries.extend(sums.into_iter().map(|(item, (accesses, samples))| Counted { item, accesses, samples }));
+    // A few samples may have a high weight, but must not displace an item that is known to repeat.
+    entries.sort_by_key(|entry| (!entry.is_significant(), entry.samples == Some(1), Reverse(entry.accesses.sum())));
     entries.truncate(TOP_ENTRIES_MAX);
 }

@@ -133,7 +133,7 @@ impl TopQueries {
             && let Some(mut query) = self.pending.remove(ticket)
         {
             query.sum.missing.sort();
-            query.sum.remove_single_samples();
+            query.sum.remove_insignificant();
             core.reply(query.reply_to, Reply::Top(Box::new(query.sum)));
         }
     }

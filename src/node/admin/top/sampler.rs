@@ -143,7 +143,7 @@ impl Sampler {
         });
         // A client is added once for all samples of a request, and is listed however few they are.
         for client in &mut clients {
-            client.is_sampled_once = false;
+            client.samples = None;
         }
         let keys = self.keys.entries(|key| Key { key: text(key) });
         let mut sorted = Top::default();
@@ -192,9 +192,21 @@ mod tests {
         sampler.sample(second(1), CLIENT, 2, |_| (Some(b"twice"), true), |_| None);
         sampler.sample(second(21), CLIENT, keys.len(), |at| (Some(keys[at].as_bytes()), true), |_| None);
         let mut top = sampler.report(second(22));
-        top.remove_single_samples();
+        top.remove_insignificant();
         let listed: Vec<_> = top.keys.iter().map(|counted| (&*counted.item.key, counted.accesses.writes)).collect();
         assert_eq!(listed, [("twice", 2)]);
+    }
+
+    #[test]
+    fn a_key_that_was_written_and_read_once_is_not_listed_as_busy() {
+        let mut sampler = Sampler::new(second(0));
+        let keys: Vec<String> = (0..5000).map(|number| number.to_string()).collect();
+        sampler.sample(second(1), CLIENT, 1000, |_| (None, false), |_| None);
+        sampler.sample(second(1), CLIENT, 2 * keys.len(), |at| (Some(keys[at / 2].as_bytes()), at % 2 == 0), |_| None);
+        let mut top = sampler.report(second(2));
+        assert!(top.keys.iter().any(|key| key.accesses.reads > 1 && key.accesses.writes > 1), "{top:?}");
+        top.remove_insignificant();
+        assert!(top.keys.is_empty(), "{top:?}");
     }
 
     #[test]

@@ -18,8 +18,8 @@ struct Counter {
     upper_bound: u64,
     /// The accesses since the item got this counter.
     accesses: Accesses,
-    /// True until the item is added again.
-    is_sampled_once: bool,
+    /// The number of samples behind `accesses`.
+    samples: u64,
     item: Vec<u8>,
 }
 
@@ -38,13 +38,14 @@ impl Sketch {
                 let lowest = set.iter_mut().min_by_key(|counter| counter.upper_bound).expect("a set is not empty");
                 lowest.hash = hash;
                 lowest.accesses = Accesses::default();
+                lowest.samples = 0;
                 item.clone_into(&mut lowest.item);
                 lowest
             }
         };
         counter.upper_bound += accesses.sum();
         counter.accesses += accesses;
-        counter.is_sampled_once = found.is_none();
+        counter.samples += 1;
     }
 
     /// Returns the items that have a counter, in no particular order.
@@ -53,7 +54,7 @@ impl Sketch {
         used.map(|counter| Counted {
             item: decode(&counter.item),
             accesses: counter.accesses,
-            is_sampled_once: counter.is_sampled_once,
+            samples: Some(counter.samples),
         })
         .collect()
     }
