@@ -11,9 +11,9 @@ use crate::load::report::bottleneck::BUSY_HIGH;
 const ELAPSED_MIN: Duration = Duration::from_secs(1);
 /// With a larger share of failed requests, the run has not done the intended work.
 const FAILED_MAX: f64 = 0.01;
-/// A run that ends further behind its schedule has not kept `-rate`. The last responses alone explain a smaller lag.
+/// A run that falls further behind its schedule at any time has not kept `-rate`.
 const LAG_MAX: Duration = Duration::from_millis(500);
-/// The lag must also be within this share of the run's time, because a short run is over before much can build up.
+/// The final lag must also be within this share of the run's time, because a short run ends before much can build up.
 const LAG_SHARE_MAX: f64 = 0.02;
 /// The disk is at its limit if it holds back this many transfers of requests on average.
 const DISK_WAIT_HIGH: f64 = 1.0;
@@ -30,6 +30,10 @@ pub(super) struct ClientLoad {
     pub(super) failed: f64,
     /// How far behind the schedule of `-rate` the run ended, if a rate was given.
     pub(super) lag: Option<Duration>,
+    /// The longest time from when a request was due until its response. It is zero without a rate.
+    pub(super) longest_lag: Duration,
+    /// The longest time from when a request was sent until its response.
+    pub(super) longest_service: Duration,
     /// The share of the time for which the threads were busy or waited for a CPU.
     pub(super) busy: f64,
     /// The most requests that were in flight.
@@ -55,6 +59,7 @@ pub(super) enum Limit<'a> {
 pub(super) enum Doubt<'a> {
     ShortRun,
     Failures,
+    Stall { lag: Duration },
     BackgroundWait { host: &'a str },
     UnmeasuredMembers,
     NoCoreMetrics { host: &'a str },
@@ -68,7 +73,9 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     }
     let has_failures = client.failed > FAILED_MAX;
     let lag_max = LAG_MAX.min(client.elapsed.mul_f64(LAG_SHARE_MAX));
-    if !has_failures && client.lag.is_some_and(|lag| lag <= lag_max) {
+    let ends_on_schedule = client.lag.is_some_and(|lag| lag <= lag_max);
+    let has_fallen_behind = client.longest_lag > LAG_MAX;
+    if !has_failures && ends_on_schedule && !has_fallen_behind {
         return Limit::Rate;
     }
     // A slow disk makes a node refuse writes, so it can explain failures.
@@ -87,13 +94,17 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     if let Some((host, share)) = highest(nodes, |node| node.core_busy.or(node.mean_core_busy))
         && 100.0 * share >= CORE_FULL_PERCENT_MIN as f64
     {
-        return Limit::FullCore { host, share: share.min(1.0) };
+        return Limit::FullCore { host, share };
     }
     if client.busy > BUSY_HIGH {
-        return Limit::Client { share: client.busy };
+        return Limit::Client { share: client.busy.min(1.0) };
     }
     if let Some(node) = nodes.iter().find(|node| node.background_disk_wait >= BACKGROUND_WAIT_HIGH) {
         return Limit::Unknown(Doubt::BackgroundWait { host: &node.host });
+    }
+    // With too few connections, each response would be quick, and the run would never catch up.
+    if has_fallen_behind && (ends_on_schedule || client.longest_service > LAG_MAX) {
+        return Limit::Unknown(Doubt::Stall { lag: client.longest_lag });
     }
     if nodes.len() < members {
         return Limit::Unknown(Doubt::UnmeasuredMembers);
@@ -108,10 +119,11 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     Limit::Unknown(Doubt::NothingFull)
 }
 
-/// Returns the node with the highest figure, and that figure.
+/// Returns the node with the highest share of the run's time, and that share. It is capped at 1, because the metrics
+/// cover a little more than the run.
 fn highest(nodes: &[NodeLoad], figure: impl Fn(&NodeLoad) -> Option<f64>) -> Option<(&str, f64)> {
     let figures = nodes.iter().filter_map(|node| Some((node.host.as_str(), figure(node)?)));
-    figures.max_by(|a, b| a.1.total_cmp(&b.1))
+    figures.max_by(|a, b| a.1.total_cmp(&b.1)).map(|(host, share)| (host, share.min(1.0)))
 }
 
 impl Limit<'_> {
@@ -160,6 +172,7 @@ impl fmt::Display for Doubt<'_> {
         match self {
             Doubt::ShortRun => f.write_str("the run was too short; try -z 10s"),
             Doubt::Failures => f.write_str("too many requests failed"),
+            Doubt::Stall { lag } => write!(f, "a node, the network or the client stalled, and the run fell {lag:.1?} behind"),
             Doubt::BackgroundWait { host } => write!(f, "it may be the disk of {host}, for which flushes or compactions waited"),
             Doubt::UnmeasuredMembers => f.write_str("it may be a member without figures; name each one among the URLs"),
             Doubt::NoCoreMetrics { host } => write!(f, "{host} is too old to report the load of each core"),

@@ -82,6 +82,8 @@ fn client_load(outcome: &Outcome) -> ClientLoad {
         elapsed: outcome.elapsed,
         failed: total.failed() as f64 / total.ended() as f64,
         lag: run.rate_per_s.map(|rate| lag(outcome.elapsed, total.ended(), rate)),
+        longest_lag: Duration::from_nanos(total.response().map_or(0, |times| times.max())),
+        longest_service: Duration::from_nanos(total.service().max()),
         busy: total.runnable_share(),
         in_flight: run.connections * run.pipeline,
         has_conflicts: run.workload == TRANSFER_WORKLOAD,

@@ -12,6 +12,8 @@ const CLIENT: ClientLoad = ClientLoad {
     elapsed: Duration::from_secs(10),
     failed: 0.0,
     lag: None,
+    longest_lag: Duration::ZERO,
+    longest_service: Duration::ZERO,
     busy: 0.3,
     in_flight: 50,
     has_conflicts: false,
@@ -90,6 +92,24 @@ fn a_rate_is_kept_only_if_the_run_ends_close_to_its_schedule() {
         let elapsed = Duration::from_secs(seconds);
         check_limit(ClientLoad { elapsed, lag: Some(lag(elapsed, requests, rate_per_s)), ..CLIENT }, FULL, expected);
     }
+}
+
+#[test]
+fn a_rate_is_not_kept_if_the_run_has_stalled() {
+    let (none, long) = (Duration::ZERO, Duration::from_secs(6));
+    let stall = Limit::Unknown(Doubt::Stall { lag: long });
+    for (final_lag, longest_service, expected) in
+        [(none, long, stall), (none, none, stall), (long, long, stall), (long, none, Limit::Connections)]
+    {
+        check_limit(ClientLoad { lag: Some(final_lag), longest_lag: long, longest_service, ..CLIENT }, IDLE, expected);
+    }
+}
+
+#[test]
+fn no_share_exceeds_the_whole_time() {
+    check_limit(CLIENT, |node| node.core_cpu_wait = Some(1.02), Limit::CpuWait { host: "b", share: 1.0 });
+    check_limit(CLIENT, |node| node.core_busy = Some(1.02), Limit::FullCore { host: "b", share: 1.0 });
+    check_limit(ClientLoad { busy: 1.02, ..CLIENT }, IDLE, Limit::Client { share: 1.0 });
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub fn warnings(total: &RequestStats, unsent: u64) -> Vec<String> {
         warnings.push(format!(
             "the load generator was busy for {:.0} % of its threads' time: the figures may show its limit, not the server's; \
              give it more -cpus, or a machine of its own",
-            busy * 100.0
+            busy.min(1.0) * 100.0
         ));
     } else {
         warnings.extend(late(total));
