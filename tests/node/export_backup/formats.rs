@@ -348,3 +348,16 @@ fn the_export_of_another_store_is_referred_to_the_manual() {
         assert!(!run.err().contains("-key"), "{run:?}");
     }
 }
+
+#[test]
+fn an_object_of_records_is_referred_to_jq() {
+    let test_node = TestNode::new();
+    let compact = r#"{"a":{"id":1},"b":{"id":2}}"#;
+    for input in [compact.to_owned(), compact.replace('{', "{\n  ") + "\n"] {
+        for line in ["import", "import -key id"] {
+            let run = test_node.run_with_input(line, &input).exits(3).says("to_entries");
+            assert!(!run.err().contains("-skip"), "{run:?}");
+        }
+        test_node.run_with_input("import -format object", &input).exits(3).says("to_entries");
+    }
+}

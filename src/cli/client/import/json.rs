@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::foreign::conversion_hint;
 use super::json_text::Position;
-use super::records::{KEY_HINT, RecordKey, is_record};
+use super::records::{ENTRIES_HINT, KEY_HINT, RecordKey, is_record};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{Expiry, ExportLine, RowFields};
@@ -163,6 +163,14 @@ impl Span {
         })
     }
 
+    /// Parses this span as the value of a key in a plain object.
+    fn text_value(&self) -> Result<String, ParseError> {
+        if self.text.starts_with(b"{") {
+            return Err(self.parse_error(format!("the value is not a text; {ENTRIES_HINT}")));
+        }
+        self.parse()
+    }
+
     /// Converts the fields that were parsed from this span into an element of the input.
     fn parsed(&self, fields: Result<RowFields, ParseError>) -> Parsed {
         Parsed {
@@ -261,7 +269,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
                 }
                 let span = self.scanner.value()?;
                 let key_bytes = name.len();
-                let mut parsed = span.parsed(span.parse().map(|value| RowFields {
+                let mut parsed = span.parsed(span.text_value().map(|value| RowFields {
                     key: Some(name),
                     value: Some(value),
                     ..RowFields::default()

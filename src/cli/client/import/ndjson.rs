@@ -8,7 +8,7 @@ use std::io::{self, BufRead};
 use super::csv::{Dialect, has_delimiter};
 use super::foreign::conversion_hint;
 use super::json_text::Position;
-use super::records::{KEY_HINT, RecordKey, is_record};
+use super::records::{ENTRIES_HINT, KEY_HINT, RecordKey, is_map_of_records, is_record};
 use super::rows::Rows;
 use crate::cli::StartError;
 use crate::cli::client::ndjson;
@@ -165,6 +165,12 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
         }
         if self.is_empty && self.record_key.is_some_and(|key| key.inner_array(self.trimmed_text()).is_some()) {
             return "nothing was stored; pipe the output of jq to this command".to_owned();
+        }
+        if self.is_empty
+            && is_map_of_records(self.trimmed_text())
+            && self.input.fill_buf().is_ok_and(|rest| rest.trim_ascii().is_empty())
+        {
+            return format!("nothing was stored; {ENTRIES_HINT}");
         }
         let may_be_other_format = self.is_empty && self.record_key.is_none();
         let Some(other) = may_be_other_format.then(|| other_format_hint(self.trimmed_text())).flatten() else {

@@ -13,6 +13,10 @@ use crate::cli::client::ndjson::{ExportLine, RowFields};
 /// The hint for records that are imported without `-key`.
 pub(super) const KEY_HINT: &str = "-key FIELD stores each record as JSON, under the text of that field";
 
+/// The hint for an object that has a record under each key.
+pub(super) const ENTRIES_HINT: &str = "to store each inner object under its name, import the output of \
+    jq -c 'to_entries[] | .value |= tojson' without further flags";
+
 /// How the key of a record is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) struct RecordKey {
@@ -117,6 +121,12 @@ fn fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
 pub(super) fn is_record(text: &[u8]) -> bool {
     let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(text);
     object.is_ok_and(|object| object.keys().any(|name| !RowFields::NAMES.contains(&name.as_str())))
+}
+
+/// True if `text` is a JSON object that has fields, all of which are objects.
+pub(super) fn is_map_of_records(text: &[u8]) -> bool {
+    let map = serde_json::from_slice::<BTreeMap<String, BTreeMap<String, IgnoredAny>>>(text);
+    map.is_ok_and(|map| !map.is_empty())
 }
 
 #[cfg(test)]
