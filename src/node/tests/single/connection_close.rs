@@ -195,6 +195,24 @@ fn keep_alive_clients_lose_no_request_during_shutdown() {
     }
 }
 
+/// Pipelined requests arrive together, so the client cannot have known that the node is stopping.
+#[test]
+fn requests_sent_at_once_during_shutdown_are_all_answered() {
+    let node = TestNode::new(1, 1, 1);
+    node.client(async |client: &mut Client| {
+        assert_eq!(client.request(&put("a", "1")).await, "200 OK");
+        node.world.stop(SERVER);
+        node.client.sleep(Duration::from_millis(100)).await;
+        node.world.pause(SERVER);
+        client.send(get("/get?key=a").repeat(3).as_bytes()).await;
+        node.client.sleep(Duration::from_millis(100)).await;
+        node.world.resume(SERVER);
+        for expected in ["200 1", "200 1", "200 close 1"] {
+            assert_eq!(client.read_response(Method::Get).await, expected);
+        }
+    });
+}
+
 #[test]
 fn reset_connections_are_cleaned_up() {
     for seed in seeds(40) {
