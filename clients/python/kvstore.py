@@ -9,6 +9,7 @@ not been applied; otherwise it raises UnknownOutcome. docs/recipes.md shows what
 """
 
 import base64
+import inspect
 import json
 import logging
 import math
@@ -26,17 +27,17 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import Enum
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any, TypeVar
-from urllib.parse import quote_plus, urlencode, urlsplit
+from urllib.parse import SplitResult, quote_plus, urlencode, urlsplit
 from uuid import UUID
 from weakref import WeakSet
 
 Json = dict[str, Any]
 Query = Mapping[str, str | int | None]
-# A key of bytes must be UTF-8. Other objects, except None and containers, stand for their text.
+# A key of bytes must be UTF-8. Other objects stand for their text, except None, containers, rows and those with none.
 Key = str | bytes | int | UUID
 AnyKey = TypeVar("AnyKey", bound=Key)
 # A duration is a number of seconds, a timedelta, or a text such as "30m".
@@ -47,8 +48,6 @@ HEARTBEAT_SILENCE_SECONDS = 4.0
 # Nodes up to 0.12.0 send a line only every 15 s.
 WATCH_SILENCE_SECONDS = 20.0
 CONNECT_SECONDS = 3.0
-# For this long, a node that has not answered comes after all others, even after those that refuse requests.
-AVOID_SECONDS = 10.0
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
 IDLE_CONNECTIONS_PER_NODE = 64
@@ -58,8 +57,10 @@ IDLE_SECONDS = 60.0
 REBALANCE_SECONDS = 10.0
 # A client moves only to a node that says within this time that it is ready.
 PROBE_SECONDS = 0.5
+# While all other nodes fail, a silent one is asked this often whether it is ready.
+PROBE_INTERVAL_SECONDS = 2.0
 # A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
-ENCODED_PREFIX_MAX = 10_000
+ENCODED_RANGE_MAX = 10_000
 # The packages in which the timeout of a socket is raised.
 SOCKET_PACKAGES = ("socket", "ssl", "http", "gevent", "eventlet")
 
@@ -138,6 +139,7 @@ class Client:
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
         self._watches: set[_Watch] = set()
+        self._times_closed = 0
 
     def __enter__(self) -> "Client":  # noqa: PYI034, because Python 3.10 lacks typing.Self.
         return self
@@ -146,7 +148,8 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Ends the watches, and closes the idle connections. A later request opens a new one."""
+        """Ends the watches and retries, and closes the idle connections. A later request opens a new one."""
+        self._times_closed += 1
         for watch in list(self._watches):
             watch.end()
         for node in self._nodes:
@@ -191,13 +194,24 @@ class Client:
         query = {"key": _key(key), "if": condition, "consistency": self._consistency}
         self._request("POST", "/delete", query, None, idempotency_key)
 
-    def batch(self, values: Mapping[AnyKey, str | bytes | None], ttl: Duration | None = None) -> None:
-        """Writes many keys, and deletes those whose value is None. Unlike a transaction, it is not atomic."""
+    def batch(
+        self,
+        values: Mapping[AnyKey, str | bytes | None],
+        ttl: Duration | None = None,
+        ends: datetime | int | None = None,
+    ) -> None:
+        """Writes many keys, and deletes those whose value is None. Unlike a transaction, it is not atomic.
+
+        The values expire after `ttl`, or at the time `ends`, which as a number is in milliseconds since 1970.
+        """
+        if isinstance(ends, datetime):
+            ends = round(ends.timestamp() * 1000)
         items: list[Json] = []
         for key, value in values.items():
             action: Json = {"delete": True} if value is None else {"base64": _base64(value)}
             items.append({"key": _key(key), **action})
-        self._request("POST", "/batch", {"ttl": _duration(ttl), "consistency": self._consistency}, {"items": items})
+        query = {"ttl": _duration(ttl), "ends": ends, "consistency": self._consistency}
+        self._request("POST", "/batch", query, {"items": items})
 
     def incr(
         self,
@@ -232,20 +246,36 @@ class Client:
         results: list[Json] = json.loads(body)["items"]
         return results
 
-    def scan(self, prefix: Key | None, start: Key | None = None, page_rows: int = 1000) -> Iterator[Row]:
-        """Yields the rows with a prefix in key order, and fetches them one page at a time."""
-        prefix = _optional_key(prefix) or ""
-        query: Json = {"prefix": prefix, "start": _optional_key(start), "limit": page_rows}
-        query |= {"format": "ndjson", "consistency": self._consistency}
-        while True:
+    def scan(
+        self,
+        prefix: Key | None,
+        start: Key | None = None,
+        page_rows: int = 1000,
+        *,
+        end: Key | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[Row]:
+        """Yields up to `limit` rows with a prefix in key order, and fetches them one page at a time.
+
+        `start` is the lowest key and `end` the highest, also with `reverse`. Both are included.
+        """
+        if limit is not None and limit < 0:
+            raise ValueError("limit cannot be negative")
+        keys = _Range(_optional_key(prefix) or "", _optional_key(start) or "", _optional_key(end) or "", reverse)
+        cursor = None
+        while limit != 0:
+            rows = page_rows if limit is None else min(page_rows, limit)
+            query = {**keys.query(cursor), "limit": rows, "format": "ndjson", "consistency": self._consistency}
             response, body = self._request("GET", "/scan", query)
             for row in _rows(body):
-                # A shortened prefix also matches rows after the last wanted one.
-                if not row.key.startswith(prefix):
+                if not keys.contains(row.key):
                     return
                 yield row
-            query |= {"prefix": _shortened(query["prefix"]), "start": None, "cursor": response.getheader("X-KV-Cursor")}
-            if query["cursor"] is None:
+                if limit is not None:
+                    limit -= 1
+            cursor = response.getheader("X-KV-Cursor")
+            if cursor is None:
                 return
 
     def watch(
@@ -270,7 +300,7 @@ class Client:
         try:
             while not watch.has_ended:
                 self._rebalance()
-                node = self._best_node()
+                node = self._choose_node()
                 try:
                     for line in watch.lines_from(node):
                         reported.clear()
@@ -278,9 +308,8 @@ class Client:
                 except Unavailable as error:
                     if watch.has_ended:
                         return
-                    node.avoid(0)
-                    if self._trusts_no_node():
-                        raise
+                    node.mark_failed()
+                    self._check_certificates()
                     if str(error) not in reported:
                         reported.add(str(error))
                         _log.warning("the watch of %r tries again: %s", watch.query["prefix"], error)
@@ -295,23 +324,27 @@ class Client:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
+        times_closed = self._times_closed
         self._rebalance()
         deadline = time.monotonic() + self._retry_for
         backoff = FIRST_PAUSE_SECONDS
         while True:
-            node = self._best_node()
+            node = self._choose_node()
             try:
                 return node.request(method, _target(path, query), data, headers, self._timeout)
             except UnknownOutcome:
-                node.avoid(0)
+                node.mark_failed()
                 raise
             except Unavailable as error:
-                node.avoid(0)
+                node.mark_failed()
+                self._check_certificates()
                 # The random part keeps clients that have failed together from coming back together.
                 pause = error.retry_after + random.uniform(0, backoff)
-                if time.monotonic() + pause > deadline or self._trusts_no_node():
+                if time.monotonic() + pause > deadline or self._times_closed != times_closed:
                     raise
-            time.sleep(pause)
+                time.sleep(pause)
+                if self._times_closed != times_closed:
+                    raise
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
 
     def _rebalance(self) -> None:
@@ -323,21 +356,69 @@ class Client:
         self._rebalanced_in_pid = os.getpid()
         # The module random may give all forks the same numbers.
         node = secrets.choice(self._nodes)
-        if node is self._best_node() or node.avoided_until > now:
-            return
-        with suppress(Error):
-            node.request("GET", "/ready", None, self._headers, min(self._timeout, PROBE_SECONDS))
-            node.avoided_until = -math.inf
-            self._nodes = [node] + [other for other in self._nodes if other is not node]
+        if node is not self._best_node():
+            self._move_if_ready(node)
 
-    def _trusts_no_node(self) -> bool:
-        return all(node.is_untrusted for node in self._nodes)
+    def _move_if_ready(self, node: "_Node") -> bool:
+        try:
+            node.request("GET", "/ready", None, self._headers, min(self._timeout, PROBE_SECONDS))
+        except Error:
+            node.mark_failed()
+            return False
+        node.failed_at = -math.inf
+        self._nodes = [node] + [other for other in self._nodes if other is not node]
+        return True
+
+    def _choose_node(self) -> "_Node":
+        """Returns the node for the next attempt. If even the best one is failing, a silent one may be ready again."""
+        best = self._best_node()
+        if not best.is_failing or len(self._nodes) == 1:
+            return best
+        for node in self._nodes:
+            if node.is_silent and time.monotonic() > node.failed_at + PROBE_INTERVAL_SECONDS:
+                # This keeps other threads from waiting for the same node.
+                node.mark_failed()
+                if self._move_if_ready(node):
+                    break
+        return self._best_node()
 
     def _best_node(self) -> "_Node":
-        return min(self._nodes, key=lambda node: node.avoided_until)
+        return min(self._nodes, key=lambda node: (node.is_silent, node.failed_at))
+
+    def _check_certificates(self) -> None:
+        """Gives up if a certificate is untrusted, unless another node is still untried or has answered before."""
+        if all(node.certificate_error or (node.is_silent and not node.has_answered) for node in self._nodes):
+            for node in self._nodes:
+                if error := node.certificate_error:
+                    raise Unavailable(f"cannot connect to {node.name}: {error}") from error
 
     def _at_least_quorum(self) -> str:
         return "all" if self._consistency == "all" else "quorum"
+
+
+@dataclass(frozen=True)
+class _Range:
+    """The keys of a scan. An empty bound is no bound."""
+
+    prefix: str
+    start: str
+    end: str
+    reverse: bool
+
+    def query(self, cursor: str | None) -> Json:
+        """Returns the parameters of a page. If the bounds are too long for a query, the page may run past the range."""
+        query: Json = {"prefix": self.prefix, "start": self.start or None, "end": self.end or None}
+        first, last = ("end", "start") if self.reverse else ("start", "end")
+        if self.reverse:
+            query["reverse"] = "true"
+        if len(quote_plus(self.prefix + self.start + self.end)) > ENCODED_RANGE_MAX:
+            query[last] = None
+        if cursor is not None:
+            query |= {"prefix": _shortened(self.prefix), first: None, "cursor": cursor}
+        return query
+
+    def contains(self, key: str) -> bool:
+        return key.startswith(self.prefix) and key >= self.start and (not self.end or key <= self.end)
 
 
 class _Watch:
@@ -368,6 +449,7 @@ class _Watch:
         try:
             with closing(connection):
                 response = connection.send("GET", _target("/watch", query), None, self._headers, silence)
+                node.mark_answered()
                 if response.status != 200:
                     raise _error(response, response.read(), is_write=False)
                 while not self.has_ended and not connection.is_inherited():
@@ -442,23 +524,34 @@ class _Node:
     """A node and the idle connections to it. It has no lock, because a fork could copy one while it is held."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
-        url = urlsplit(address if "://" in address else f"http://{address}")
+        url = _url(address)
         self._is_https = url.scheme == "https"
         if tls is not None and not self._is_https:
             raise ValueError(f"tls needs https:// URLs, but got {address}")
         self._tls = tls
         self._idle: deque[_Connection] = deque()
         self.name = url.netloc
-        self.avoided_until = -math.inf
-        self.is_untrusted = False
+        self.failed_at = -math.inf
+        self.is_failing = False
+        self.is_silent = False
+        self.has_answered = False
+        self.certificate_error: ssl.SSLCertVerificationError | None = None
 
-    def avoid(self, seconds: float) -> None:
-        """Ranks the node behind those that have failed before, and those that will fail within `seconds`."""
-        self.avoided_until = max(self.avoided_until, time.monotonic() + seconds)
+    def mark_answered(self) -> None:
+        self.has_answered = True
+        self.is_failing = False
+        self.is_silent = False
+
+    def mark_failed(self) -> None:
+        """Ranks the node behind those that have failed before."""
+        self.failed_at = time.monotonic()
+        self.is_failing = True
 
     def mark_silent(self) -> None:
-        """Avoids the node, and drops its idle connections: after a reboot of its host, each would fail a write."""
-        self.avoid(AVOID_SECONDS)
+        """Ranks the node last until it answers, even behind those that refuse requests."""
+        self.mark_failed()
+        self.is_silent = True
+        # After a reboot of the node's host, each idle connection would fail a write.
         self.close_idle()
 
     def request(
@@ -479,6 +572,7 @@ class _Node:
                 raise
             kind = UnknownOutcome if is_write else Unavailable
             raise kind(f"no answer from {self.name}: {error}") from error
+        self.mark_answered()
         self._keep_idle(connection)
         if response.status != 200:
             raise _error(response, body, is_write)
@@ -494,9 +588,9 @@ class _Node:
             self.mark_silent()
             if _is_callers_timeout(error):
                 raise
-            self.is_untrusted = isinstance(error, ssl.SSLCertVerificationError)
+            self.certificate_error = error if isinstance(error, ssl.SSLCertVerificationError) else None
             raise Unavailable(f"cannot connect to {self.name}: {error}") from error
-        self.is_untrusted = False
+        self.certificate_error = None
         return _Connection(http)
 
     def _take_idle(self) -> _Connection | None:
@@ -544,6 +638,21 @@ def _is_callers_timeout(error: Exception) -> bool:
     return package not in SOCKET_PACKAGES
 
 
+def _url(address: str) -> SplitResult:
+    """Parses the address of a node. To ignore a part of it could send writes to another store."""
+    if "@" in address:
+        raise ValueError("the URL of a node cannot have a user or a password; pass a token instead")
+    url = urlsplit(address if "://" in address else f"http://{address}")
+    if url.scheme not in ("http", "https"):
+        raise ValueError(f"the scheme of {address} must be http or https")
+    if url.path not in ("", "/") or url.query or url.fragment:
+        raise ValueError(f"the URL of a node cannot have a path, a query or a fragment, but got {address}")
+    with suppress(ValueError):
+        if url.hostname and url.port != 0:
+            return url
+    raise ValueError(f"{address!r} has no valid host and port")
+
+
 def _authorization(token: str) -> str:
     stripped = token.strip()
     if not re.fullmatch("[!-~]+", stripped):
@@ -559,7 +668,9 @@ def _key(key: Key) -> str:
         return key.decode()
     # A Flag is an Enum that Python 3.11 counts as a collection.
     is_container = isinstance(key, Collection | Iterator) and not isinstance(key, Enum)
-    if key is None or is_container:
+    is_unevaluated = inspect.isawaitable(key) or inspect.isroutine(key)
+    has_no_text = str(key) == object.__repr__(key)
+    if key is None or isinstance(key, Row) or is_container or is_unevaluated or has_no_text:
         raise TypeError(f"a key cannot be of type {type(key).__name__}")
     return str(key)
 
@@ -570,7 +681,7 @@ def _optional_key(key: Key | None) -> str | None:
 
 def _shortened(prefix: str) -> str:
     """Returns as much of a prefix as fits into a query beside a cursor."""
-    while len(quote_plus(prefix)) > ENCODED_PREFIX_MAX:
+    while len(quote_plus(prefix)) > ENCODED_RANGE_MAX:
         prefix = prefix[:-1]
     return prefix
 

@@ -42,6 +42,25 @@ export interface Increment {
   condition?: string;
 }
 
+export interface BatchOptions extends CallOptions {
+  ttl?: Ttl;
+  /** The time at which the values expire, instead of `ttl`. A number is in milliseconds since 1970. */
+  ends?: Date | number;
+}
+
+export interface ScanOptions extends CallOptions {
+  /** The lowest key, which is included. */
+  start?: string;
+  /** The highest key, which is included. */
+  end?: string;
+  /** Begins at the highest key. */
+  reverse?: boolean;
+  /** The most rows in all. */
+  limit?: number;
+  /** The most rows in one request, by default 1,000. */
+  pageRows?: number;
+}
+
 export interface WatchOptions extends CallOptions {
   after?: string | undefined;
   failover?: Duration;
@@ -98,7 +117,7 @@ export class Client {
   /** Writes many keys, and deletes those whose value is null. Unlike a transaction, it is not atomic. */
   batch(
     values: Iterable<readonly [string, Value | null]> | Record<string, Value | null>,
-    options?: CallOptions & { ttl?: Ttl },
+    options?: BatchOptions,
   ): Promise<void>;
   /** Adds to a counter, by default 1, and returns its new value. */
   incr(key: string, options?: CallOptions & Increment): Promise<bigint>;
@@ -107,13 +126,13 @@ export class Client {
   /** Applies all items or none, and returns their results. */
   transaction(items: readonly TransactionItem[], options?: CallOptions): Promise<TransactionResult[]>;
   /** Yields the rows with a prefix in key order, and fetches them one page at a time. */
-  scan(prefix: string, options?: CallOptions & { start?: string; pageRows?: number }): AsyncGenerator<Row, void>;
+  scan(prefix: string, options?: ScanOptions): AsyncGenerator<Row, void>;
   /**
    * Yields the lines of a watch until the client is closed, and resumes it after a failure.
    * The state "begin" may come at any time. The whole state follows it, and replaces what came before.
    */
   watch(prefix: string, options?: WatchOptions): AsyncGenerator<WatchLine, void>;
-  /** Ends the watches, and closes the idle connections. A later call opens a new one. */
+  /** Ends the watches and retries, and closes the idle connections. A later call opens a new one. */
   close(): void;
 }
 

@@ -6,6 +6,7 @@ import { Cluster } from "./cluster.js";
 import * as encoding from "./encoding.js";
 import { hasCode, Unavailable } from "./errors.js";
 import { Node } from "./node.js";
+import { Range } from "./range.js";
 import { Reader } from "./reader.js";
 import { watch } from "./watch.js";
 
@@ -24,7 +25,6 @@ export function unchanged(row) {
 /** @implements {api.Client} */
 export class Client {
   #calls = 0;
-  #closing = new AbortController();
   #maxCalls;
   #consistency;
   #cluster;
@@ -50,9 +50,8 @@ export class Client {
   }
 
   close() {
-    this.#closing.abort();
-    this.#closing = new AbortController();
-    this.#cluster.closeIdle();
+    this.#reader.flush();
+    this.#cluster.close();
   }
 
   /** @type {api.Client["get"]} */
@@ -88,13 +87,9 @@ export class Client {
 
   /** @type {api.Client["batch"]} */
   async batch(values, options = {}) {
-    checkOptions(options, "ttl", "signal");
-    const items = [];
-    for (const [key, value] of Symbol.iterator in values ? new Map(values) : Object.entries(values)) {
-      const action = value === null ? { delete: true } : { base64: base64(value) };
-      items.push({ key: checkedKey(key), ...action });
-    }
-    const query = { ttl: duration(options.ttl), consistency: this.#consistency };
+    checkOptions(options, "ttl", "ends", "signal");
+    const items = encoding.batchItems(values);
+    const query = { ttl: duration(options.ttl), ends: encoding.unixMs(options.ends), consistency: this.#consistency };
     await this.#write(target("/batch", query), options, { items });
   }
 
@@ -131,31 +126,39 @@ export class Client {
 
   /** @type {api.Client["scan"]} */
   async *scan(prefix, options = {}) {
-    checkOptions(options, "start", "pageRows", "signal");
-    const { start, pageRows = 1000, signal } = options;
-    const query = { limit: pageRows, format: "ndjson", consistency: this.#consistency };
-    /** @type {Record<string, string | undefined>} */
-    let range = { prefix: checkedKey(prefix), start: start === undefined ? undefined : checkedKey(start) };
-    do {
-      const request = { target: target("/scan", { ...query, ...range }), signal };
+    checkOptions(options, "start", "end", "reverse", "limit", "pageRows", "signal");
+    const { limit = Infinity, pageRows = 1000, signal } = options;
+    if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
+      throw new TypeError(`limit must be a whole number of rows, but got ${limit}`);
+    }
+    const range = new Range(prefix, options);
+    let rowsLeft = limit;
+    /** @type {string | undefined} */
+    let cursor;
+    while (rowsLeft > 0) {
+      const query = { limit: Math.min(pageRows, rowsLeft), format: "ndjson", consistency: this.#consistency };
+      const request = { target: target("/scan", { ...query, ...range.query(cursor) }), signal };
       const page = await this.#call(() => this.#cluster.request(request));
       for (const row of encoding.rowsOf(page)) {
         signal?.throwIfAborted();
-        // A shortened prefix also matches rows after the last wanted one.
-        if (!row.key.startsWith(prefix)) {
+        if (!range.contains(row.key)) {
           return;
         }
         yield row;
+        rowsLeft -= 1;
       }
-      range = { prefix: encoding.shortened(prefix), cursor: page.headers["x-kv-cursor"]?.toString() };
-    } while (range.cursor !== undefined);
+      cursor = page.headers["x-kv-cursor"]?.toString();
+      if (cursor === undefined) {
+        return;
+      }
+    }
   }
 
   /** @type {api.Client["watch"]} */
   watch(prefix, options = {}) {
     checkOptions(options, "after", "failover", "onBreak", "signal");
     const query = { prefix: checkedKey(prefix), after: options.after, failover: duration(options.failover) };
-    return watch(this.#cluster, query, this.#closing.signal, options);
+    return watch(this.#cluster, query, this.#cluster.closing, options);
   }
 
   /** @param {string} target @param {api.WriteOptions} options @param {object} [body] */

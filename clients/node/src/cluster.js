@@ -3,7 +3,7 @@
 import { randomInt } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 
-import { isKeyUnavailable, Unavailable } from "./errors.js";
+import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
 import { RequestQueue, RetryBudget, sleep } from "./waiting.js";
 
 /** @import { Answer, Node, Request } from "./node.js" */
@@ -11,6 +11,7 @@ import { RequestQueue, RetryBudget, sleep } from "./waiting.js";
  * @typedef {object} RetryRules
  * @property {(error: Unavailable) => boolean} [isFinal] Says which further errors are not retried.
  * @property {number} [continuesFrom] The start of an earlier request, as a retry of which this one counts.
+ * @property {AbortSignal} [closing] The value that `Cluster.closing` had at `continuesFrom`.
  */
 
 const FIRST_PAUSE_MS = 20;
@@ -19,10 +20,15 @@ const LONGEST_PAUSE_MS = 1000;
 const REBALANCE_MS = 10_000;
 // A client moves only to a node that says within this time that it is ready.
 const PROBE_MS = 500;
+// While other nodes fail, a silent one is asked this often whether it is ready.
+const PROBE_INTERVAL_MS = 2000;
+// A node that may be frozen has this long to answer. No call waits for that, and a distant node needs the time.
+const BACKGROUND_PROBE_MS = 2000;
 // The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
 const RESERVED_RETRIES = 50;
 
 export class Cluster {
+  #closing = new AbortController();
   #budget = new RetryBudget();
   #queue = new RequestQueue();
   #rebalancedAt = performance.now();
@@ -42,15 +48,22 @@ export class Cluster {
     this.#retryForMs = retryForMs;
   }
 
-  closeIdle() {
-    this.#nodes.forEach((node) => node.closeIdle());
+  /** A signal that the next `close` aborts. */
+  get closing() {
+    return this.#closing.signal;
+  }
+
+  close() {
+    this.#closing.abort();
+    this.#closing = new AbortController();
+    this.#nodes.forEach((node) => node.pool.closeIdle());
   }
 
   /**
    * Sends a request until it succeeds, or until repeating it would be useless or unsafe.
    * @type {(request: Request, rules?: RetryRules) => Promise<Answer>}
    */
-  async request(request, { isFinal, continuesFrom } = {}) {
+  async request(request, { isFinal, continuesFrom, closing = this.closing } = {}) {
     this.rebalance();
     const startedAt = continuesFrom ?? performance.now();
     /** @type {Unavailable | undefined} */
@@ -61,12 +74,13 @@ export class Cluster {
       if (!isRetry || this.#budget.take(isKeyUnavailable(failure) ? RESERVED_RETRIES : 0)) {
         failure = undefined;
         try {
-          return await this.#attempt(request, startedAt);
+          return await this.#attempt(request, startedAt, closing);
         } catch (error) {
           failure = error instanceof Unavailable ? error : undefined;
-          if (failure === undefined || isFinal?.(failure) || this.trustsNoNode()) {
+          if (failure === undefined || isFinal?.(failure)) {
             throw error;
           }
+          this.checkCertificates();
         } finally {
           // A fallback that finds the key for which the merged request has failed has served its purpose.
           if (isRetry && (failure === undefined || (isFallback && isKeyUnavailable(failure)))) {
@@ -79,13 +93,16 @@ export class Cluster {
       if (performance.now() + pause > startedAt + this.#retryForMs) {
         throw failure ?? new Unavailable("the budget for retries is used up");
       }
-      await sleep(pause, request.signal);
+      await sleep(pause, request.signal, closing);
       request.signal?.throwIfAborted();
+      if (closing.aborted) {
+        throw failure ?? new Unavailable("the client was closed");
+      }
     }
   }
 
-  /** @param {Request} request @param {number} startedAt */
-  async #attempt(request, startedAt) {
+  /** @param {Request} request @param {number} startedAt @param {AbortSignal} closing */
+  async #attempt(request, startedAt, closing) {
     const deadline = startedAt + Math.max(this.#retryForMs, this.#timeoutMs);
     await this.#queue.enter(Math.max(0, deadline - performance.now()), request.signal);
     try {
@@ -94,9 +111,39 @@ export class Cluster {
         await setImmediate();
         await setImmediate();
       }
-      return await this.bestNode().request(request, this.#timeoutMs);
+      request.signal?.throwIfAborted();
+      return await this.#sendTo(this.bestNode(), request, closing);
     } finally {
       this.#queue.leave();
+    }
+  }
+
+  /** @param {Node} node @param {Request} request @param {AbortSignal} closing */
+  async #sendTo(node, request, closing) {
+    const answersBefore = node.answers;
+    try {
+      return await node.request(request, this.#timeoutMs);
+    } catch (error) {
+      // A caller whose own timeout is shorter than the client's must get away from a frozen node too.
+      if (request.signal?.aborted && node.answers === answersBefore && this.#nodes.length > 1) {
+        node.probe(BACKGROUND_PROBE_MS, closing);
+      }
+      if (error instanceof Unavailable || error instanceof UnknownOutcome) {
+        this.probeSilentNodes(closing);
+      }
+      throw error;
+    }
+  }
+
+  /**
+   * Finds out in the background whether a silent node can take over from one that has just failed.
+   * @param {AbortSignal} signal
+   */
+  probeSilentNodes(signal) {
+    for (const node of this.#nodes) {
+      if (node.isSilent && performance.now() > node.failedAt + PROBE_INTERVAL_MS) {
+        node.probe(BACKGROUND_PROBE_MS, signal);
+      }
     }
   }
 
@@ -108,23 +155,22 @@ export class Cluster {
     }
     this.#rebalancedAt = now;
     const node = this.#nodes[randomInt(this.#nodes.length)];
-    if (node === this.bestNode() || node.avoidedUntil > now) {
-      return;
-    }
-    try {
-      await node.request({ target: "/ready" }, PROBE_MS);
-      node.avoidedUntil = -Infinity;
+    if (node !== this.bestNode() && (await node.probe(PROBE_MS, this.closing))) {
+      node.failedAt = -Infinity;
       this.#nodes = [node, ...this.#nodes.filter((other) => other !== node)];
-    } catch {
-      // The client stays with its present node.
     }
   }
 
   bestNode() {
-    return this.#nodes.reduce((best, node) => (node.avoidedUntil < best.avoidedUntil ? node : best));
+    return this.#nodes.reduce((best, node) => (node.isBetterThan(best) ? node : best));
   }
 
-  trustsNoNode() {
-    return this.#nodes.every((node) => node.isUntrusted);
+  /** Gives up if a certificate is untrusted, unless another node is still untried or has answered before. */
+  checkCertificates() {
+    const untrusted = this.#nodes.find((node) => node.pool.certificateError);
+    if (untrusted && this.#nodes.every((node) => node.pool.certificateError || (node.isSilent && node.answers === 0))) {
+      const cause = untrusted.pool.certificateError;
+      throw new Unavailable(`cannot connect to ${untrusted.name}: ${cause?.message}`, { cause });
+    }
   }
 }

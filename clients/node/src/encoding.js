@@ -1,18 +1,19 @@
 // Checks and encodes the arguments of calls, and decodes rows.
 
+import { types } from "node:util";
+
 /** @import * as api from "./api.js" */
 /** @import { Answer } from "./node.js" */
 /** @typedef {{ key: string, version: string, value?: string, base64?: string, ends?: number }} Line */
-
-// A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
-const ENCODED_PREFIX_MAX = 10_000;
 
 /** @implements {api.Row} */
 export class Row {
   /** @param {string} key @param {Buffer} value @param {string} version @param {number | undefined} ttlSeconds */
   constructor(key, value, version, ttlSeconds) {
     this.key = key;
-    this.value = value;
+    // Unlike Buffer.from and Buffer.concat, Buffer.alloc never returns a part of a shared pool.
+    this.value = Buffer.alloc(value.length);
+    this.value.set(value);
     this.version = version;
     this.ttlSeconds = ttlSeconds;
   }
@@ -60,10 +61,31 @@ export function withRow(line) {
  * @type {(options: object, ...names: string[]) => void}
  */
 export function checkOptions(options, ...names) {
-  const isObject = typeof options === "object" && !(options instanceof AbortSignal);
-  if (!isObject || Object.keys(options).some((name) => !names.includes(name))) {
+  if (!isRecord(options) || Object.keys(options).some((name) => !names.includes(name))) {
     throw new TypeError(`the options must be an object with some of: ${names.join(", ")}`);
   }
+}
+
+/**
+ * Tells an object of fields from a promise, a signal, a stream and the like, which would pass for an empty one.
+ * @type {(value: any) => boolean}
+ */
+function isRecord(value) {
+  const isPlain = Object.prototype.toString.call(value) === "[object Object]" || types.isModuleNamespaceObject(value);
+  return isPlain && typeof value.then !== "function" && !(Symbol.asyncIterator in value);
+}
+
+/** @type {(values: Parameters<api.Client["batch"]>[0]) => object[]} */
+export function batchItems(values) {
+  if (!(Symbol.iterator in values) && !isRecord(values)) {
+    throw new TypeError("the values of a batch must be an object, a Map or an array of pairs");
+  }
+  const items = [];
+  for (const [key, value] of Symbol.iterator in values ? new Map(values) : Object.entries(values)) {
+    const action = value === null ? { delete: true } : { base64: base64(value) };
+    items.push({ key: checkedKey(key), ...action });
+  }
+  return items;
 }
 
 /** @type {(key: string) => string} */
@@ -77,7 +99,7 @@ export function checkedKey(key) {
 
 /** @type {(value: api.Value) => string} */
 export function base64(value) {
-  if (value instanceof Uint8Array || (typeof value === "string" && value.isWellFormed())) {
+  if (types.isUint8Array(value) || (typeof value === "string" && value.isWellFormed())) {
     return Buffer.from(value).toString("base64");
   }
   throw new TypeError("a value must be a Uint8Array or a well-formed string");
@@ -89,6 +111,15 @@ export function duration(text) {
     throw new TypeError(`a duration needs a number and a unit, as in "90s", but got ${text}`);
   }
   return text;
+}
+
+/** @type {(time: Date | number | undefined) => number | undefined} */
+export function unixMs(time) {
+  const ms = types.isDate(time) ? time.getTime() : time;
+  if (ms !== undefined && !Number.isSafeInteger(ms)) {
+    throw new TypeError(`a time must be a Date or whole milliseconds since 1970, but got ${time}`);
+  }
+  return ms;
 }
 
 /** @type {(number: api.Integer | undefined) => string | undefined} */
@@ -114,18 +145,6 @@ export function transactionItem(item) {
   }
   const value = item.value === undefined ? undefined : base64(item.value);
   return { key: checkedKey(item.key), base64: value, delete: item.delete, ...incrementFields(item) };
-}
-
-/**
- * Returns as much of a prefix as fits into a query beside a cursor.
- * @type {(prefix: string) => string}
- */
-export function shortened(prefix) {
-  const characters = [...prefix];
-  while (target("", { prefix: characters.join("") }).length > ENCODED_PREFIX_MAX) {
-    characters.pop();
-  }
-  return characters.join("");
 }
 
 /** @type {(path: string, query: Record<string, string | number | undefined>) => string} */

@@ -1,13 +1,14 @@
-// One node of the cluster: the connections to it, and single attempts of requests.
+// One node of the cluster: its health, and single attempts of requests.
 
 import { once } from "node:events";
-import http from "node:http";
-import net from "node:net";
-import tls from "node:tls";
 
 import { errorOf, Unavailable, UnknownOutcome } from "./errors.js";
-import { deferred, onAbort } from "./waiting.js";
+import { Pool } from "./pool.js";
+import { deferred, onAbort, startTimeout } from "./waiting.js";
 
+/** @import * as http from "node:http" */
+/** @import { Socket } from "node:net" */
+/** @import { SecureContext } from "node:tls" */
 /**
  * @typedef {object} Request
  * @property {string} target
@@ -18,75 +19,76 @@ import { deferred, onAbort } from "./waiting.js";
  */
 /** @typedef {{ status: number, headers: http.IncomingHttpHeaders, body: Buffer }} Answer */
 
-const CONNECT_MS = 3000;
-// For this long, a node that has not answered comes after all others, even after those that refuse requests.
-const AVOID_MS = 10_000;
-// A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
-const IDLE_MS = 60_000;
 // The headers of a scan hold a key twice, which can exceed Node's default.
 const HEADER_BYTES_MAX = 64 * 1024;
 
 export class Node {
-  avoidedUntil = -Infinity;
-  isUntrusted = false;
-  #answers = 0;
-  #agent = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
-  /** @type {WeakMap<net.Socket, net.Socket>} */
-  #tcpSockets = new WeakMap();
-  #url;
+  failedAt = -Infinity;
+  /** A request has got no answer, and neither has any since. */
+  isSilent = false;
+  isProbed = false;
+  answers = 0;
   #headers;
-  #secureContext;
 
-  /** @param {string} address @param {Record<string, string>} headers @param {tls.SecureContext} [secureContext] */
+  /** @param {string} address @param {Record<string, string>} headers @param {SecureContext} [secureContext] */
   constructor(address, headers, secureContext) {
-    this.#url = new URL(address.includes("://") ? address : `http://${address}`);
-    if (secureContext !== undefined && this.#url.protocol !== "https:") {
-      throw new TypeError(`tls needs https:// URLs, but got ${address}`);
-    }
-    this.name = this.#url.host;
+    const url = urlOf(address);
+    this.name = url.host;
+    this.pool = new Pool(url, secureContext);
     this.#headers = { ...headers, Host: this.name };
-    this.#secureContext = secureContext;
-    this.#agent.createConnection = (_options, done) => {
-      this.#connect().then((socket) => done?.(null, socket), /** @type {(error: Error) => void} */ (done));
-      return undefined;
-    };
+  }
+
+  /** @param {Node} other */
+  isBetterThan(other) {
+    if (this.isSilent !== other.isSilent) {
+      return other.isSilent;
+    }
+    if (!this.isSilent && this.isProbed !== other.isProbed) {
+      return other.isProbed;
+    }
+    return this.failedAt < other.failedAt;
+  }
+
+  /** Ranks the node behind those that have failed before. */
+  markFailed() {
+    this.failedAt = performance.now();
+  }
+
+  #markAnswered() {
+    this.answers += 1;
+    this.isSilent = false;
   }
 
   /**
-   * Ranks the node behind those that have failed before, and those that will fail within `ms`.
-   * @param {number} ms
+   * Asks whether the node is ready, unless that question is under way. Meanwhile, other nodes are preferred.
+   * @type {(timeoutMs: number, signal: AbortSignal) => Promise<boolean>}
    */
-  avoid(ms) {
-    this.avoidedUntil = Math.max(this.avoidedUntil, performance.now() + ms);
-  }
-
-  closeIdle() {
-    for (const socket of Object.values(this.#agent.freeSockets).flat()) {
-      socket?.destroy();
+  async probe(timeoutMs, signal) {
+    if (this.isProbed) {
+      return false;
+    }
+    this.isProbed = true;
+    try {
+      await this.request({ target: "/ready", signal }, timeoutMs);
+      return true;
+    } catch {
+      return false;
+    } finally {
+      this.isProbed = false;
     }
   }
 
   /** @type {(request: Request, timeoutMs: number) => Promise<Answer>} */
   async request(request, timeoutMs) {
     const exchange = this.#send(request);
-    const answersBefore = this.#answers;
-    let answer;
-    try {
-      answer = await exchange.wait(exchange.response.then(readAnswer), timeoutMs);
-    } catch (error) {
-      // A caller whose own timeout is shorter than the client's must get away from a frozen node too.
-      if (this.#answers === answersBefore) {
-        this.avoid(0);
-      }
-      throw error;
-    }
-    this.#answers += 1;
+    const answer = await exchange.wait(exchange.response.then(readAnswer), timeoutMs);
+    this.#markAnswered();
     if (answer.status === 200) {
       return answer;
     }
     const error = errorOf(answer, request.isWrite ?? false);
     if (error instanceof Unavailable || error instanceof UnknownOutcome) {
-      this.avoid(0);
+      this.markFailed();
     }
     throw error;
   }
@@ -101,6 +103,7 @@ export class Node {
     request.signal?.addEventListener("abort", exchange.close);
     try {
       const response = await exchange.wait(exchange.response, silenceMs);
+      this.#markAnswered();
       if (response.statusCode !== 200) {
         throw errorOf(await exchange.wait(readAnswer(response), silenceMs), false);
       }
@@ -128,17 +131,16 @@ export class Node {
    */
   #send({ target, body, isWrite, idempotencyKey, signal }) {
     signal?.throwIfAborted();
-    const outgoing = http.request({
-      agent: this.#agent,
+    const outgoing = this.pool.request({
       method: isWrite || body !== undefined ? "POST" : "GET",
       path: target,
       headers: idempotencyKey === undefined ? this.#headers : { ...this.#headers, "Idempotency-Key": idempotencyKey },
       maxHeaderSize: HEADER_BYTES_MAX,
     });
-    /** @type {net.Socket | undefined} */
+    /** @type {Socket | undefined} */
     let sentOn;
-    // The agent hands over only connected sockets, and nothing is sent before that.
-    outgoing.once("socket", (socket) => (sentOn = this.#tcpSockets.get(socket)));
+    // Nothing is sent before the request has a socket. Only an interceptor hands over one that may fail to connect.
+    outgoing.once("socket", (socket) => (sentOn = socket));
     outgoing.end(body);
     /** @type {Promise<http.IncomingMessage>} */
     const response = new Promise((resolve, reject) => outgoing.on("response", resolve).on("error", reject));
@@ -149,19 +151,19 @@ export class Node {
      */
     const wait = async (step, ms) => {
       const { promise, resolve, reject } = deferred();
-      const timer = setTimeout(() => reject(new Error("timed out")), ms);
+      const cancelTimeout = startTimeout(ms, () => reject(new Error("timed out")));
       step.then(resolve, reject);
       try {
         return await onAbort(promise, signal, () => reject(signal?.reason));
       } catch (cause) {
-        // A reset discards unsent bytes, which the kernel would deliver when a partition ends.
-        if (sentOn?.writable) {
-          sentOn.resetAndDestroy();
+        if (sentOn) {
+          this.pool.reset(sentOn);
         }
         outgoing.destroy();
-        throw this.#failure(cause, sentOn !== undefined && isWrite === true, signal);
+        const wasSent = sentOn !== undefined && !this.pool.isConnectError(/** @type {Error} */ (cause));
+        throw this.#failure(cause, wasSent && isWrite === true, signal);
       } finally {
-        clearTimeout(timer);
+        cancelTimeout();
       }
     };
     return { response, wait, close: () => outgoing.destroy() };
@@ -172,34 +174,35 @@ export class Node {
     if (signal?.aborted) {
       return mayHaveWritten ? new UnknownOutcome("the write was aborted", { cause }) : signal.reason;
     }
-    this.avoid(AVOID_MS);
+    this.markFailed();
+    this.isSilent = true;
     // After a reboot of the node's host, each idle connection would fail a write.
-    this.closeIdle();
+    this.pool.closeIdle();
     const Kind = mayHaveWritten ? UnknownOutcome : Unavailable;
     return new Kind(`no answer from ${this.name}: ${cause.message || cause.code}`, { cause });
   }
+}
 
-  /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */
-  async #connect() {
-    const isHttps = this.#url.protocol === "https:";
-    const host = this.#url.hostname.replace(/^\[|\]$/g, "");
-    const tcp = net.connect({ host, port: Number(this.#url.port || (isHttps ? 443 : 80)), noDelay: true });
-    let socket = tcp;
-    const timer = setTimeout(() => socket.destroy(new Error("connecting timed out")), CONNECT_MS);
-    try {
-      await once(tcp, "connect");
-      if (isHttps) {
-        const servername = net.isIP(host) ? undefined : host;
-        socket = tls.connect({ socket: tcp, host, servername, secureContext: this.#secureContext });
-        await once(socket, "secureConnect");
-      }
-      this.#tcpSockets.set(socket, tcp);
-      return socket;
-    } finally {
-      clearTimeout(timer);
-      this.isUntrusted = socket instanceof tls.TLSSocket && socket.destroyed && Boolean(socket.authorizationError);
-    }
+/**
+ * Parses the address of a node. To ignore a part of it could send writes to another store.
+ * @type {(address: string) => URL}
+ */
+function urlOf(address) {
+  if (address.includes("@")) {
+    throw new TypeError("the URL of a node cannot have a user or a password; pass a token instead");
   }
+  const text = address.includes("://") ? address : `http://${address}`;
+  if (!URL.canParse(text)) {
+    throw new TypeError(`"${address}" has no valid host and port`);
+  }
+  const url = new URL(text);
+  if (url.protocol !== "http:" && url.protocol !== "https:") {
+    throw new TypeError(`the scheme of ${address} must be http or https`);
+  }
+  if (url.pathname !== "/" || url.search || url.hash) {
+    throw new TypeError(`the URL of a node cannot have a path, a query or a fragment, but got ${address}`);
+  }
+  return url;
 }
 
 /** @type {(response: http.IncomingMessage) => Promise<Answer>} */

@@ -27,7 +27,7 @@ export class Reader {
   /** @type {(key: string, signal: AbortSignal | undefined) => Promise<Row | undefined>} */
   get(key, signal) {
     if (this.#gets.length === 0) {
-      setImmediate(() => this.#flush());
+      setImmediate(() => this.flush());
     }
     const { promise, resolve, reject } = deferred();
     const row = onAbort(promise, signal, () => reject(signal?.reason));
@@ -43,7 +43,8 @@ export class Reader {
     return new Map(rows.map((row) => [row.key, row]));
   }
 
-  #flush() {
+  /** Sends the gets that wait for the end of the tick. */
+  flush() {
     const gets = this.#gets.filter((get) => !get.signal?.aborted);
     this.#gets = [];
     while (gets.length > 0) {
@@ -74,18 +75,21 @@ export class Reader {
   /** @param {Get[]} gets */
   async #serveMerged(gets) {
     const startedAt = performance.now();
+    const { closing } = this.#cluster;
     const keys = gets.map((get) => get.key);
     try {
       const rows = await this.readMany(keys, whenAllAbort(gets), { isFinal: singleGetsMaySucceed });
+      const served = new Set();
       for (const { key, resolve } of gets) {
         const row = rows.get(key);
-        // The value is copied, because two gets of one key must not share their bytes.
-        resolve(row && new Row(key, Buffer.from(row.value), row.version, row.ttlSeconds));
+        // Two gets of one key must not share their bytes.
+        resolve(row && served.has(key) ? new Row(key, row.value, row.version, row.ttlSeconds) : row);
+        served.add(key);
       }
     } catch (error) {
       for (const get of gets) {
         if (singleGetsMaySucceed(error)) {
-          this.#serveOne(get, { continuesFrom: startedAt });
+          this.#serveOne(get, { continuesFrom: startedAt, closing });
         } else {
           get.reject(error);
         }

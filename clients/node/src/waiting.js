@@ -1,5 +1,7 @@
 // Waits that a signal can abort, and the limits that keep a client from adding to an overload.
 
+import { clearImmediate, setImmediate } from "node:timers";
+
 import { Unavailable } from "./errors.js";
 
 const RETRY_BURST = 100;
@@ -40,13 +42,33 @@ function runAbortCallbacks() {
 }
 
 /**
- * Waits until the time is over or the signal aborts.
- * @type {(ms: number, signal: AbortSignal | undefined) => Promise<void>}
+ * Waits until the time is over or one of the signals aborts.
+ * @type {(ms: number, ...signals: (AbortSignal | undefined)[]) => Promise<void>}
  */
-export function sleep(ms, signal) {
+export async function sleep(ms, ...signals) {
   const { promise, resolve } = deferred();
   const timer = setTimeout(resolve, ms);
-  return onAbort(promise, signal, resolve).finally(() => clearTimeout(timer));
+  await Promise.all([promise, ...signals.map((signal) => onAbort(promise, signal, resolve))]);
+  clearTimeout(timer);
+}
+
+/**
+ * Calls `giveUp` after `ms`, and returns a function that cancels this. A late timer means that the event loop was
+ * blocked, which is not the node's fault. The wait is then extended once, and waiting input is read before it ends.
+ * @type {(ms: number, giveUp: () => void) => () => void}
+ */
+export function startTimeout(ms, giveUp) {
+  const dueAt = performance.now() + ms;
+  /** @type {NodeJS.Immediate | undefined} */
+  let afterInput;
+  let timer = setTimeout(() => {
+    const lateMs = Math.max(0, performance.now() - dueAt);
+    timer = setTimeout(() => (afterInput = setImmediate(giveUp)), Math.min(lateMs, ms));
+  }, ms);
+  return () => {
+    clearTimeout(timer);
+    clearImmediate(afterInput);
+  };
 }
 
 /**

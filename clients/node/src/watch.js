@@ -31,10 +31,12 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
         if (ending.signal.aborted) {
           break;
         }
-        if (!(error instanceof Unavailable) || cluster.trustsNoNode()) {
+        if (!(error instanceof Unavailable)) {
           throw error;
         }
-        node.avoid(0);
+        cluster.checkCertificates();
+        node.markFailed();
+        cluster.probeSilentNodes(ending.signal);
         await onBreak?.(error);
         await sleep(error.retryAfterMs + Math.random() * LONGEST_PAUSE_MS, ending.signal);
       }

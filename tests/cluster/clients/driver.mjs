@@ -1,4 +1,4 @@
-// Makes calls of the Node.js client for node_client.py. A request is a line of JSON, and so is its reply.
+// Makes calls of the Node.js client for drivers.py. A request is a line of JSON, and so is its reply.
 
 import { createInterface } from "node:readline";
 

@@ -1,4 +1,4 @@
-//! The clients in `clients`. `both.py` has the scenarios that both must pass, and each has further tests of its own.
+//! The clients in `clients`. `shared.py` has the scenarios that both must pass, and each has further tests of its own.
 
 use std::path::Path;
 use std::process::Command;
@@ -42,7 +42,7 @@ fn run_with_both_clients(group: &str, more_settings: &[(&str, &str)]) {
         ("CLUSTER_SECRET", "the secret of these members"),
     ];
     let mut nodes = ThreeNodes::start(&[&settings, more_settings].concat());
-    let mut python = script("python3", "both.py");
+    let mut python = script("python3", "shared.py");
     python.env("CERTIFICATES", dir.path()).args([group, &peer_list(&nodes.ports), "python"]);
     if has_node() {
         python.arg("node");

@@ -5,6 +5,7 @@ import { execFileSync } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { getEventListeners, once } from "node:events";
 import http from "node:http";
+import net from "node:net";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
@@ -193,6 +194,75 @@ test("callers that abort their gets get away from a frozen node", async (t) => {
   assert.equal((await client.get("a")).text(), "served");
 });
 
+test("aborted gets do not lead back to a frozen node", async (t) => {
+  let frozen;
+  let controller;
+  function answer(response, { headers, url }) {
+    frozen ??= headers.host;
+    if (url.startsWith("/get")) {
+      controller.abort();
+    } else if (headers.host === frozen) {
+      response.destroy();
+    } else {
+      response.end();
+    }
+  }
+  const client = new Client([(await stub(t, answer)).name, (await stub(t, answer)).name]);
+  t.after(() => client.close());
+  await assert.rejects(client.delete("a"), { name: "UnknownOutcome" });
+  const later = performance.now() + 60_000;
+  t.mock.method(performance, "now", () => later);
+  for (let round = 0; round < 5; round++) {
+    controller = new AbortController();
+    await assert.rejects(client.get("a", { signal: controller.signal }), { name: "AbortError" });
+    await client.delete("a");
+  }
+});
+
+test("each value owns its bytes", async () => {
+  await kv.batch({ "own/value/a": "a", "own/value/b": "b" }, { ends: new Date(Date.now() + 3_600_000) });
+  const rows = [
+    await kv.get("own/value/a"),
+    ...(await Promise.all([kv.get("own/value/a"), kv.get("own/value/b")])),
+    (await kv.scan("own/value/").next()).value,
+    (await kv.transaction([{ key: "own/value/a" }]))[0].row,
+  ];
+  for (const { value } of rows) {
+    assert.ok(Buffer.isBuffer(value));
+    assert.equal(value.buffer.byteLength, 1);
+  }
+});
+
+test("an answer that arrives while the event loop is blocked counts", async (t) => {
+  const timeoutMs = 1000;
+  const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1.5 * timeoutMs);
+  const server = await stub(t, (response) => response.end(block));
+  await new Client([server.name], { timeoutMs }).delete("a");
+});
+
+test("requests name their node, and pass through an interceptor that replaces the agent", async (t) => {
+  const { request } = http;
+  t.mock.method(http, "request", (options) => {
+    assert.equal(`${options.host}:${options.port}`, NODE);
+    const agent = new http.Agent();
+    agent.createConnection = (...parameters) => {
+      const socket = options.agent.createConnection(...parameters);
+      assert.ok(socket instanceof net.Socket);
+      return socket;
+    };
+    return request({ ...options, agent });
+  });
+  await new Client([NODE], { token, retryForMs: 0 }).put("own/intercepted", "");
+});
+
+test("closing ends the retries of a get of the same tick", async (t) => {
+  const server = await stub(t, (response) => response.writeHead(429, { "Retry-After": 600 }).end());
+  const client = new Client([server.name], { retryForMs: 6_000_000 });
+  const get = client.get("a");
+  client.close();
+  await assert.rejects(get, Unavailable);
+});
+
 test("a write avoids a connection that the node has just closed", async (t) => {
   const server = await stub(t, (response) => response.end());
   const client = new Client([server.name]);
@@ -232,6 +302,10 @@ test("wrong arguments are errors, and send nothing", async (t) => {
     ...["absent", { if: "absent" }].map((options) => kv.put("own/a", "", options)),
     kv.get("own/a", { signal: new AbortController() }),
     kv.mget("ab"),
+    ...[Promise.resolve({ "own/a": "" }), kv.scan("own/"), () => {}].map((values) => kv.batch(values)),
+    ...["1h", new Date(NaN)].map((ends) => kv.batch({ "own/a": "" }, { ends })),
+    ...[{ limit: -1 }, { limit: NaN }, { reverse: "false" }].map((options) => kv.scan("own/", options).next()),
+    kv.delete("own/a", Promise.resolve({ condition: "absent" })),
     kv.batch({ "own/a": undefined }),
     ...["value", "by", "delete"].map((action) => kv.transaction([{ key: "own/a", [action]: undefined }])),
     kv.get("own/a", new AbortController().signal),

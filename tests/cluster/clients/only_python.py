@@ -6,13 +6,13 @@ import signal
 import socket
 import time
 import unittest
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from enum import Enum, IntFlag
 from ipaddress import ip_network
 from pathlib import Path
 from unittest import mock
 
-from kvstore import Client
+from kvstore import Client, Row
 from servers import Relay, running, silent, stub
 
 NODE = os.environ["NODE"]
@@ -34,6 +34,15 @@ class PythonClient(unittest.TestCase):
         for key in [None, ("a",), {"a"}, {"a": 1}, iter(["a"])]:
             with self.assertRaises(TypeError):
                 self.kv.delete(key)
+
+    def test_rows_and_objects_without_a_text_are_no_keys(self):
+        for key in [Row("a", b"", "1"), object(), "a".lower]:
+            with self.assertRaises(TypeError):
+                self.kv.delete(key)
+
+    def test_a_batch_may_end_at_a_datetime(self):
+        self.kv.batch({"ends": ""}, ends=datetime.now().astimezone() + timedelta(hours=1))
+        self.assertAlmostEqual(self.kv.get("ends").ttl, 3600, delta=300)
 
     def test_an_enum_of_strings_stands_for_its_value(self):
         class Name(str, Enum):

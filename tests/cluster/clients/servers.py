@@ -31,7 +31,12 @@ class StubHandler(BaseHTTPRequestHandler):
     def do_POST(self):
         self.server.requests.append(self.path.partition("?")[0])
         self.server.last_target = self.path
-        status, body, *headers = self.server.answers.pop(0) if self.server.answers else self.server.usual_answer
+        answer = self.server.answers.pop(0) if self.server.answers else self.server.usual_answer
+        self.server.was_asked.set()
+        if answer is None:
+            self.close_connection = True
+            return
+        status, body, *headers = answer
         self.send_response_only(status)
         self.send_header("Content-Length", len(body))
         for name, value in headers:
@@ -41,12 +46,24 @@ class StubHandler(BaseHTTPRequestHandler):
 
 
 def stub(*answers):
-    """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`."""
+    """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`.
+
+    For an answer of None, it closes the connection.
+    """
     server = ThreadingHTTPServer(("127.0.0.1", 0), StubHandler)
     server.answers = list(answers)
     server.usual_answer = (200, "")
     server.requests = []
+    server.was_asked = threading.Event()
     return running(server)
+
+
+@contextmanager
+def down():
+    """Yields an address that refuses connections."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 class SilentHandler(BaseRequestHandler):

@@ -1,6 +1,7 @@
-"""The Node.js client behind the interface of the Python client, so that one scenario tests both."""
+"""The other clients behind the interface of the Python client, so that one scenario tests all."""
 
 import json
+import os
 import subprocess
 import threading
 from concurrent.futures import Future
@@ -15,10 +16,9 @@ OPTIONS = {"idempotency_key": "idempotencyKey", "page_rows": "pageRows", "minimu
 
 
 class Driver:
-    """A process that runs driver.mjs. Threads may share it."""
+    """A process that makes the calls of a client. Threads may share it."""
 
-    def __init__(self):
-        command = ["node", Path(__file__).with_name("driver.mjs")]
+    def __init__(self, command):
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.lock = threading.Lock()
         self.ids = count()
@@ -30,7 +30,7 @@ class Driver:
             reply = json.loads(line, object_hook=decode)
             self.replies.pop(reply["id"]).set_result(reply)
         for waiting in self.replies.values():
-            waiting.set_exception(EOFError("driver.mjs has ended"))
+            waiting.set_exception(EOFError("the driver has ended"))
 
     def call(self, target, method, *arguments):
         with self.lock:
@@ -55,16 +55,18 @@ def decode(fields):
     return int(fields["$integer"]) if "$integer" in fields else fields
 
 
-class NodeClient:
+class DrivenClient:
+    """A client in the driver that `command` starts. Options and results have the names of Node.js."""
+
     def __init__(self, nodes, token=None, timeout=10, retry_for=30, ca=None):
         options = {"token": token, "timeoutMs": timeout * 1000, "retryForMs": retry_for * 1000}
         if ca:
             options["tls"] = {"ca": Path(ca).read_text()}
-        self.client = driver().call(0, "open", nodes, options)
+        self.client = driver(self.command).call(0, "open", nodes, options)
 
     def call(self, method, *arguments, **options):
         renamed = {OPTIONS.get(name, name): value for name, value in options.items()}
-        return driver().call(self.client, method, *arguments, renamed)
+        return driver(self.command).call(self.client, method, *arguments, renamed)
 
     def __getattr__(self, method):
         return partial(self.call, method)
@@ -77,16 +79,23 @@ class NodeClient:
         return [{"value": result["row"].value.decode(), **result} if "row" in result else result for result in results]
 
     def scan(self, prefix, **options):
-        return iterate(self.call("scan", prefix, **options))
+        return self.iterate(self.call("scan", prefix, **options))
 
     def watch(self, prefix):
-        return iterate(self.call("watch", prefix))
+        return self.iterate(self.call("watch", prefix))
 
-    @staticmethod
-    def skip(seconds):
-        driver().call(0, "skip", seconds * 1000)
+    def iterate(self, iterator):
+        while not (step := driver(self.command).call(iterator, "next"))["done"]:
+            yield step["value"]
+
+    @classmethod
+    def skip(cls, seconds):
+        driver(cls.command).call(0, "skip", seconds * 1000)
 
 
-def iterate(iterator):
-    while not (step := driver().call(iterator, "next"))["done"]:
-        yield step["value"]
+class NodeClient(DrivenClient):
+    command = ("node", Path(__file__).with_name("driver.mjs"))
+
+
+class RustClient(DrivenClient):
+    command = os.environ.get("RUST_DRIVER")

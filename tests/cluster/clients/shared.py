@@ -1,4 +1,4 @@
-"""both.py GROUP NODES LANGUAGE..: runs a group of scenarios with the client of each language.
+"""shared.py GROUP NODES LANGUAGE..: runs a group of scenarios with the client of each language.
 
 The nodes offer TLS with the files in the folder CERTIFICATES, and require CLIENT_TOKEN.
 """
@@ -17,9 +17,9 @@ from types import SimpleNamespace
 from unittest import TestCase
 
 import kvstore
+from drivers import NodeClient, RustClient
 from kvstore import ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
-from node_client import NodeClient
-from servers import Relay, running, silent, stub
+from servers import Relay, down, running, silent, stub
 
 NODES = sys.argv[2].split(",")
 TOKEN = os.environ["CLIENT_TOKEN"]
@@ -32,6 +32,7 @@ POOLED_CONNECTIONS = 20
 WRITERS = 3
 WRITES_PER_PHASE = 3
 FROM_NODE = ("Server", "kvstore")
+RATE_LIMITED = (429, '{"error":"rate_limited"}')
 raises = TestCase().assertRaises
 
 
@@ -61,6 +62,7 @@ def settled(write, *arguments, **options):
 def keys_and_values_are_exact(Client, prefix):
     kv = Client(NODES, TOKEN)
     values = {"..": bytes(range(256)), "__proto__": b"", "a b+é&%2F#?/../": "\ufeff\u2028\n".encode(), "\0": b"\xff"}
+    values["large"] = b"\xff" * 100_000
     for key, value in values.items():
         version = settled(kv.put, key, value)
         assert kv.get(key) == kvstore.Row(key, value, version)
@@ -88,6 +90,35 @@ def a_scan_pages_within_the_longest_prefix(Client, key):
     keys = [stem + end for end in ["a", "b1", "b2", "b3", "c"]]
     settled(kv.batch, dict.fromkeys(keys, ""))
     assert [row.key for row in kv.scan(f"{stem}b", page_rows=2)] == keys[1:4]
+    assert [row.key for row in kv.scan(f"{stem}b", reverse=True, page_rows=2)] == keys[3:0:-1]
+
+
+def a_scan_takes_a_range_a_direction_and_a_limit(Client, prefix):
+    kv = Client(NODES, TOKEN)
+    for stem in [f"{prefix}/", f"{prefix}/{'é' * 2040}"]:
+        # In UTF-16, the fourth key would come before the third.
+        keys = [stem + end for end in ["a", "b", "\uffff", "😀", "😁"]]
+        settled(kv.batch, dict.fromkeys(keys, ""))
+        for options, expected in [
+            ({"end": keys[3]}, keys[:4]),
+            ({"start": keys[1], "end": keys[3]}, keys[1:4]),
+            ({"start": keys[1], "end": keys[3], "reverse": True}, keys[3:0:-1]),
+            ({"start": keys[3], "end": keys[1]}, []),
+            ({"reverse": True, "limit": 3}, keys[:1:-1]),
+            ({"limit": 9}, keys),
+            ({"limit": 0}, []),
+        ]:
+            assert [row.key for row in kv.scan(f"{prefix}/", page_rows=2, **options)] == expected, list(options)
+        settled(kv.batch, dict.fromkeys(keys))
+
+
+def events_expire_together_and_the_newest_come_first(Client, prefix):
+    kv = Client(NODES, TOKEN)
+    keys = [f"{prefix}/{number:03}" for number in range(60)]
+    settled(kv.batch, dict.fromkeys(keys, "event"), ends=int(time.time() + 3600) * 1000)
+    newest = list(kv.scan(f"{prefix}/", reverse=True, limit=50))
+    assert [row.key for row in newest] == keys[::-1][:50]
+    assert all(3000 < row.ttl <= 3601 for row in newest)
 
 
 def conditions_counters_and_expiries_work(Client, key):
@@ -107,15 +138,25 @@ def conditions_counters_and_expiries_work(Client, key):
     results = kv.transaction({"key": key, "by": 2, "min": 0}, {"key": f"{key}/new", "value": b"\xff", "ttl": "1h"})
     assert results[0]["value"] == str(2**62 + 3)
     assert kv.get(f"{key}/new") == kvstore.Row(f"{key}/new", b"\xff", results[1]["version"])
+    assert "value" not in kv.transaction({"key": f"{key}/never"})[0]
+
+    row = kv.get(key)
+    version = kv.put(key, "b", condition=unchanged(row))
+    with raises(ConditionFailed):
+        kv.put(key, "c", condition=unchanged(row))
+    for condition in [version, "present", "any"]:
+        kv.put(key, "c", condition=condition, ttl="1h")
+    assert kv.get(key).ttl > 3000
 
 
 def only_refused_writes_are_repeated(Client, key):
-    with stub((429, '{"error":"rate_limited"}'), (503, '{"error":"stopping","outcome":"not_applied"}')) as server:
+    with stub(RATE_LIMITED, (503, '{"error":"stopping","outcome":"not_applied"}')) as server:
         Client([server.name]).delete(key)
         assert len(server.requests) == 3
     for kind, answer in [
         (UnknownOutcome, (503, '{"error":"uncertain","outcome":"unknown"}')),
         (UnknownOutcome, (503, '{"error":"unavailable","outcome":"not_applied","failed_items":[1]}')),
+        (UnknownOutcome, None),
         (UnknownOutcome, (502, "<html>")),
         (UnknownOutcome, (503, "<html>", ("Server", "a proxy"))),
         (UnknownOutcome, (503, '{"error":"uncertain","outcome":"unknown"}', FROM_NODE)),
@@ -141,6 +182,25 @@ def a_write_that_times_out_is_reset(Client, key):
             with raises(UnknownOutcome):
                 Client([f"{scheme}://{server.name}"], ca=ca, timeout=0.3).put(key, "")
             assert server.endings.get() == "reset"
+
+
+def no_part_of_a_url_is_ignored(Client, key):
+    node = NODES[0]
+    assert Client([f"http://{node}/"], TOKEN).get(key) is None
+    for address, cause in [
+        (f"http://{node}/staging/", "path"),
+        (f"{node}/staging", "path"),
+        (f"http://{node}?w=3", "query"),
+        (f"http://{node}#a", "fragment"),
+        (f"htps://{node}", "scheme"),
+        (f"http://me:secret@{node}", "password"),
+        (f"{node},{node}", "port"),
+        ("localhost:99999", "port"),
+        ("", "host"),
+    ]:
+        with raises(ValueError) as failure:
+            Client([address])
+        assert cause in str(failure.exception) and "secret" not in str(failure.exception), address
 
 
 def tokens_are_stripped_and_never_shown(Client, key):
@@ -169,6 +229,14 @@ def only_trusted_certificates_are_accepted(Client, key):
             next(untrusting.watch(key))
 
 
+def a_node_that_is_down_does_not_hide_an_untrusted_certificate(Client, key):
+    with down() as address:
+        for call in [lambda kv: kv.put(key, ""), lambda kv: next(kv.watch(key))]:
+            with raises(Unavailable) as failure:
+                call(Client([f"https://{NODES[0]}", f"https://{address}"], retry_for=FOR_EVER))
+            assert "certificate" in str(failure.exception)
+
+
 def a_reboot_fails_only_one_write(Client, key):
     with running(Relay(NODES[0])) as relay, ThreadPoolExecutor(POOLED_CONNECTIONS) as pool:
         kv = Client([relay.name], TOKEN, timeout=60)
@@ -194,6 +262,24 @@ def a_client_moves_between_the_nodes_that_are_ready(Client, key):
         assert min(deletions[:2]) >= 5 and deletions[2] <= 1, deletions
 
 
+def a_silent_node_stays_last_until_it_is_ready(Client, key):
+    with stub() as mute, stub() as busy:
+        mute.usual_answer, busy.usual_answer = None, RATE_LIMITED
+        kv = Client([mute.name, busy.name], retry_for=FOR_EVER)
+        with raises(UnknownOutcome):
+            kv.delete(key)
+        busy.usual_answer = (200, "")
+        for _ in range(10):
+            Client.skip(11)
+            busy.answers = [RATE_LIMITED]
+            kv.delete(key)
+        assert mute.requests.count("/delete") == 1
+        mute.usual_answer, busy.usual_answer = (200, ""), RATE_LIMITED
+        Client.skip(3)
+        kv.delete(key)
+        assert mute.requests[-2:] == ["/ready", "/delete"]
+
+
 def new_watches_move_between_the_nodes(Client, key):
     with stub() as first, stub() as second:
         first.usual_answer = second.usual_answer = (200, '{"next":"a"}\n')
@@ -203,6 +289,18 @@ def new_watches_move_between_the_nodes(Client, key):
             Client.skip(10)
         kv.close()
         assert "/watch" in first.requests and "/watch" in second.requests
+
+
+def closing_ends_a_retry(Client, key):
+    with stub() as server, ThreadPoolExecutor(1) as pool:
+        server.usual_answer = RATE_LIMITED
+        kv = Client([server.name], retry_for=FOR_EVER)
+        deletion = pool.submit(kv.delete, key)
+        server.was_asked.wait()
+        kv.close()
+        assert isinstance(deletion.exception(), Unavailable)
+        server.answers, server.usual_answer = [RATE_LIMITED], (200, "")
+        kv.delete(key)
 
 
 def closing_ends_a_watch(Client, key):
@@ -231,15 +329,21 @@ def calls():
         keys_and_values_are_exact,
         a_scan_pages_from_the_longest_start,
         a_scan_pages_within_the_longest_prefix,
+        a_scan_takes_a_range_a_direction_and_a_limit,
+        events_expire_together_and_the_newest_come_first,
         conditions_counters_and_expiries_work,
         only_refused_writes_are_repeated,
         a_write_that_a_node_refuses_in_plain_text_is_repeated,
         a_write_that_times_out_is_reset,
+        no_part_of_a_url_is_ignored,
         tokens_are_stripped_and_never_shown,
         only_trusted_certificates_are_accepted,
+        a_node_that_is_down_does_not_hide_an_untrusted_certificate,
         a_reboot_fails_only_one_write,
         a_client_moves_between_the_nodes_that_are_ready,
+        a_silent_node_stays_last_until_it_is_ready,
         new_watches_move_between_the_nodes,
+        closing_ends_a_retry,
         closing_ends_a_watch,
         a_watch_resumes_at_its_token_and_serves_older_nodes,
     ]:
@@ -299,5 +403,6 @@ def skipping_clock():
 
 signal.alarm(TIME_LIMIT_SECONDS)
 kvstore.time = SimpleNamespace(monotonic=skipping_clock, time=time.time, sleep=time.sleep)
-CLIENTS = {language: {"python": PythonClient, "node": NodeClient}[language] for language in sys.argv[3:]}
+LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient}
+CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
 {"calls": calls, "faults": faults}[sys.argv[1]]()

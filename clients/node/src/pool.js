@@ -1,0 +1,118 @@
+// The connections to one node.
+
+import { once } from "node:events";
+import http from "node:http";
+import https from "node:https";
+import net from "node:net";
+import tls from "node:tls";
+
+import { startTimeout } from "./waiting.js";
+
+const CONNECT_MS = 3000;
+// A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
+const IDLE_MS = 60_000;
+
+export class Pool {
+  /**
+   * Why the last attempt to connect has rejected the node's certificate, if it has.
+   * @type {Error | undefined}
+   */
+  certificateError;
+  /** @type {WeakMap<net.Socket, net.Socket>} */
+  #tcpSockets = new WeakMap();
+  /** @type {WeakSet<Error>} */
+  #connectErrors = new WeakSet();
+  #protocol;
+  #address;
+  #tlsOptions;
+  #agent;
+
+  /** @param {URL} url @param {tls.SecureContext} [secureContext] */
+  constructor(url, secureContext) {
+    const isHttps = url.protocol === "https:";
+    if (secureContext !== undefined && !isHttps) {
+      throw new TypeError(`tls needs https:// URLs, but got ${url.origin}`);
+    }
+    const host = url.hostname.replace(/^\[|\]$/g, "");
+    const servername = net.isIP(host) ? undefined : host;
+    this.#protocol = isHttps ? https : http;
+    this.#address = { host, port: Number(url.port || (isHttps ? 443 : 80)) };
+    this.#tlsOptions = isHttps ? { ...this.#address, servername, secureContext } : undefined;
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: IDLE_MS });
+    this.#agent.createConnection = (/** @type {http.RequestOptions} */ options, done) => {
+      if (options.agent !== this.#agent) {
+        return this.#connectForInterceptor();
+      }
+      this.#connect().then((socket) => done?.(null, socket), /** @type {(error: Error) => void} */ (done));
+      return undefined;
+    };
+  }
+
+  /** @param {http.RequestOptions} options */
+  request(options) {
+    return this.#protocol.request({ ...options, ...this.#address, agent: this.#agent });
+  }
+
+  /**
+   * Closes a connection and discards its unsent bytes, which the kernel would deliver when a partition ends.
+   * @param {net.Socket} socket
+   */
+  reset(socket) {
+    const tcp = this.#tcpSockets.get(socket);
+    if (tcp?.writable) {
+      tcp.resetAndDestroy();
+    }
+  }
+
+  closeIdle() {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) {
+      socket?.destroy();
+    }
+  }
+
+  /** @param {Error} error */
+  isConnectError(error) {
+    return this.#connectErrors.has(error);
+  }
+
+  /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */
+  async #connect() {
+    const tcp = net.connect({ ...this.#address, noDelay: true });
+    let socket = tcp;
+    await once(this.#supervise(tcp, "connect"), "connect");
+    if (this.#tlsOptions) {
+      socket = tls.connect({ ...this.#tlsOptions, socket: tcp });
+      await once(this.#supervise(socket, "secureConnect"), "secureConnect");
+    }
+    this.#tcpSockets.set(socket, tcp);
+    return socket;
+  }
+
+  /** Returns a socket that is still connecting. nock and msw replace the agent, and cannot wait for a connection. */
+  #connectForInterceptor() {
+    if (this.#tlsOptions) {
+      return this.#supervise(tls.connect(this.#tlsOptions), "secureConnect");
+    }
+    return this.#supervise(net.connect(this.#address), "connect");
+  }
+
+  /**
+   * Limits the time until a new socket emits `event`, and records an error that comes first.
+   * @param {net.Socket} socket @param {string} event
+   */
+  #supervise(socket, event) {
+    const cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Error("connecting timed out")));
+    const onError = (/** @type {Error} */ error) => {
+      cancelTimeout();
+      this.#connectErrors.add(error);
+      this.certificateError = socket instanceof tls.TLSSocket && socket.authorizationError ? error : undefined;
+    };
+    return socket.once("error", onError).once(event, () => {
+      cancelTimeout();
+      socket.off("error", onError);
+      if (socket instanceof tls.TLSSocket) {
+        this.certificateError = undefined;
+      }
+    });
+  }
+}
