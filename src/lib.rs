@@ -1,5 +1,8 @@
 //! kvstore is a distributed key-value store with an HTTP API. Its manual begins at `docs/README.md`.
 //!
+//! This crate is the server. **A Rust application uses the crate `kvstore-client` instead**, which is in the folder
+//! `clients/rust` of the same repository.
+//!
 //! The supported interfaces are the command line and the HTTP API. The library is public for the tests and benchmarks.
 //! Its released names keep working, through the aliases and frozen copies in `compat`.
 //!
@@ -31,7 +34,7 @@
 //! # Starting a node from a test
 //!
 //! A node is a process. This test starts the installed `kvstore` program, waits until it serves, and writes and reads
-//! a key. It needs only the standard library; an application would use its usual HTTP client in place of `send`.
+//! a key. It needs only the standard library; an application would use `kvstore-client` in place of `send`.
 //!
 //! ```no_run
 //! use std::io::{self, BufRead, BufReader, Write};

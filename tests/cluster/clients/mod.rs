@@ -1,4 +1,4 @@
-//! The clients in `clients`. `shared.py` has the scenarios that both must pass, and each has further tests of its own.
+//! The clients in `clients`. `shared.py` has the scenarios that all must pass, and each has further tests of its own.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,9 +7,10 @@ use super::applications::{has_python, run_with_faults};
 use crate::node::real_clients::{is_installed, runs};
 use crate::process::{Node, Run, output, scratch};
 use crate::test_ca::{Authority, replace};
-use crate::three_nodes::{ThreeNodes, peer_list};
+use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, peer_list};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const RUST_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/rust-client");
 const TOKEN: &str = "the-token-of-these-tests";
 
 fn has_node() -> bool {
@@ -24,10 +25,20 @@ fn script(program: &str, name: &str) -> Command {
     command
 }
 
-/// Runs a group of scenarios with both clients on one cluster, which offers TLS and requires a token.
-fn run_with_both_clients(group: &str, more_settings: &[(&str, &str)]) {
+/// Returns a command that runs Cargo in `dir`. Its builds share a folder, apart from those of the server.
+fn cargo(dir: impl AsRef<Path>) -> Command {
+    let mut command = Command::new("cargo");
+    command.current_dir(dir).env("CARGO_TARGET_DIR", RUST_TARGET).env("CARGO_PROFILE_DEV_DEBUG", "false");
+    command
+}
+
+/// Runs a group of scenarios with the clients of some languages on one cluster, which offers TLS and requires a token.
+fn run_scenarios(group: &str, languages: &[&str], more_settings: &[(&str, &str)]) {
     if !has_python() {
         return;
+    }
+    if languages.contains(&"rust") {
+        cargo(format!("{ROOT}/clients/rust")).run("build --locked --example driver").exits(0);
     }
     let dir = scratch();
     Authority::new().issue(dir.path(), "localhost", 4000);
@@ -43,23 +54,27 @@ fn run_with_both_clients(group: &str, more_settings: &[(&str, &str)]) {
     ];
     let mut nodes = ThreeNodes::start(&[&settings, more_settings].concat());
     let mut python = script("python3", "shared.py");
-    python.env("CERTIFICATES", dir.path()).args([group, &peer_list(&nodes.ports), "python"]);
-    if has_node() {
-        python.arg("node");
-    }
+    python.env("CERTIFICATES", dir.path()).env("RUST_DRIVER", format!("{RUST_TARGET}/debug/examples/driver"));
+    python.args([group, &peer_list(&nodes.ports)]);
+    python.args(languages.iter().filter(|language| **language != "node" || has_node()));
     run_with_faults(&mut python, &mut nodes);
 }
 
 #[test]
-fn both_clients_handle_calls_tokens_tls_and_stale_connections() {
-    // On a busy machine, the default would make the outcome of some writes unknown.
-    run_with_both_clients("calls", &[("NETWORK_TIMEOUT", "30s")]);
+fn the_python_and_node_clients_handle_calls_tokens_tls_and_stale_connections() {
+    run_scenarios("calls", &["python", "node"], &[]);
 }
 
 #[test]
 #[ignore = "long run"]
-fn both_clients_outlast_restarts_freezes_and_kills() {
-    run_with_both_clients("faults", &[]);
+fn the_rust_client_handles_calls_tokens_tls_and_stale_connections() {
+    run_scenarios("calls", &["rust"], &[]);
+}
+
+#[test]
+#[ignore = "long run"]
+fn all_clients_outlast_restarts_freezes_and_kills() {
+    run_scenarios("faults", &["python", "node", "rust"], &[SHORT_TIMEOUT]);
 }
 
 #[test]
@@ -125,4 +140,31 @@ fn a_new_project_compiles_and_runs_the_example_of_the_packed_node_client() {
     in_project("npm").run(&format!("install ./{}", archive.trim())).exits(0);
     in_project(&tsc).run("--strict --module nodenext example.ts").exits(0);
     assert_eq!(in_project("node").run("example.js").exits(0).out(), "Alice\n1n\nuser:1\n");
+}
+
+/// Cargo fetches the last commit, so this does not see uncommitted changes of the client.
+#[test]
+#[ignore = "long run"]
+fn a_new_project_adds_the_rust_client_from_git_and_runs_its_example() {
+    let git = Path::new(ROOT).join(".git");
+    if !is_installed("a full git clone", git.exists() && !git.join("shallow").exists()) {
+        return;
+    }
+    let dir = scratch();
+    let project = dir.path().join("service");
+    cargo(dir.path()).run("new --vcs none service").exits(0);
+    // With the client's lock file, a new release of a dependency cannot fail this test.
+    std::fs::copy(format!("{ROOT}/clients/rust/Cargo.lock"), project.join("Cargo.lock")).expect("a scratch file");
+    let git_url = format!("file://{ROOT}");
+    let dependencies = format!(
+        "kvstore-client = {{ git = {git_url:?} }}\n\
+         futures-util = {{ version = '0.3', default-features = false }}\n\
+         tokio = {{ version = '1', features = ['macros', 'rt-multi-thread'] }}\n"
+    );
+    let manifest = std::fs::read_to_string(project.join("Cargo.toml")).expect("a manifest");
+    std::fs::write(project.join("Cargo.toml"), manifest + &dependencies).expect("a scratch file");
+
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    std::fs::write(project.join("src/main.rs"), example("rust", "rust", &node)).expect("a scratch file");
+    assert_eq!(cargo(&project).run("run").exits(0).out(), "Alice\n1\nuser:1\n");
 }

@@ -210,9 +210,10 @@ test("aborted gets do not lead back to a frozen node", async (t) => {
   const client = new Client([(await stub(t, answer)).name, (await stub(t, answer)).name]);
   t.after(() => client.close());
   await assert.rejects(client.delete("a"), { name: "UnknownOutcome" });
-  const later = performance.now() + 60_000;
-  t.mock.method(performance, "now", () => later);
-  for (let round = 0; round < 5; round++) {
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  for (let round = 0; round < 20; round++) {
+    now += 60_000;
     controller = new AbortController();
     await assert.rejects(client.get("a", { signal: controller.signal }), { name: "AbortError" });
     await client.delete("a");

@@ -1,0 +1,231 @@
+//! Chooses a node for each attempt, and decides whether and when to try again.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::Error;
+use crate::node::{Node, lock};
+use crate::request::{Answer, Request};
+use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF, RetryBudget, pause_after};
+
+/// This also limits the connections to each node.
+const CONCURRENT_REQUESTS: usize = 64;
+/// This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// A client moves only to a node that says within this time that it is ready.
+const REBALANCE_TIMEOUT: Duration = Duration::from_millis(500);
+/// While other nodes fail, a silent one is asked this often whether it is ready.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that may be frozen has this long to answer. No call waits for that, and a distant node needs the time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) timeout: Duration,
+    pub(crate) retry_for: Duration,
+    pub(crate) max_calls: usize,
+}
+
+pub(crate) struct Cluster {
+    /// Of nodes with the same rank, the first is chosen.
+    nodes: Mutex<Vec<Arc<Node>>>,
+    limits: Limits,
+    calls: Semaphore,
+    requests: Semaphore,
+    budget: Mutex<RetryBudget>,
+    rebalanced_at: Mutex<Instant>,
+    closing: watch::Sender<()>,
+}
+
+impl Cluster {
+    pub(crate) fn new(mut nodes: Vec<Arc<Node>>, limits: Limits) -> Cluster {
+        fastrand::shuffle(&mut nodes);
+        Cluster {
+            nodes: Mutex::new(nodes),
+            limits,
+            calls: Semaphore::new(limits.max_calls.min(Semaphore::MAX_PERMITS)),
+            requests: Semaphore::new(CONCURRENT_REQUESTS),
+            budget: Mutex::new(RetryBudget::new(Instant::now())),
+            rebalanced_at: Mutex::new(Instant::now()),
+            closing: watch::Sender::new(()),
+        }
+    }
+
+    /// Sends a request until it succeeds, or until repeating it would be useless or unsafe.
+    pub(crate) async fn send(self: &Arc<Self>, request: &Request) -> Result<Answer, Error> {
+        let Ok(_call) = self.calls.try_acquire() else {
+            let calls = self.limits.max_calls;
+            return Err(Error::unavailable(format!(
+                "the client has {calls} calls in progress, which is its max_calls"
+            )));
+        };
+        self.rebalance();
+        let mut closing = self.closing();
+        let started_at = Instant::now();
+        let mut backoff = FIRST_BACKOFF;
+        let mut result = self.attempt(request, started_at).await;
+        while let Err(failure @ Error::Unavailable { .. }) = &result {
+            self.check_certificates()?;
+            let pause = pause_after(failure, backoff);
+            if started_at.elapsed() + pause > self.limits.retry_for {
+                break;
+            }
+            let is_closed = timeout(pause, closing.changed()).await.is_ok();
+            if is_closed {
+                break;
+            }
+            backoff = LONGEST_BACKOFF.min(2 * backoff);
+            if lock(&self.budget).take(failure, Instant::now()) {
+                result = self.attempt(request, started_at).await;
+                if !result.as_ref().is_err_and(Error::is_unavailable) {
+                    lock(&self.budget).give_back();
+                }
+            }
+        }
+        result
+    }
+
+    async fn attempt(&self, request: &Request, started_at: Instant) -> Result<Answer, Error> {
+        let time_left = self.limits.retry_for.max(self.limits.timeout).saturating_sub(started_at.elapsed());
+        let Ok(_permit) = timeout(time_left, self.requests.acquire()).await else {
+            return Err(Error::unavailable("the request has waited too long for a connection"));
+        };
+        let node = self.best_node();
+        let answers_before = node.health().answers;
+        let mut guard = ProbeIfCancelled { node: &node, answers_before, is_finished: false };
+        let result = node.send(request, self.limits.timeout).await;
+        guard.is_finished = true;
+        if result.as_ref().is_err_and(Error::is_node_failure) {
+            self.probe_silent_nodes();
+        }
+        result
+    }
+
+    pub(crate) fn best_node(&self) -> Arc<Node> {
+        let nodes = lock(&self.nodes);
+        let best = nodes.iter().min_by_key(|node| node.health().rank());
+        Arc::clone(best.expect("a client has a node"))
+    }
+
+    /// Moves to a random node from time to time. Only a watch waits for that task, because it stays with its node.
+    pub(crate) fn rebalance(self: &Arc<Self>) -> Option<JoinHandle<()>> {
+        let mut rebalanced_at = lock(&self.rebalanced_at);
+        if rebalanced_at.elapsed() < REBALANCE_INTERVAL {
+            return None;
+        }
+        *rebalanced_at = Instant::now();
+        drop(rebalanced_at);
+        let node = Arc::clone(fastrand::choice(lock(&self.nodes).iter())?);
+        if Arc::ptr_eq(&node, &self.best_node()) {
+            return None;
+        }
+        let probe = Probe::begin(&node)?;
+        let cluster = Arc::clone(self);
+        Some(tokio::spawn(async move {
+            if probe.run(REBALANCE_TIMEOUT).await {
+                node.health().failed_at = None;
+                lock(&cluster.nodes).sort_by_key(|other| !Arc::ptr_eq(other, &node));
+            }
+        }))
+    }
+
+    /// Finds out in the background whether a silent node can take over from one that has just failed.
+    pub(crate) fn probe_silent_nodes(&self) {
+        for node in lock(&self.nodes).iter() {
+            let health = node.health();
+            let is_due = health.is_silent && health.failed_at.is_some_and(|time| time.elapsed() > PROBE_INTERVAL);
+            drop(health);
+            if is_due {
+                Probe::spawn(node);
+            }
+        }
+    }
+
+    /// Gives up if a certificate is untrusted, unless another node is still untried or has answered before.
+    pub(crate) fn check_certificates(&self) -> Result<(), Error> {
+        let mut result = Ok(());
+        for node in lock(&self.nodes).iter() {
+            let health = node.health();
+            if let Some(error) = &health.certificate_error {
+                result = Err(error.clone());
+            } else if !health.is_silent || health.answers > 0 {
+                return Ok(());
+            }
+        }
+        result
+    }
+
+    /// Returns a receiver that the next `close` notifies.
+    pub(crate) fn closing(&self) -> watch::Receiver<()> {
+        self.closing.subscribe()
+    }
+
+    pub(crate) fn close(&self) {
+        self.closing.send_replace(());
+        for node in lock(&self.nodes).iter() {
+            node.close_idle();
+        }
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes = lock(&self.nodes).clone();
+        f.debug_list().entries(nodes.iter().map(|node| node.name())).finish()
+    }
+}
+
+/// A request to `/ready`. A node has at most one at a time, and meanwhile other nodes are preferred.
+struct Probe {
+    node: Arc<Node>,
+}
+
+impl Probe {
+    fn begin(node: &Arc<Node>) -> Option<Probe> {
+        let was_probed = std::mem::replace(&mut node.health().is_probed, true);
+        if was_probed { None } else { Some(Probe { node: Arc::clone(node) }) }
+    }
+
+    fn spawn(node: &Arc<Node>) {
+        // A future may be dropped outside its runtime.
+        if let Ok(runtime) = Handle::try_current()
+            && let Some(probe) = Probe::begin(node)
+        {
+            runtime.spawn(probe.run(PROBE_TIMEOUT));
+        }
+    }
+
+    /// Returns true if the node is ready.
+    async fn run(self, timeout: Duration) -> bool {
+        self.node.send(&Request::read("/ready"), timeout).await.is_ok()
+    }
+}
+
+impl Drop for Probe {
+    fn drop(&mut self) {
+        self.node.health().is_probed = false;
+    }
+}
+
+/// Probes a node if an attempt is dropped before the node has answered anything. Otherwise a caller whose own timeout is
+/// shorter than the client's would never get away from a frozen node.
+struct ProbeIfCancelled<'a> {
+    node: &'a Arc<Node>,
+    answers_before: u64,
+    is_finished: bool,
+}
+
+impl Drop for ProbeIfCancelled<'_> {
+    fn drop(&mut self) {
+        let has_answered = self.node.health().answers > self.answers_before;
+        if !self.is_finished && !has_answered {
+            Probe::spawn(self.node);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! One HTTP/1.1 connection. It has no task of its own, so nothing is sent once its owner has dropped it.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::pin;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse};
+use http_body_util::{BodyExt, Full};
+use hyper::Response;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use socket2::{SockRef, Socket};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
+
+use crate::endpoint::Endpoint;
+use crate::request::Answer;
+
+/// A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+pub(crate) struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    /// Does the reading and writing while it is polled.
+    driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
+    /// A second handle of the socket, because `driver` owns the first.
+    socket: Socket,
+    /// `None` while a request is under way.
+    idle_since: Option<Instant>,
+}
+
+impl Connection {
+    pub(crate) async fn open(endpoint: &Endpoint, tls: Option<&TlsConnector>) -> io::Result<Connection> {
+        let tcp = TcpStream::connect((&*endpoint.host.to_str(), endpoint.port)).await?;
+        tcp.set_nodelay(true)?;
+        let socket = SockRef::from(&tcp).try_clone()?;
+        socket.set_nonblocking(true)?;
+        match tls {
+            Some(tls) => Connection::over(tls.connect(endpoint.host.clone(), tcp).await?, socket).await,
+            None => Connection::over(tcp, socket).await,
+        }
+    }
+
+    async fn over<S>(stream: S, socket: Socket) -> io::Result<Connection>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        Ok(Connection { sender, driver: driver.boxed().fuse(), socket, idle_since: Some(Instant::now()) })
+    }
+
+    /// Sends a request, and waits for the head of its response.
+    pub(crate) async fn send(&mut self, request: hyper::Request<Full<Bytes>>) -> io::Result<Response<Incoming>> {
+        self.idle_since = None;
+        let response = self.sender.try_send_request(request);
+        self.drive(response).await.map_err(|mut error| {
+            // hyper gives a request back if it has sent none of it.
+            if error.take_message().is_some() {
+                self.idle_since = Some(Instant::now());
+            }
+            io::Error::other(error.into_error())
+        })
+    }
+
+    /// Returns true if a request may have been sent, and its response has not been read to the end.
+    pub(crate) fn has_open_request(&self) -> bool {
+        self.idle_since.is_none()
+    }
+
+    /// Appends the next part of a body to `buffer`. Returns false at the end of the body.
+    pub(crate) async fn read(&mut self, body: &mut Incoming, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        let Some(frame) = self.drive(body.frame()).await else {
+            self.idle_since = Some(Instant::now());
+            return Ok(false);
+        };
+        if let Some(data) = frame.map_err(io::Error::other)?.data_ref() {
+            buffer.extend_from_slice(data);
+        }
+        Ok(true)
+    }
+
+    pub(crate) async fn read_answer(&mut self, response: Response<Incoming>) -> io::Result<Answer> {
+        let (head, mut incoming) = response.into_parts();
+        let mut body = Vec::new();
+        while self.read(&mut incoming, &mut body).await? {}
+        Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
+    }
+
+    pub(crate) fn is_reusable(&mut self) -> bool {
+        if self.idle_since.is_none_or(|since| since.elapsed() > IDLE_MAX) {
+            return false;
+        }
+        let has_ended = self.driver.poll_unpin(&mut Context::from_waker(Waker::noop())).is_ready();
+        if has_ended || !self.sender.is_ready() {
+            return false;
+        }
+        // An idle connection is readable if the node has closed it. The kernel knows that before tokio does.
+        let peeked = self.socket.peek(&mut [MaybeUninit::uninit()]);
+        peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Reads and writes until `step` is done.
+    async fn drive<T>(&mut self, step: impl Future<Output = T>) -> T {
+        let mut step = pin!(step);
+        poll_fn(|context| {
+            // If the connection fails, hyper passes the error to the request or body that `step` waits for.
+            drop(self.driver.poll_unpin(context));
+            step.as_mut().poll(context)
+        })
+        .await
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.has_open_request() {
+            // A reset discards unsent bytes, which the kernel would deliver when a partition ends. Asking for one can
+            // fail only if the connection is gone already.
+            self.socket.set_linger(Some(Duration::ZERO)).ok();
+        }
+    }
+}
+
+/// Limits the time of an operation. A late timer means that the runtime was blocked, or that the caller did not poll.
+/// Neither is the node's fault, so the wait is then extended once.
+pub(crate) async fn within<T>(limit: Duration, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let started_at = Instant::now();
+    let mut operation = pin!(operation);
+    if let Ok(result) = timeout(limit, &mut operation).await {
+        return result;
+    }
+    let late_by = started_at.elapsed().saturating_sub(limit);
+    timeout(late_by.min(limit), operation).await?
+}

@@ -1,0 +1,160 @@
+//! The errors of the client, and which answer causes which.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::request::Answer;
+
+/// Why a call has failed. Only after [`Error::UnknownOutcome`] is it unknown what a write has done.
+///
+/// ```no_run
+/// # use kvstore_client::{Client, Condition, Error};
+/// # async fn example(kv: Client) -> Result<(), Error> {
+/// match kv.put("seats/12A", "ada").condition(Condition::Absent).await {
+///     Ok(_) => println!("reserved"),
+///     Err(Error::ConditionFailed { .. }) => println!("taken"),
+///     Err(Error::UnknownOutcome { .. }) => println!("perhaps reserved"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// A condition or a bound is false, so nothing was applied.
+    #[non_exhaustive]
+    ConditionFailed {
+        /// The node's error code.
+        code: Option<String>,
+        /// A description for people.
+        message: String,
+        /// After an increment, the time that the counter has left.
+        ttl: Option<Duration>,
+    },
+    /// The request was refused for a reason that a retry would not change, such as a wrong token.
+    #[non_exhaustive]
+    Refused {
+        /// The HTTP status.
+        status: u16,
+        /// The node's error code. A proxy gives none.
+        code: Option<String>,
+        /// A description for people.
+        message: String,
+    },
+    /// No node could serve the request, or the client has too many calls. Nothing was written.
+    #[non_exhaustive]
+    Unavailable {
+        /// The error code of the last attempt, if a node has answered it.
+        code: Option<String>,
+        /// A description for people.
+        message: String,
+        /// How long the node has asked the client to wait.
+        retry_after: Option<Duration>,
+    },
+    /// The write, or a part of a batch, may have been applied, or may still be applied later.
+    #[non_exhaustive]
+    UnknownOutcome {
+        /// The error code, if a node has answered.
+        code: Option<String>,
+        /// A description for people.
+        message: String,
+    },
+    /// An address, an option or a value is invalid. Nothing was sent.
+    #[non_exhaustive]
+    InvalidArgument {
+        /// A description for people.
+        message: String,
+    },
+    /// A value, or the answer to a read, does not have the expected form.
+    #[non_exhaustive]
+    Decode {
+        /// A description for people.
+        message: String,
+    },
+}
+
+#[derive(Default, Deserialize)]
+struct ErrorBody {
+    error: Option<String>,
+    message: Option<String>,
+    outcome: Option<String>,
+    failed_items: Option<IgnoredAny>,
+}
+
+impl Error {
+    /// Returns the code that a node has given, such as `wrong_token`. `docs/errors.md` in the repository lists them.
+    pub fn code(&self) -> Option<&str> {
+        match self {
+            Error::ConditionFailed { code, .. }
+            | Error::Refused { code, .. }
+            | Error::Unavailable { code, .. }
+            | Error::UnknownOutcome { code, .. } => code.as_deref(),
+            Error::InvalidArgument { .. } | Error::Decode { .. } => None,
+        }
+    }
+
+    /// Classifies the answer to a failed request. Those of a proxy, and a few of a node, are not JSON.
+    pub(crate) fn from_answer(answer: &Answer, is_write: bool) -> Error {
+        let status = answer.status;
+        let body: ErrorBody = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let code = body.error;
+        let text = body.message.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned());
+        let message = format!("{status}: {}", text.trim());
+        if status == 412 {
+            return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl") };
+        }
+        let is_declined_by_node = status == 503 && answer.header("server") == Some("kvstore");
+        let is_unexplained = status >= 500 && code.is_none() && !is_declined_by_node;
+        let is_partial_batch = status >= 500 && body.failed_items.is_some();
+        if is_write && (body.outcome.as_deref() == Some("unknown") || is_unexplained || is_partial_batch) {
+            return Error::UnknownOutcome { code, message };
+        }
+        if matches!(status, 429 | 502 | 503 | 504) {
+            return Error::Unavailable { code, message, retry_after: answer.seconds("retry-after") };
+        }
+        Error::Refused { status, code, message }
+    }
+
+    pub(crate) fn unavailable(message: impl ToString) -> Error {
+        Error::Unavailable { code: None, message: message.to_string(), retry_after: None }
+    }
+
+    pub(crate) fn unknown_outcome(message: impl ToString) -> Error {
+        Error::UnknownOutcome { code: None, message: message.to_string() }
+    }
+
+    pub(crate) fn invalid(message: impl ToString) -> Error {
+        Error::InvalidArgument { message: message.to_string() }
+    }
+
+    pub(crate) fn decode(message: impl ToString) -> Error {
+        Error::Decode { message: message.to_string() }
+    }
+
+    pub(crate) fn is_unavailable(&self) -> bool {
+        matches!(self, Error::Unavailable { .. })
+    }
+
+    /// Returns true if the next request should go to another node.
+    pub(crate) fn is_node_failure(&self) -> bool {
+        matches!(self, Error::Unavailable { .. } | Error::UnknownOutcome { .. })
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::ConditionFailed { message, .. } => write!(f, "condition failed: {message}"),
+            Error::Refused { message, .. } => write!(f, "refused: {message}"),
+            Error::Unavailable { message, .. } => write!(f, "unavailable: {message}"),
+            Error::UnknownOutcome { message, .. } => write!(f, "unknown outcome: {message}"),
+            Error::InvalidArgument { message } => write!(f, "invalid argument: {message}"),
+            Error::Decode { message } => write!(f, "cannot decode: {message}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

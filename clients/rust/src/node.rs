@@ -1,0 +1,161 @@
+//! One node of the cluster: its health, its idle connections, and single attempts of requests.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use hyper::body::Incoming;
+use hyper::header::{HOST, HeaderValue};
+use tokio::time::Instant;
+use tokio_rustls::{TlsConnector, rustls};
+
+use crate::Error;
+use crate::connection::{Connection, within};
+use crate::endpoint::Endpoint;
+use crate::request::{Answer, Request};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct Node {
+    endpoint: Endpoint,
+    tls: Option<TlsConnector>,
+    headers: HeaderMap,
+    health: Mutex<Health>,
+    idle: Mutex<Vec<Connection>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Health {
+    pub(crate) answers: u64,
+    pub(crate) failed_at: Option<Instant>,
+    /// A request has got no answer, and neither has any since.
+    pub(crate) is_silent: bool,
+    /// A request to `/ready` is under way.
+    pub(crate) is_probed: bool,
+    /// Why the last attempt to connect has rejected the node's certificate, if it has.
+    pub(crate) certificate_error: Option<Error>,
+}
+
+impl Health {
+    /// The node with the lowest rank is the best.
+    pub(crate) fn rank(&self) -> (bool, bool, Option<Instant>) {
+        let may_be_frozen = self.is_silent || self.is_probed;
+        (self.is_silent, may_be_frozen, self.failed_at)
+    }
+}
+
+impl Node {
+    pub(crate) fn new(endpoint: Endpoint, tls: Option<TlsConnector>, mut headers: HeaderMap) -> Result<Node, Error> {
+        headers.insert(HOST, HeaderValue::from_str(&endpoint.name).map_err(Error::invalid)?);
+        let tls = if endpoint.is_https { tls } else { None };
+        Ok(Node { endpoint, tls, headers, health: Mutex::default(), idle: Mutex::default() })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.endpoint.name
+    }
+
+    pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
+        lock(&self.health)
+    }
+
+    pub(crate) async fn send(&self, request: &Request, timeout: Duration) -> Result<Answer, Error> {
+        let http = request.to_http(&self.headers)?;
+        let mut connection = match self.take_idle() {
+            Some(connection) => connection,
+            None => self.connect(timeout).await?,
+        };
+        let exchange = async {
+            let response = connection.send(http).await?;
+            connection.read_answer(response).await
+        };
+        let result = within(timeout, exchange).await;
+        let answer =
+            result.map_err(|cause| self.no_answer(cause, request.is_write && connection.has_open_request()))?;
+        self.mark_answered();
+        lock(&self.idle).push(connection);
+        if answer.status == 200 {
+            return Ok(answer);
+        }
+        let error = Error::from_answer(&answer, request.is_write);
+        if error.is_node_failure() {
+            self.mark_failed();
+        }
+        Err(error)
+    }
+
+    /// Sends a read on a connection of its own, and leaves the body of the response to the caller.
+    pub(crate) async fn stream(&self, request: &Request, timeout: Duration) -> Result<(Connection, Incoming), Error> {
+        let http = request.to_http(&self.headers)?;
+        let no_answer = |cause| self.no_answer(cause, false);
+        let mut connection = self.connect(timeout).await?;
+        let response = within(timeout, connection.send(http)).await.map_err(no_answer)?;
+        self.mark_answered();
+        if response.status() == 200 {
+            return Ok((connection, response.into_body()));
+        }
+        let answer = within(timeout, connection.read_answer(response)).await.map_err(no_answer)?;
+        Err(Error::from_answer(&answer, false))
+    }
+
+    pub(crate) fn close_idle(&self) {
+        lock(&self.idle).clear();
+    }
+
+    /// Ranks the node behind those that have failed before.
+    pub(crate) fn mark_failed(&self) {
+        self.health().failed_at = Some(Instant::now());
+    }
+
+    /// Records that a request has got no answer, and returns the error for it.
+    pub(crate) fn no_answer(&self, cause: io::Error, may_have_written: bool) -> Error {
+        self.mark_silent();
+        let mut message = format!("no answer from {}: {cause}", self.name());
+        if let Some(source) = std::error::Error::source(&cause) {
+            message = format!("{message}: {source}");
+        }
+        if may_have_written { Error::unknown_outcome(message) } else { Error::unavailable(message) }
+    }
+
+    fn mark_silent(&self) {
+        self.mark_failed();
+        self.health().is_silent = true;
+        // After a reboot of the node's host, each idle connection would fail a write.
+        self.close_idle();
+    }
+
+    fn mark_answered(&self) {
+        let mut health = self.health();
+        health.answers += 1;
+        health.is_silent = false;
+        health.certificate_error = None;
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        loop {
+            let mut connection = lock(&self.idle).pop()?;
+            if connection.is_reusable() {
+                return Some(connection);
+            }
+        }
+    }
+
+    async fn connect(&self, timeout: Duration) -> Result<Connection, Error> {
+        // Without the box, the state of a TLS handshake would enlarge the future of every call.
+        let opening = Box::pin(Connection::open(&self.endpoint, self.tls.as_ref()));
+        let cause = match within(timeout.min(CONNECT_TIMEOUT), opening).await {
+            Ok(connection) => return Ok(connection),
+            Err(cause) => cause,
+        };
+        let error = Error::unavailable(format!("cannot connect to {}: {cause}", self.name()));
+        let is_untrusted = matches!(cause.downcast(), Ok(rustls::Error::InvalidCertificate(_)));
+        self.mark_silent();
+        self.health().certificate_error = is_untrusted.then(|| error.clone());
+        Err(error)
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics while it holds a lock")
+}

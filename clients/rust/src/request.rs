@@ -1,0 +1,82 @@
+//! A request that can be sent to any node, and its answer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{HeaderMap, Method};
+
+use crate::Error;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Request {
+    path: &'static str,
+    query: BTreeMap<&'static str, String>,
+    body: Bytes,
+    pub(crate) is_write: bool,
+    pub(crate) idempotency_key: Option<String>,
+}
+
+impl Request {
+    pub(crate) fn read(path: &'static str) -> Request {
+        Request { path, ..Request::default() }
+    }
+
+    pub(crate) fn write(path: &'static str) -> Request {
+        Request { path, is_write: true, ..Request::default() }
+    }
+
+    /// Sets a parameter of the query, or replaces it.
+    pub(crate) fn set(&mut self, name: &'static str, value: impl ToString) {
+        self.query.insert(name, value.to_string());
+    }
+
+    pub(crate) fn with(mut self, name: &'static str, value: impl ToString) -> Request {
+        self.set(name, value);
+        self
+    }
+
+    pub(crate) fn with_body(mut self, body: serde_json::Value) -> Request {
+        self.body = body.to_string().into();
+        self
+    }
+
+    pub(crate) fn to_http(&self, headers: &HeaderMap) -> Result<hyper::Request<Full<Bytes>>, Error> {
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.query).finish();
+        let mut http = hyper::Request::builder().uri(format!("{}?{query}", self.path));
+        if self.is_write || !self.body.is_empty() {
+            // hyper leaves out a length of 0, which some proxies require of a POST.
+            http = http.method(Method::POST).header("content-length", self.body.len());
+        }
+        for (name, value) in headers {
+            http = http.header(name, value);
+        }
+        if let Some(key) = &self.idempotency_key {
+            http = http.header("idempotency-key", key);
+        }
+        http.body(Full::new(self.body.clone())).map_err(Error::invalid)
+    }
+}
+
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Answer {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(crate) fn seconds(&self, name: &str) -> Option<Duration> {
+        let seconds: u32 = self.header(name)?.parse().ok()?;
+        Some(Duration::from_secs(seconds.into()))
+    }
+
+    pub(crate) fn version(&self) -> Result<String, Error> {
+        let version = self.header("x-kv-version").ok_or_else(|| Error::decode("the answer has no X-KV-Version"))?;
+        Ok(version.to_owned())
+    }
+}

@@ -1,0 +1,135 @@
+//! Reads a range of keys page by page.
+
+use futures_util::{Stream, stream};
+
+use crate::request::Request;
+use crate::row::rows_of;
+use crate::{Client, Error, Row};
+
+const DEFAULT_PAGE_ROWS: usize = 1000;
+/// A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
+const ENCODED_RANGE_MAX: usize = 10_000;
+
+/// The options of [`Client::scan`]. [`Scan::stream`] returns the rows.
+#[derive(Clone, Debug)]
+#[must_use = "a scan does nothing unless its stream is read"]
+pub struct Scan {
+    client: Client,
+    prefix: String,
+    start: String,
+    end: String,
+    reverse: bool,
+    limit: usize,
+    page_rows: usize,
+}
+
+impl Scan {
+    pub(crate) fn new(client: &Client, prefix: &str) -> Self {
+        Self {
+            client: client.clone(),
+            prefix: prefix.to_owned(),
+            start: String::new(),
+            end: String::new(),
+            reverse: false,
+            limit: usize::MAX,
+            page_rows: DEFAULT_PAGE_ROWS,
+        }
+    }
+
+    /// Sets the lowest key, which is included.
+    pub fn start(mut self, key: impl AsRef<str>) -> Self {
+        self.start = key.as_ref().to_owned();
+        self
+    }
+
+    /// Sets the highest key, which is included. An empty one is no bound.
+    pub fn end(mut self, key: impl AsRef<str>) -> Self {
+        self.end = key.as_ref().to_owned();
+        self
+    }
+
+    /// Begins at the highest key.
+    pub fn reverse(mut self, reverse: bool) -> Self {
+        self.reverse = reverse;
+        self
+    }
+
+    /// Sets the most rows in all.
+    pub fn limit(mut self, rows: usize) -> Self {
+        self.limit = rows;
+        self
+    }
+
+    /// Sets the most rows in one request, by default 1,000.
+    pub fn page_rows(mut self, rows: usize) -> Self {
+        self.page_rows = rows;
+        self
+    }
+
+    /// Returns the rows. Each page is retried like any read, and the stream ends after an error.
+    #[must_use = "a scan does nothing unless its stream is read"]
+    pub fn stream(self) -> impl Stream<Item = Result<Row, Error>> + Send + Unpin {
+        let pages = Pages { rows_left: self.limit, scan: self, cursor: None, page: Vec::new().into_iter() };
+        Box::pin(stream::try_unfold(pages, |mut pages| async {
+            let row = pages.next_row().await?;
+            Ok(row.map(|row| (row, pages)))
+        }))
+    }
+
+    /// Returns the request for a page. If the bounds are too long for a query, the page may run past the range.
+    fn request(&self, cursor: Option<&str>, rows: usize) -> Request {
+        let mut request = self.client.read("/scan").with("format", "ndjson").with("limit", rows);
+        let mut bounds = [("start", &self.start), ("end", &self.end)];
+        if self.reverse {
+            request.set("reverse", true);
+            bounds.reverse();
+        }
+        let [(first_name, first_key), (last_name, last_key)] = bounds;
+        if encoded_len(&self.prefix) + encoded_len(first_key) + encoded_len(last_key) <= ENCODED_RANGE_MAX {
+            request.set(last_name, last_key);
+        }
+        match cursor {
+            Some(cursor) => request.with("prefix", shortened(&self.prefix)).with("cursor", cursor),
+            None => request.with("prefix", &self.prefix).with(first_name, first_key),
+        }
+    }
+
+    fn contains(&self, row: &Row) -> bool {
+        row.key.starts_with(&self.prefix) && row.key >= self.start && (self.end.is_empty() || row.key <= self.end)
+    }
+}
+
+/// The position of a running scan.
+struct Pages {
+    scan: Scan,
+    page: std::vec::IntoIter<Row>,
+    cursor: Option<String>,
+    /// The most rows that further pages may add, which is 0 after the last page.
+    rows_left: usize,
+}
+
+impl Pages {
+    async fn next_row(&mut self) -> Result<Option<Row>, Error> {
+        while self.page.len() == 0 && self.rows_left > 0 {
+            let request = self.scan.request(self.cursor.as_deref(), self.rows_left.min(self.scan.page_rows));
+            let answer = self.scan.client.cluster.send(&request).await?;
+            self.page = rows_of(&answer)?.into_iter();
+            self.cursor = answer.header("x-kv-cursor").map(str::to_owned);
+            self.rows_left = if self.cursor.is_some() { self.rows_left.saturating_sub(self.page.len()) } else { 0 };
+        }
+        Ok(self.page.next().filter(|row| self.scan.contains(row)))
+    }
+}
+
+fn encoded_len(text: &str) -> usize {
+    form_urlencoded::byte_serialize(text.as_bytes()).map(str::len).sum()
+}
+
+/// Returns as much of a prefix as fits into a query beside a cursor.
+fn shortened(prefix: &str) -> String {
+    let mut prefix = prefix.to_owned();
+    while encoded_len(&prefix) > ENCODED_RANGE_MAX {
+        prefix.pop();
+    }
+    prefix
+}

@@ -1,0 +1,121 @@
+//! Tests what only the Rust client has, with sockets that stand in for nodes.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryStreamExt};
+use kvstore_client::{Client, Condition, Error, Event, Item};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+const OK: &[u8] = b"HTTP/1.1 200 OK\r\nX-KV-Version: 1\r\nContent-Length: 3\r\n\r\n[7]";
+
+async fn listen() -> TestResult<(TcpListener, String)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
+    Ok((listener, address))
+}
+
+/// Accepts a connection, and reads the head of a request.
+async fn receive(listener: &TcpListener) -> TestResult<TcpStream> {
+    let (mut socket, _) = tokio::time::timeout(Duration::from_secs(60), listener.accept()).await??;
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(socket.read_u8().await?);
+    }
+    Ok(socket)
+}
+
+#[tokio::test]
+async fn a_dropped_write_is_reset_and_the_next_call_avoids_its_node() -> TestResult {
+    let (first, first_address) = listen().await?;
+    let (second, second_address) = listen().await?;
+    let kv = Client::builder([first_address, second_address]).max_calls(1).build()?;
+    let write = tokio::spawn(kv.delete("a").into_future());
+    let (mut frozen, healthy) = tokio::select! {
+        socket = receive(&first) => (socket?, &second),
+        socket = receive(&second) => (socket?, &first),
+    };
+    assert!(kv.get("a").await.unwrap_err().to_string().contains("max_calls"));
+    write.abort();
+    assert_eq!(frozen.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+    let write = tokio::spawn(kv.delete("a").into_future());
+    receive(healthy).await?.write_all(OK).await?;
+    Ok(write.await??)
+}
+
+#[tokio::test]
+async fn a_write_avoids_a_connection_that_the_node_has_just_closed() -> TestResult {
+    let (listener, address) = listen().await?;
+    let kv = Client::new([address])?;
+    for _ in 0..2 {
+        let write = tokio::spawn(kv.delete("a").into_future());
+        let mut socket = receive(&listener).await?;
+        socket.write_all(OK).await?;
+        write.await??;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_truncated_value_is_read_again() -> TestResult {
+    let (listener, address) = listen().await?;
+    let kv = Client::builder([address]).timeout(Duration::MAX).retry_for(Duration::MAX).build()?;
+    let read = tokio::spawn(async move { kv.get("a").await });
+    receive(&listener).await?.write_all(&OK[..OK.len() - 1]).await?;
+    receive(&listener).await?.write_all(OK).await?;
+    let row = read.await??.unwrap();
+    assert_eq!(row.json::<Vec<u8>>()?, [7]);
+    assert!(matches!(row.json::<bool>(), Err(Error::Decode { .. })));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_watch_loses_nothing_if_a_wait_for_it_is_dropped() -> TestResult {
+    let (listener, address) = listen().await?;
+    let mut events = Client::new([address])?.watch("").stream();
+    let mut socket = tokio::select! {
+        socket = receive(&listener) => socket?,
+        event = events.try_next() => panic!("{event:?}"),
+    };
+    socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n{\"state\":\"end\"}\n{\"key\":\"a\",").await?;
+    assert!(matches!(events.try_next().await?, Some(Event::StateEnd)));
+    assert!(events.try_next().now_or_never().is_none());
+    socket.write_all(b"\"deleted\":true}\n").await?;
+    drop(socket);
+    assert!(matches!(events.try_next().await?, Some(Event::Delete { key, .. }) if key == "a"));
+    assert!(matches!(events.try_next().await?, Some(Event::Interrupted(_))));
+    Ok(())
+}
+
+#[tokio::test]
+async fn wrong_arguments_are_errors() -> TestResult {
+    let (_listener, address) = listen().await?;
+    let kv = Client::new([&address])?;
+    for error in [
+        kv.put_json("a", &BTreeMap::from([((1, 2), 3)])).await.err(),
+        kv.delete("a").idempotency_key("two\nlines").await.err(),
+        kv.batch([Item::get("a")]).await.err(),
+        kv.batch([Item::incr("a", 1)]).await.err(),
+        kv.batch([Item::delete("a").condition(Condition::Present)]).await.err(),
+        Client::new([""; 0]).err(),
+        Client::builder([&address]).timeout(Duration::ZERO).build().err(),
+        Client::builder([&address]).ca_pem("").build().err(),
+        Client::builder([format!("https://{address}")]).ca_pem("ca.pem").build().err(),
+    ] {
+        assert!(matches!(error, Some(Error::InvalidArgument { .. })), "{error:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn debug_output_has_no_token() -> TestResult {
+    let builder = Client::builder(["localhost:8081"]).token("secret");
+    let put = builder.clone().build()?.put("a", "");
+    assert!(!format!("{builder:?} {put:?}").contains("secret"));
+    Ok(())
+}

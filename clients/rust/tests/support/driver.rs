@@ -1,0 +1,237 @@
+//! Makes calls for `tests/cluster/clients/drivers.py`. A request is a line of JSON, and so is its reply.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use kvstore_client::{Client, Condition, Error, Event, Item, ItemResult, Row};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::runtime::Handle;
+use tokio::task::{LocalSet, spawn_local};
+
+/// Calls a builder's method for each option that is given.
+macro_rules! configure {
+    ($builder:expr, $options:expr, $($name:literal => $method:ident($parse:expr)),+) => {{
+        let mut builder = $builder;
+        $(if !$options[$name].is_null() {
+            builder = builder.$method($parse(&$options[$name]));
+        })+
+        builder
+    }};
+}
+
+type Values = BoxStream<'static, Result<Value, Error>>;
+
+/// Requests name a client or a stream by its index.
+#[derive(Default)]
+struct Driver {
+    clients: RefCell<Vec<Client>>,
+    streams: RefCell<Vec<Option<Values>>>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    // A panic that ended only its task would leave the scenario waiting for a reply.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        std::process::exit(1);
+    }));
+    LocalSet::new().run_until(serve()).await;
+}
+
+async fn serve() {
+    let driver = Rc::new(Driver::default());
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    while let Some(line) = lines.next_line().await.expect("text") {
+        spawn_local(Rc::clone(&driver).reply(serde_json::from_str(&line).expect("JSON")));
+    }
+}
+
+impl Driver {
+    async fn reply(self: Rc<Self>, request: Value) {
+        let object = count(&request["object"]);
+        let args = list(&request["args"]);
+        let result = match text(&request["method"]) {
+            "open" => self.open(&args[0], &args[1]),
+            "skip" => Ok(json!(skip(millis(&args[0])).await)),
+            "next" => self.next(object).await,
+            method => self.call(object, method, args).await,
+        };
+        let mut reply = match result {
+            Ok(result) => json!({ "result": result }),
+            Err(error) => json!({ "error": error_name(&error), "message": error.to_string(), "code": error.code() }),
+        };
+        reply["id"] = request["id"].clone();
+        println!("{reply}");
+    }
+
+    fn open(&self, nodes: &Value, options: &Value) -> Result<Value, Error> {
+        let builder = configure!(Client::builder(list(nodes).iter().map(text)), options,
+            "token" => token(text), "timeoutMs" => timeout(millis), "retryForMs" => retry_for(millis));
+        let mut clients = self.clients.borrow_mut();
+        clients.push(configure!(builder, options["tls"], "ca" => ca_pem(text)).build()?);
+        Ok(json!(clients.len() - 1))
+    }
+
+    async fn call(&self, index: usize, method: &str, args: &[Value]) -> Result<Value, Error> {
+        let kv = self.clients.borrow()[index].clone();
+        let first = &args[0];
+        let options = &args[args.len() - 1];
+        Ok(match method {
+            "get" => json!(kv.get(text(first)).await?.map(encode_row)),
+            "mget" => {
+                let rows = kv.mget(list(first).iter().map(text)).await?;
+                rows.into_iter().map(|(key, row)| (key, encode_row(row))).collect()
+            }
+            "put" => {
+                let put = configure!(kv.put(text(first), bytes(&args[1])), options,
+                    "condition" => condition(condition), "idempotencyKey" => idempotency_key(text), "ttl" => ttl(hours));
+                json!(put.await?)
+            }
+            "delete" => json!(configure!(kv.delete(text(first)), options, "condition" => condition(condition)).await?),
+            "batch" => {
+                let items = first.as_object().expect("an object").iter().map(|(key, value)| batch_item(key, value));
+                json!(configure!(kv.batch(items), options, "ends" => ends(|ends| UNIX_EPOCH + millis(ends))).await?)
+            }
+            "incr" => {
+                let by = text(&options["by"]["$integer"]).parse().expect("an integer");
+                json!(configure!(kv.incr(text(first), by), options, "max" => max(integer)).await?)
+            }
+            "expire" => json!(kv.expire(text(first), hours(&args[1])).await?),
+            "transaction" => {
+                let results = kv.transaction(list(first).iter().map(transaction_item)).await?;
+                results.into_iter().map(encode_result).collect()
+            }
+            "scan" => {
+                let scan = configure!(kv.scan(text(first)).reverse(options["reverse"] == true), options,
+                    "start" => start(text), "end" => end(text), "limit" => limit(count), "pageRows" => page_rows(count));
+                self.add_stream(scan.stream().map_ok(encode_row))
+            }
+            "watch" => {
+                let events = kv.watch(text(first)).stream();
+                self.add_stream(events.try_filter_map(|event| async { Ok(encode_event(event)) }))
+            }
+            "close" => json!(kv.close()),
+            _ => panic!("unknown method: {method}"),
+        })
+    }
+
+    fn add_stream(&self, stream: impl Stream<Item = Result<Value, Error>> + Send + 'static) -> Value {
+        let mut streams = self.streams.borrow_mut();
+        streams.push(Some(stream.boxed()));
+        json!(streams.len() - 1)
+    }
+
+    async fn next(&self, index: usize) -> Result<Value, Error> {
+        let mut stream = self.streams.borrow_mut()[index].take().expect("one reader at a time");
+        let value = stream.try_next().await?;
+        self.streams.borrow_mut()[index] = Some(stream);
+        Ok(json!({ "done": value.is_none(), "value": value }))
+    }
+}
+
+/// Advances the clients' clock. It first waits for their probes, which would otherwise time out.
+async fn skip(duration: Duration) {
+    while Handle::current().metrics().num_alive_tasks() > 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    tokio::time::pause();
+    tokio::time::advance(duration).await;
+    tokio::time::resume();
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().expect("an array")
+}
+
+fn integer(value: &Value) -> i64 {
+    value.as_i64().expect("an integer")
+}
+
+fn count(value: &Value) -> usize {
+    integer(value).try_into().expect("a count")
+}
+
+fn millis(value: &Value) -> Duration {
+    Duration::from_millis(value.as_f64().expect("a number") as u64)
+}
+
+fn hours(value: &Value) -> Duration {
+    let hours: u64 = text(value).trim_end_matches('h').parse().expect("whole hours");
+    Duration::from_secs(3600 * hours)
+}
+
+fn bytes(value: &Value) -> Vec<u8> {
+    let Some(hex) = value["$bytes"].as_str() else {
+        return text(value).into();
+    };
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex")).collect()
+}
+
+fn condition(value: &Value) -> Condition {
+    match text(value) {
+        "absent" => Condition::Absent,
+        "present" => Condition::Present,
+        "any" => Condition::Any,
+        other => match other.strip_prefix("present,") {
+            Some(version) => Condition::PresentWithVersion(version.into()),
+            None => Condition::Version(other.into()),
+        },
+    }
+}
+
+fn batch_item(key: &str, value: &Value) -> Item {
+    if value.is_null() { Item::delete(key) } else { Item::put(key, bytes(value)) }
+}
+
+fn transaction_item(fields: &Value) -> Item {
+    let key = text(&fields["key"]);
+    let item = match (fields.get("value"), fields.get("by")) {
+        (Some(value), _) => Item::put(key, bytes(value)),
+        (None, Some(by)) => Item::incr(key, integer(by)),
+        (None, None) => Item::get(key),
+    };
+    configure!(item, fields, "min" => min(integer), "ttl" => ttl(hours))
+}
+
+fn encode_row(row: Row) -> Value {
+    let hex: String = row.value.iter().map(|byte| format!("{byte:02x}")).collect();
+    json!({ "$row": [row.key, hex, row.version, row.ttl.map(|ttl| ttl.as_secs())] })
+}
+
+fn encode_result(result: ItemResult) -> Value {
+    let mut fields = json!({ "key": result.key, "version": result.version });
+    if let Some(row) = result.row {
+        fields["row"] = encode_row(row);
+    }
+    fields
+}
+
+fn encode_event(event: Event) -> Option<Value> {
+    match event {
+        Event::StateBegin { .. } => Some(json!({ "state": "begin" })),
+        Event::StateEnd => Some(json!({ "state": "end" })),
+        Event::Put(row) => Some(json!({ "key": row.key, "version": row.version })),
+        Event::Delete { key, .. } => Some(json!({ "key": key, "deleted": true })),
+        Event::Checkpoint { token, .. } => Some(json!({ "next": token })),
+        _ => None,
+    }
+}
+
+fn error_name(error: &Error) -> &'static str {
+    match error {
+        Error::ConditionFailed { .. } => "ConditionFailed",
+        Error::Refused { .. } => "KvError",
+        Error::Unavailable { .. } => "Unavailable",
+        Error::UnknownOutcome { .. } => "UnknownOutcome",
+        Error::InvalidArgument { .. } => "TypeError",
+        _ => panic!("{error}"),
+    }
+}
