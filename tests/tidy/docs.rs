@@ -312,7 +312,7 @@ fn pages_name_real_tests() {
         path.exists().then(|| std::fs::read_to_string(path).unwrap_or_default())
     };
     let pages = pages();
-    let [guarantees, faults] = ["docs/internals/evidence.md", "docs/original-bugs.md"];
+    let [guarantees, faults] = ["docs/internals/evidence.md", "docs/internals/original-bugs.md"];
     let guarantees = &named(&pages, guarantees).text;
     assert!(evidence(guarantees).count() > 20, "the guarantees cite their tests");
     let mut complaints = check_numbered_rows(faults, &named(&pages, faults).text, FAULTS);

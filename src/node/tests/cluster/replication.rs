@@ -1,5 +1,5 @@
 //! Tests of what the replicas of a key hold after outages, hints, repairs, batches and unusual keys. They include a
-//! short scenario for each bug of the program that kvstore replaces (docs/original-bugs.md).
+//! short scenario for each bug of the program that kvstore replaces (docs/internals/original-bugs.md).
 
 use std::cell::RefCell;
 
