@@ -46,7 +46,7 @@ pub enum Condition {
     Version(String),
     /// The key has a value with this version.
     PresentWithVersion(String),
-    /// Always true. This lets an otherwise unconditional write have an idempotency key.
+    /// Always true. The write still counts as conditional, so it needs a majority of the replicas.
     Any,
 }
 

@@ -37,7 +37,7 @@ impl Put {
         self
     }
 
-    /// Lets a node recognise a repetition of this conditional write, as after [`Error::UnknownOutcome`].
+    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self
@@ -77,7 +77,7 @@ impl Delete {
         self
     }
 
-    /// Lets a node recognise a repetition of this conditional write, as after [`Error::UnknownOutcome`].
+    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self
@@ -211,7 +211,7 @@ impl Expire {
         self
     }
 
-    /// Lets a node recognise a repetition of this conditional write, as after [`Error::UnknownOutcome`].
+    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self
