@@ -209,6 +209,8 @@ pub(crate) enum Bug {
     StaleRowsRefused,
     /// A start with another member list forgets the slices that it had yet to hand over to the members of the last.
     DebtForgotten,
+    /// A start with another member list does not send again what it has delivered under a list that never settled.
+    UnsettledDeliveryFinal,
     /// A flush leaves the cached row of a key that it writes.
     FlushKeepsCachedRow,
     /// A flush leaves the cached row of a key whose new row is late, although that may be the newer one.

@@ -60,6 +60,10 @@ pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
 /// The [`ReportFailure::why`] of a node that has replied, but runs a release that cannot place replicas by zone.
 pub(crate) const NO_ZONE_REPLICAS: &str = "its version is too old for replicas per zone; upgrade it";
 
+/// The advice for a member whose data directory cannot be used. It destroys nothing even if every member gets it.
+pub(crate) const START_EMPTY: &str =
+    "keep its directory and, only if the other members serve without it, start it with a new, empty -dir";
+
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportFailure {
@@ -283,9 +287,21 @@ impl Planner<'_> {
         Some(if !self.current.member(name)?.matches_directory(&report.node) {
             format!("{name} answers with another data directory: correct its -dir, or {replace}")
         } else if (report.era, report.number) == (self.current.era, self.current.number) {
-            format!("{name} runs on an old copy of its data directory: start it with an empty -dir, then {replace}")
+            format!("{name} runs on an old copy of its data directory: {START_EMPTY}, then {replace}")
         } else {
             format!("{name} answers, but is not in epoch {} of this cluster; its log says why", self.current.number)
+        })
+    }
+
+    /// Returns the advice for a name in `-peers` that has never answered, if `name` is one. The rows meant for
+    /// it are still on their former replicas, so giving it up would lose them needlessly.
+    fn typo_advice(&self, name: &str) -> Option<String> {
+        let is_unknown = self.current.member(name)?.node.is_empty() && self.report(name).is_none();
+        (is_unknown && self.current.number == 0).then(|| {
+            format!(
+                "{name} has never been met; if it is mistyped or will never start, correct -peers on all members, and \
+                 restart them with the directories that they have"
+            )
         })
     }
 
@@ -363,12 +379,19 @@ impl Planner<'_> {
         let replies = epoch.voters().filter(|config| self.member(&config.name).is_some()).count();
         for config in epoch.voters() {
             if let Some(Err(ReportFailure { why, may_be_old: true })) = self.reports.get(&config.name) {
-                return refused(unsupported_member(&config.name, why));
+                let why = unsupported_member(&config.name, why);
+                return refused(match self.typo_advice(&config.name) {
+                    Some(advice) => format!("{why}; {advice}"),
+                    None => why,
+                });
             }
         }
         let all = epoch.list.seats.len();
         let needed = votes_needed(all, epoch.has_in_place_replacement());
         if replies < needed {
+            if let Some(advice) = self.request.lost.iter().find_map(|name| self.typo_advice(name)) {
+                return Err(ChangeError::NotApplied(format!("{}; {advice}", too_few_replies(replies, all, needed))));
+            }
             let mut absent = epoch.voters().filter(|config| self.member(&config.name).is_none());
             let remedy = absent.find_map(|config| self.remedy(&config.name));
             return Err(match (no_majority(replies, all, needed), remedy) {
@@ -412,7 +435,10 @@ impl Planner<'_> {
                 None => return refused(format!("{name} was not asked")),
             };
             if !report.is_free {
-                return refused(format!("{name} serves in another cluster: start it with -join and an empty -dir"));
+                return refused(format!(
+                    "{name} serves in another cluster: check the name, or remove it from that cluster first; then keep \
+                     its directory, and start it with -join and a new, empty -dir"
+                ));
             }
             let is_copy = self.current.members().any(|config| config.node == report.node);
             let may_keep_data = !is_copy && self.current.member(name).is_some() && report.era == self.current.era;
@@ -420,7 +446,7 @@ impl Planner<'_> {
             if is_copy || report.data_bytes > 0 && !is_forced {
                 let bytes = show_bytes(report.data_bytes);
                 let alternative = if may_keep_data { ", or use -force if it was restored or salvaged" } else { "" };
-                return refused(format!("{name} has {bytes} of its own: start it with an empty -dir{alternative}"));
+                return refused(format!("{name} has {bytes} of its own: {START_EMPTY}{alternative}"));
             }
         }
         Ok(())
@@ -432,9 +458,12 @@ impl Planner<'_> {
         let is_gone = |slice: &Slice| placement.ring.replicas(*slice).iter().all(|node| placement.lost.contains(node));
         let gone = Slice::all().filter(is_gone).count();
         if gone > 0 && !self.request.force {
-            return refused(format!(
-                "the keys of {gone} of {SLICES} slices have no other copy; use -force to accept their loss"
-            ));
+            let typo_advice = self.request.lost.iter().find_map(|name| self.typo_advice(name));
+            let advice = typo_advice.as_deref().unwrap_or(
+                "if a directory with them still exists, keep it and start its member; otherwise use -force to accept \
+                 their loss",
+            );
+            return refused(format!("the keys of {gone} of {SLICES} slices have no other copy; {advice}"));
         }
         let slices_owned = placement.ring.load().slices;
         let transfers = placement.transfers().into_iter().map(|transfer| {
@@ -508,11 +537,16 @@ impl Report {
 /// Returns the error for a change that has reached too few members for a quorum.
 #[must_use]
 pub fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
-    let verb = if replies == 1 { "answers" } else { "answer" };
     ChangeError::NotApplied(format!(
-        "nothing was changed: {replies} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
-         start those that are left with -reform, which gives up the writes that only the others have"
+        "{}; if the others are gone for good, and not just cut off, keep all directories and start those that are left \
+         with -reform, which gives up the writes that only the others have",
+        too_few_replies(replies, all, needed)
     ))
+}
+
+fn too_few_replies(replies: usize, all: usize, needed: usize) -> String {
+    let verb = if replies == 1 { "answers" } else { "answer" };
+    format!("nothing was changed: {replies} of {all} members {verb}, {needed} are needed")
 }
 
 #[cfg(test)]

@@ -277,7 +277,7 @@ async fn serve(
         return Err(event_loop::start::no_open_shard_error(&coordinator.shards));
     }
     if rt.core() == 0 {
-        event_loop::start::persist_startup_state(coordinator).await?;
+        event_loop::start::persist_startup_state(coordinator, &gathered).await?;
         event_loop::start::load_purge_state(rt, coordinator, &gathered).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);

@@ -70,7 +70,7 @@ fn refusals_say_what_to_do() {
         (without(&["c:1"], true), ADD, "c:1 cannot be reached (it does not answer); start it"),
         (without(&["d:1"], true), ADD, "d:1 cannot be taken in: it does not answer"),
         (without(&["b:1"], false), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
-        (with("c:1", |report| report.is_member = false), ADD, "c:1 runs on an old copy of its data directory: start"),
+        (with("c:1", |report| report.is_member = false), ADD, "c:1 runs on an old copy of its data directory: keep"),
         (with("c:1", |report| report.era = 8), ADD, "c:1 answers, but is not in epoch 0 of this cluster"),
         (
             with("b:1", |report| report.node = format_node_id(1)),
@@ -78,11 +78,7 @@ fn refusals_say_what_to_do() {
             "b:1 answers with another data directory: correct its -dir, or kvstore cluster replace b:1",
         ),
         (with("c:1", |report| report.is_partial = true), ADD, "c:1 is still sending or receiving missing rows"),
-        (
-            with("d:1", |report| report.data_bytes = 12 * GB),
-            ADD,
-            "d:1 has 12.0 GB of its own: start it with an empty -dir",
-        ),
+        (with("d:1", |report| report.data_bytes = 12 * GB), ADD, "d:1 has 12.0 GB of its own: keep its directory"),
         (with("d:1", |report| report.is_free = false), ADD, "d:1 serves in another cluster"),
         (with("d:1", |report| report.free_bytes = Some(GB)), ADD, "d:1 has 1.0 GB free and would get "),
         (

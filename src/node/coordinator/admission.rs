@@ -98,15 +98,15 @@ impl Admission<'_> {
         self.may_write(Membership::may_transact)
     }
 
-    /// True if `level` requires more replicas than the configured W and R, or replicas in this node's zone that it has
-    /// not reached.
-    pub(crate) fn exceeds_default_quorum(self, level: ConsistencyLevel) -> bool {
+    /// True if `level` requires more replicas than the `reached` ones and than the configured W and R, or replicas in
+    /// this node's zone that it has not reached.
+    pub(crate) fn needs_more_replicas(self, level: ConsistencyLevel, reached: u16) -> bool {
         let Some(members) = self.replicas.members else {
             return false;
         };
         let usual = members.replicas_needed();
         match self.required_replicas(level, usual) {
-            Ok(Required::Global(needed)) => needed.count > usual,
+            Ok(Required::Global(needed)) => needed.count > usual.max(reached),
             Ok(Required::LocalQuorum) => !members.has_local_quorums(),
             Err(_) => false,
         }

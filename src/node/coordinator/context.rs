@@ -40,6 +40,18 @@ pub(super) enum Purpose {
     Paxos,
 }
 
+impl ClusterState {
+    /// Schedules a further attempt of a request: a hedge, or the retry of a scan.
+    #[inline]
+    pub(super) fn schedule_hedge(&mut self, due: Instant, timer: Timer) {
+        if self.hedges.back().is_none_or(|(at, _)| *at <= due) {
+            return self.hedges.push_back((due, timer));
+        }
+        let place = self.hedges.partition_point(|(at, _)| *at <= due);
+        self.hedges.insert(place, (due, timer));
+    }
+}
+
 impl<'a> RequestContext<'a> {
     #[inline]
     pub(super) fn new(shards: &'a mut Shards, cluster: &'a mut Option<Box<ClusterState>>) -> Self {
@@ -94,12 +106,7 @@ impl<'a> RequestContext<'a> {
         let timeout = cluster.members.config.timeout;
         cluster.deadlines.push_back((now + timeout, timer));
         let delay = cluster.members.peers.latencies.start_request(asked);
-        let due = now + delay.min(timeout / 2);
-        if cluster.hedges.back().is_none_or(|(at, _)| *at <= due) {
-            return cluster.hedges.push_back((due, timer));
-        }
-        let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
-        cluster.hedges.insert(place, (due, timer));
+        cluster.schedule_hedge(now + delay.min(timeout / 2), timer);
     }
 
     /// Counts a hedged request that has been sent.

@@ -11,7 +11,7 @@ use crate::node::shared::deadlines::pop_due;
 use crate::node::shared::mailbox::ReplyTo;
 
 /// The delay before a request is retried that failed only because this node has just started.
-const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Coordinator {
     /// Calls `begin` after `STARTUP_RETRY_DELAY`, to restart a request.
@@ -77,7 +77,11 @@ impl Coordinator {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),
                 Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
-                Timer::ForwardedCas(_) | Timer::Scan(_) => {}
+                Timer::Scan(ticket) => {
+                    let (scans, mut core) = self.scans();
+                    scans.on_retry(&mut core, ticket);
+                }
+                Timer::ForwardedCas(_) => {}
             }
         }
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.deadlines, now)) {

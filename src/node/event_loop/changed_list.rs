@@ -23,7 +23,21 @@ use crate::store::scan::visit_rows;
 /// It purges no tombstone for a day, or members that lack one would bring its key back. If some keys belong to other
 /// members, it tells the next start to send them their plain writes.
 pub(in crate::node) async fn prepare_to_run_alone(rt: &Rt, shards: &mut Shards, dir: &Path) {
-    let mut stored = MembersFile::open(rt, dir).await.unwrap_or_default();
+    let mut stored = match MembersFile::open(rt, dir).await {
+        Ok(stored) => stored,
+        Err(bad) => {
+            if rt.core() == 0 {
+                shards.logger.warn(&format!(
+                    "{}; this node runs alone, although its directory may be that of a member, and so purges no \
+                     tombstone for a day; a cluster may never get the writes that it takes; restore the file and \
+                     restart with -peers, or move the file away if the node is to stay alone",
+                    bad.why
+                ));
+            }
+            shards.serves_foreign_keys = true;
+            return postpone_purging(rt, shards);
+        }
+    };
     let Some((topology, _)) = stored.last_start.clone().filter(|(topology, _)| topology.members().len() > 1) else {
         return;
     };
@@ -32,7 +46,7 @@ pub(in crate::node) async fn prepare_to_run_alone(rt: &Rt, shards: &mut Shards, 
         let names: Vec<&str> = topology.members().iter().map(|member| member.name.as_str()).collect();
         shards.logger.warn(&format!(
             "this node runs alone, although its directory is that of a member, and so purges no tombstone for a day; \
-             restart it with -peers {}, or remove the file MEMBERS if it is to stay alone",
+             restart it with -peers {}, or move the file MEMBERS away if it is to stay alone",
             names.join(",")
         ));
         if shards.serves_foreign_keys && !stored.ran_alone {
@@ -45,6 +59,11 @@ pub(in crate::node) async fn prepare_to_run_alone(rt: &Rt, shards: &mut Shards, 
             }
         }
     }
+    postpone_purging(rt, shards);
+}
+
+/// Keeps all tombstones for `RETAINED_SETTINGS_TIME`.
+fn postpone_purging(rt: &Rt, shards: &Shards) {
     shards.shared.limit_purging(0);
     let shared = Rc::downgrade(&shards.shared);
     let task_rt = rt.clone();

@@ -11,6 +11,7 @@
 //! At shutdown, each core tells the others that it will send them no more requests.
 
 use std::future::poll_fn;
+use std::path::Path;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -23,11 +24,10 @@ use crate::node::coordinator::Coordinator;
 use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
-use crate::node::peer::purge_file;
+use crate::node::peer::{purge_file, small_file};
 use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
-use crate::node::shared::backup_files::Origin;
-use crate::node::shared::backup_files::{BackupLabel, LABEL};
+use crate::node::shared::backup_files::{LABEL, Origin};
 use crate::node::shared::mesh::{Msg, MsgKind, Started, broadcast};
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -62,7 +62,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     let clock_floor = Version::at_ms(clock.bound_ms);
     members.rollback_guard.state = clock.rollback_state;
     coordinator.shards.clock.observe(clock_floor);
-    members.origin = Origin::read(rt, &members.dir).await;
+    members.origin = read_origin(&coordinator.shards, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;
     if !members.config.changes.reforms {
         stored_members.check_backup(&members.config.topology)?;
@@ -77,9 +77,30 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     Ok(clock_floor)
 }
 
+/// Returns the backup from which the directory was restored. An unreadable `BACKUP` causes only a warning, because the
+/// file is not needed once the restored members have met.
+async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
+    match small_file::read(&shards.rt, &dir.join(LABEL), |bytes| Origin::decode(bytes).map(Some)).await {
+        Ok(origin) => origin,
+        Err(bad) => {
+            if shards.rt.core() == 0 {
+                shards.logger.warn(&format!(
+                    "{}; if this directory has just been restored, other members may not get the rows that it has for \
+                     them, so keep it and repeat the restore into new directories",
+                    bad.why
+                ));
+            }
+            None
+        }
+    }
+}
+
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
 /// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
-pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator) -> Result<(), NodeError> {
+pub(in crate::node) async fn persist_startup_state(
+    coordinator: &mut Coordinator,
+    summary: &StartupSummary,
+) -> Result<(), NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(());
     };
@@ -92,6 +113,9 @@ pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
+    if !summary.may_have_rows(&coordinator.shards) {
+        cluster.members.hand_over.forget_leftovers();
+    }
     // The next start must look for this node's debts under the present names, and must not take the rows that arrive
     // for the gained slices for stale ones. Neither can happen while every member has every slice.
     let members = &cluster.members;
@@ -115,18 +139,14 @@ pub(in crate::node) async fn load_purge_state(
     let members = &mut cluster.members;
     let found = &summary.started;
     let stored = purge_file::read(rt, &members.dir).await?;
-    let are_all_open = summary.open == usize::from(coordinator.shards.owners.shards());
-    let has_rows = found.tables + found.wal_entries > 0 || !are_all_open;
+    let has_rows = summary.may_have_rows(&coordinator.shards);
     let clock = clock_bound::read(rt, &members.dir).await?;
     // A time in the future stems from a wrong clock, and would keep the directory from ever counting as an old copy.
     let empty_ms = clock.empty_ms.filter(|empty_ms| *empty_ms <= rt.wall_ms()).unwrap_or_default();
     if !has_rows {
-        members.hand_over.forget_leftovers();
         cluster.clock_writer.record_empty_start(members, clock).await;
     }
-    let label = rt.read_file(&members.dir.join(LABEL)).await.ok();
-    let label = label.and_then(|bytes| BackupLabel::decode(&bytes).ok());
-    let backup_ms = label.map_or(0, |label| label.began_ms);
+    let backup_ms = members.origin.as_ref().map_or(0, |origin| origin.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms).max(empty_ms));
     cluster.repair.purging.start(members, stored, age_ms, &mut coordinator.shards.port).await;
     Ok(())
@@ -280,6 +300,13 @@ pub(crate) struct StartupSummary {
     pub open: usize,
     /// Messages that arrived early from cores that are already serving.
     pub early: Vec<(usize, Msg)>,
+}
+
+impl StartupSummary {
+    /// True unless all shards of the node are open and empty; meaningful on core 0 only.
+    fn may_have_rows(&self, shards: &Shards) -> bool {
+        self.started.tables + self.started.wal_entries > 0 || self.open < usize::from(shards.owners.shards())
+    }
 }
 
 /// Waits until all cores have opened their shards. Core 0 waits for a report from each of the others, and its caller

@@ -26,6 +26,7 @@
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::time::show_time;
+use crate::cluster::change::START_EMPTY;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::Handshake;
 use crate::node::peer::log_messages::LogLine;
@@ -120,7 +121,7 @@ impl RollbackGuard {
         }
         peers.log_lines(&[LogLine::Warn(format!(
             "{name} has heard this node in a later state than its data directory has: this is an old copy, and serves \
-             nobody; start it with an empty -dir, then kvstore cluster replace {}",
+             nobody; {START_EMPTY}, then kvstore cluster replace {}",
             peers.config.own_name()
         ))]);
         self.state.is_rolled_back = true;
@@ -134,8 +135,8 @@ impl RollbackGuard {
         }
         peers.log_lines(&[LogLine::Warn(format!(
             "{name} has purged tombstones up to {}, but this data directory is only known to have those up to {}; it \
-             could bring deleted keys back, so it neither serves nor sends its rows; to refill it, start it with an \
-             empty -dir, then run kvstore cluster replace {}",
+             could bring deleted keys back, so it neither serves nor sends its rows; to refill it, \
+             {START_EMPTY}, then run kvstore cluster replace {}",
             show_time(purged_ms),
             show_time(self.tombstones.age_ms),
             peers.config.own_name()

@@ -360,7 +360,7 @@ impl InboundLink {
         if let Some(generation) = members.rollback_guard.state.generation {
             self.reply(frame::UNSOLICITED_ID, &Message::Epoch(EpochMessage::Generation(generation)));
         }
-        self.reply(id, &members.pong(&self.peer.name, context.shards.wall_ms));
+        self.reply(id, &members.pong(&self.peer.name));
         self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
     }
 

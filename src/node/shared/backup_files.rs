@@ -378,9 +378,9 @@ impl BackupLabel {
 }
 
 impl Origin {
-    /// Returns `None` if the directory has no intact `BACKUP`, which a node does not need.
-    pub(crate) async fn read(rt: &Rt, data_dir: &Path) -> Option<Origin> {
-        checksummed::decode(&rt.read_file(&data_dir.join(LABEL)).await.ok()?, FORMAT).ok()
+    /// Decodes the content of `BACKUP`.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Origin, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
     }
 }
 

@@ -56,6 +56,8 @@ pub(crate) struct ClusterView {
     pub has_dirty_slices: Vec<bool>,
     /// True if this core's shards have yet to hand over slices that this node no longer replicates.
     pub owes_slices: bool,
+    /// True if this node may have to send the slices that it has given up again. Only core 0 knows this.
+    pub relies_on_tombstones: bool,
 }
 
 /// The startup connectivity: how many of the other members have been reached, or waited for long enough, since the
@@ -64,8 +66,8 @@ pub(crate) struct ClusterView {
 pub(crate) enum Connectivity {
     #[default]
     Pending,
-    /// Enough members to meet the configured W and R.
-    Quorums,
+    /// At least this many replicas of every key, which is enough for the configured W and R.
+    Replicas(u16),
     All,
 }
 

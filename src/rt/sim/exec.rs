@@ -122,6 +122,12 @@ impl Exec {
         Instant(self.now_ns.get())
     }
 
+    /// Lets time pass while a task runs.
+    #[cfg(test)]
+    pub(super) fn skip(&self, span: Duration) {
+        self.now_ns.set((self.now() + span).0);
+    }
+
     /// Returns the last time at which no task was runnable, so that the clock jumped.
     pub(super) fn last_idle(&self) -> Instant {
         Instant(self.last_idle_ns.get())

@@ -73,6 +73,9 @@ struct Shared {
     net: RefCell<Network>,
     incarnations: RefCell<BTreeMap<u16, Rc<Incarnation>>>,
     skews_ms: RefCell<BTreeMap<u16, i64>>,
+    /// The number of readings of wall clocks that precede a pause, and the length of that pause.
+    #[cfg(test)]
+    clock_pause: Cell<Option<(u32, Duration)>>,
     /// True if a process has ended and its tasks may not have been dropped yet.
     has_dead_tasks: Cell<bool>,
 }
@@ -131,6 +134,8 @@ impl World {
                 net: RefCell::default(),
                 incarnations: RefCell::default(),
                 skews_ms: RefCell::default(),
+                #[cfg(test)]
+                clock_pause: Cell::new(None),
                 has_dead_tasks: Cell::new(false),
             }),
         }
@@ -290,6 +295,12 @@ impl World {
         self.shared.skews_ms.borrow_mut().insert(node, skew_ms);
     }
 
+    /// Lets `span` pass in the middle of a task, just before it reads the wall clock. `readings` others come first.
+    #[cfg(test)]
+    pub(crate) fn pause_at_clock_reading(&self, readings: u32, span: Duration) {
+        self.shared.clock_pause.set(Some((readings, span)));
+    }
+
     /// The node's drive: faults, counters, direct access to stored bytes.
     #[must_use]
     pub fn disk(&self, node: u16) -> Disk {
@@ -423,6 +434,12 @@ impl Process {
     }
 
     pub(super) fn wall_ms(&self) -> u64 {
+        #[cfg(test)]
+        match self.shared.clock_pause.take() {
+            Some((0, span)) => self.shared.exec.skip(span),
+            Some((readings, span)) => self.shared.clock_pause.set(Some((readings - 1, span))),
+            None => {}
+        }
         let skew = self.shared.skews_ms.borrow().get(&self.node).copied();
         wall_ms_at(self.now()).saturating_add_signed(skew.unwrap_or(0))
     }

@@ -8,7 +8,7 @@ mod damage;
 mod node_config;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -122,8 +122,8 @@ struct Node {
     disks_lost: u16,
     /// The UUID of the backup from which the node was restored.
     restored_uuid: Option<u128>,
-    /// The peer whose new disk this node is configured to accept, until it has done so.
-    accepts: Option<u16>,
+    /// The peers whose new disks this node is configured to accept, until it has done so.
+    accepts: BTreeSet<u16>,
     /// True if a bit on the disk is to be flipped once the node has stopped gracefully.
     has_pending_flip: bool,
     /// True if the node is started with `-join`.
@@ -165,7 +165,7 @@ impl SimCluster {
             may_fail: false,
             disks_lost: 0,
             restored_uuid: None,
-            accepts: None,
+            accepts: BTreeSet::new(),
             has_pending_flip: false,
         };
         let mut cluster = SimCluster {
@@ -213,7 +213,7 @@ impl SimCluster {
         self.wipe(node);
         let is_replaced = self.plan.changes.is_some();
         for other in self.node_ids().filter(|other| *other != node && !is_replaced) {
-            self.node_mut(other).accepts = Some(node);
+            self.node_mut(other).accepts = BTreeSet::from([node]);
             if self.is_running(other) {
                 self.terminate(other, false);
             }
@@ -286,11 +286,9 @@ impl SimCluster {
     }
 
     fn boot(&mut self, node: u16) {
-        if let Some(accepted) = self.node(node).accepts
-            && self.has_accepted(node, accepted)
-        {
-            self.node_mut(node).accepts = None;
-        }
+        let mut accepts = self.node(node).accepts.clone();
+        accepts.retain(|accepted| !self.has_accepted(node, *accepted));
+        self.node_mut(node).accepts = accepts;
         if self.rng.u8(..4) > 0 {
             self.disk(node).heal();
             self.node_mut(node).may_fail = false;

@@ -49,6 +49,15 @@ impl SimCluster {
         self.node_mut(node).is_joining = true;
     }
 
+    /// Kills a node and empties its disk. The first `old_members` nodes accept the new disk from their next start on.
+    pub(in crate::sim) fn empty_new_member(&mut self, node: u16, old_members: u16) {
+        self.step(&format!("node {node} is emptied"));
+        self.wipe(node);
+        for other in 1..=old_members {
+            self.node_mut(other).accepts.insert(node);
+        }
+    }
+
     /// Isolates a node, so that the operator declares its disk lost although the node is still running.
     pub(in crate::sim) fn isolate_as_lost(&mut self, node: u16) {
         self.declared_lost = Some((node, self.uuid(node)));
@@ -135,7 +144,7 @@ impl SimCluster {
         for other in self.node_ids() {
             addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
         }
-        let accepted = self.node(node).accepts.and_then(|node| topology.find(&self.name(node)));
+        let accept = self.node(node).accepts.iter().filter_map(|node| topology.find(&self.name(*node))).collect();
         // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
         // keys.
         let page_rows = plan.short_grace().map_or(3, |_| 16);
@@ -154,7 +163,7 @@ impl SimCluster {
             },
             gc_grace: plan.store_options().gc_grace,
             secrets: plan.secret.then(|| self.node(node).secrets.clone()),
-            accept: accepted.into_iter().collect(),
+            accept,
             changes: ReconfigOptions {
                 copies: replication.n,
                 waits: is_joining,

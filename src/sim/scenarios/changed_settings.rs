@@ -2,7 +2,10 @@
 //!
 //! Keys are written once, and deleted and purged while former replicas still have them. Members lose power while they
 //! start and while rows move. Many changes begin with wrong lists, which are corrected before or after the hand-over.
-//! Every start with the right list must succeed, and no key may be lost or come back.
+//! The operator may then empty the new members. Some changes move all members to other addresses, or back.
+//!
+//! Every start with the right list must succeed. No key may be lost or come back, unless emptied members alone may have
+//! acknowledged its write.
 
 mod wrong_lists;
 
@@ -16,7 +19,8 @@ use self::wrong_lists::WrongLists;
 use super::backup;
 use crate::base::hash::partitioner::Partitioner;
 use crate::checker::response::Reply;
-use crate::cluster::ring::{Member, Topology};
+use crate::cluster::majority;
+use crate::cluster::ring::{Member, Ring, Topology};
 use crate::http::request::Method;
 use crate::node::shared::backup_files::Replication;
 use crate::rt::Rt;
@@ -41,12 +45,18 @@ const UNTIL_LISTED: Duration = Duration::from_secs(24 * 3600);
 /// The most wrong lists that precede one right list.
 const MISTAKES_MAX: u8 = 2;
 
+/// What the names of the members begin with: at first, after a move, and after the restore.
+const FIRST_PREFIX: &str = "node";
+const MOVED_PREFIX: &str = "other";
+const RESTORED_PREFIX: &str = "restored";
+
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     /// The number of members, which are the first nodes.
     members: u16,
     n: u16,
     virtual_nodes: u32,
+    name_prefix: &'static str,
 }
 
 struct Scenario {
@@ -59,6 +69,10 @@ struct Scenario {
     started: u16,
     /// Whether each key has a value. A key is left out once a write of it has failed.
     keys: BTreeMap<String, bool>,
+    /// The number of members of the last right list. Any further nodes are new members.
+    old_members: u16,
+    /// The keys with a write that new members alone may have acknowledged.
+    keys_on_new_members: Vec<String>,
 }
 
 pub(in crate::sim) fn is_selected(seed: u64) -> bool {
@@ -72,8 +86,17 @@ pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
     let cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
     let rt = cluster.world.boot(client_host(0), 1).remove(0);
     let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x7065_6572);
-    let settings = Settings { members: rng.u16(1..=3), n: rng.u16(1..=3), virtual_nodes: 4 };
-    let mut scenario = Scenario { cluster, rt, rng, settings, started: 0, keys: BTreeMap::new() };
+    let settings = Settings { members: rng.u16(1..=3), n: rng.u16(1..=3), virtual_nodes: 4, name_prefix: FIRST_PREFIX };
+    let mut scenario = Scenario {
+        cluster,
+        rt,
+        rng,
+        settings,
+        started: 0,
+        keys: BTreeMap::new(),
+        old_members: 0,
+        keys_on_new_members: Vec::new(),
+    };
     let simulated = scenario.run_changes().and_then(|()| scenario.restore(&plan, &recorder));
     check_run(&scenario.cluster, &plan, &recorder, simulated).map(drop)
 }
@@ -99,30 +122,30 @@ fn adapted(plan: &Plan) -> Plan {
 
 impl Scenario {
     fn run_changes(&mut self) -> Result<(), Violation> {
-        self.restart(self.settings.members, WrongLists::new())?;
+        self.apply(self.settings);
+        self.restart_with_right_list()?;
         self.audit()?;
         self.write_and_delete()?;
         let mut earlier = self.settings;
         for _ in 0..CHANGES {
             let now = self.settings;
-            self.settings = match self.rng.u8(..5) {
-                0 => Settings { n: self.rng.u16(1..=3), ..now },
-                1 => Settings { virtual_nodes: self.rng.u32(1..=16), ..now },
-                2 => Settings { members: now.members, ..earlier },
-                _ => Settings { members: NODES_MAX.min(now.members + self.rng.u16(1..=3)), ..now },
-            };
+            let old_names = self.names();
+            let next = self.draw_change(earlier);
+            self.apply(next);
             earlier = now;
             for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
-                let started = if self.rng.bool() { self.started } else { self.settings.members };
-                let names = self.names();
-                let lists = wrong_lists::misspelt(&mut self.rng, &names, started);
+                let started = if self.rng.u8(..3) == 0 { self.started } else { self.settings.members };
+                let lists = self.draw_wrong_lists(&old_names, started);
                 self.run_with_wrong_lists(started, lists)?;
+                if self.rng.bool() {
+                    self.empty_new_members();
+                }
             }
             // The change may also be given up, unless that would remove a new member with its rows.
             if self.started == now.members && self.rng.u8(..5) == 0 {
-                self.settings = now;
+                self.apply(now);
             }
-            self.restart(self.settings.members, WrongLists::new())?;
+            self.restart_with_right_list()?;
             self.write_and_delete()?;
             self.audit()?;
             self.write_and_delete()?;
@@ -140,18 +163,75 @@ impl Scenario {
             self.cluster.restore(*node, backup::uuid_in(files).expect("the backup is verified"), files);
         }
         let old_names = self.names();
-        self.cluster.name_prefix = "moved";
-        let names = self.names();
+        self.apply(Settings { name_prefix: RESTORED_PREFIX, ..self.settings });
         for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
-            let lists = if self.rng.bool() {
-                wrong_lists::on_one_or_all(&mut self.rng, &old_names, &names, self.started)
-            } else {
-                wrong_lists::misspelt(&mut self.rng, &names, self.started)
-            };
+            let lists = self.draw_wrong_lists(&old_names, self.started);
             self.run_with_wrong_lists(self.started, lists)?;
         }
-        self.restart(self.settings.members, WrongLists::new())?;
+        self.restart_with_right_list()?;
         self.audit()
+    }
+
+    /// Draws the next settings. `earlier` are those before the last change.
+    fn draw_change(&mut self, earlier: Settings) -> Settings {
+        let now = self.settings;
+        if now.name_prefix == MOVED_PREFIX && self.rng.bool() {
+            return Settings { name_prefix: FIRST_PREFIX, ..now };
+        }
+        match self.rng.u8(..6) {
+            0 => Settings { n: self.rng.u16(1..=3), ..now },
+            1 => Settings { virtual_nodes: self.rng.u32(1..=16), ..now },
+            2 => Settings { members: now.members, ..earlier },
+            3 => Settings { name_prefix: MOVED_PREFIX, ..now },
+            _ => Settings { members: NODES_MAX.min(now.members + self.rng.u16(1..=3)), ..now },
+        }
+    }
+
+    /// Draws a mistake for the first `started` members: misspelt names or, if the members have moved, the old ones.
+    fn draw_wrong_lists(&mut self, old_names: &[String], started: u16) -> WrongLists {
+        let names = self.names();
+        if names[0] != old_names[0] && self.rng.bool() {
+            wrong_lists::on_one_or_all(&mut self.rng, old_names, &names, started)
+        } else {
+            wrong_lists::misspelt(&mut self.rng, &names, started)
+        }
+    }
+
+    /// Sets the intended settings for the next restart.
+    fn apply(&mut self, settings: Settings) {
+        self.settings = settings;
+        self.cluster.name_prefix = settings.name_prefix;
+    }
+
+    /// Empties the members that only wrong lists have added, as an operator does who begins a growth again.
+    fn empty_new_members(&mut self) {
+        for node in self.old_members + 1..=self.started {
+            self.cluster.empty_new_member(node, self.old_members);
+        }
+        self.started = self.old_members;
+        for key in self.keys_on_new_members.drain(..) {
+            self.keys.remove(&key);
+        }
+    }
+
+    /// True if the new members are a write quorum of `key`, under the list that `coordinator` has.
+    fn is_quorum_new(&self, coordinator: u16, key: &str) -> bool {
+        let new_names = &self.names()[usize::from(self.old_members)..usize::from(self.started)];
+        if new_names.is_empty() {
+            return false;
+        }
+        let (intended, _) = self.cluster.settings.as_ref().expect("the members have been started");
+        let list = self.cluster.wrong_lists.get(&coordinator).unwrap_or(intended);
+        let ring = Ring::new(list);
+        let replicas = ring.replicas(self.cluster.partitioner.hash(key.as_bytes()).slice());
+        let new_replicas = replicas.iter().filter(|node| new_names.contains(&list.members()[node.index()].name));
+        new_replicas.count() >= usize::from(majority(ring.replication_factor()))
+    }
+
+    fn restart_with_right_list(&mut self) -> Result<(), Violation> {
+        self.old_members = self.settings.members;
+        self.keys_on_new_members.clear();
+        self.restart(self.settings.members, WrongLists::new())
     }
 
     /// Returns the intended member list.
@@ -212,6 +292,9 @@ impl Scenario {
             advance(&mut self.cluster, Duration::from_millis(self.rng.u64(1..100)))?;
             let node = self.rng.u16(1..=self.started);
             let method = if is_live { Method::Put } else { Method::Delete };
+            if self.is_quorum_new(node, &key) {
+                self.keys_on_new_members.push(key.clone());
+            }
             match self.request(node, method, &format!("/kv/{key}")) {
                 Some(_) => self.keys.insert(key, is_live),
                 None => self.keys.remove(&key),
@@ -292,8 +375,9 @@ mod tests {
             (Bug::StaleRowsRestored, "has come back"),
             (Bug::StaleRowsRefused, "gave up"),
             (Bug::DebtForgotten, "is lost"),
+            (Bug::UnsettledDeliveryFinal, "is lost"),
         ] {
-            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(20).map(|seed| Plan::draw(seed, NODES_MAX));
+            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(200).map(|seed| Plan::draw(seed, NODES_MAX));
             bugs::inject(Some(bug));
             let caught = plans.find(|plan| run(plan).is_err_and(|violation| violation.0.contains(text)));
             bugs::inject(None);

@@ -75,8 +75,13 @@ impl Context<'_> {
         if self.stopping {
             return false;
         }
-        let level = op.startup_level();
-        self.connectivity == Connectivity::Pending || self.coordinator.admission().exceeds_default_quorum(level)
+        match self.connectivity {
+            Connectivity::Pending => true,
+            Connectivity::Replicas(reached) => {
+                self.coordinator.admission().needs_more_replicas(op.startup_level(), reached)
+            }
+            Connectivity::All => false,
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::outcome::{PastFailure, PastRows};
 use crate::node::coordinator::readers::Readers;
+use crate::node::coordinator::timers::STARTUP_RETRY_DELAY;
 use crate::node::coordinator::transaction::registers::{RETRY_PAUSE, Registers};
 use crate::node::shared::mesh::Failure;
 
@@ -222,7 +223,17 @@ impl PastReader<'_> {
             let failed_before = excluded.clone();
             let asked =
                 self.registers.call(move |coordinator| coordinator.request_rows(&range, &readers, &failed_before));
-            let responses = asked.await.map_err(|unavailable| self.cause(&failures, answered.len(), unavailable))?;
+            let responses = match asked.await {
+                Ok(responses) => responses,
+                // A replica may only be waiting to hear from this node, so the client is spared the failure.
+                Err(_) if failures.contains(&Failure::Lost) && self.has_just_started().await => {
+                    self.registers.rt.sleep(STARTUP_RETRY_DELAY).await;
+                    excluded.clear();
+                    failures.clear();
+                    continue;
+                }
+                Err(unavailable) => return Err(self.cause(&failures, answered.len(), unavailable)),
+            };
             let failure_count = failures.len();
             let mut rows = Vec::new();
             for (node, response) in responses {
@@ -242,6 +253,10 @@ impl PastReader<'_> {
                 return Ok(rows);
             }
         }
+    }
+
+    async fn has_just_started(&self) -> bool {
+        self.registers.call(|coordinator| coordinator.replicas().has_just_started()).await
     }
 
     /// Explains why too few replicas are left. History counts as missing only if it would not help that the others

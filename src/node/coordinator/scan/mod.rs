@@ -52,6 +52,10 @@ impl ScanContext<'_> {
         cluster.map_or(0, |cluster| cluster.members.placement.number)
     }
 
+    fn has_just_started(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.members.peers.has_just_started())
+    }
+
     fn has_protocol_version(&self, node: NodeId, first: u16) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.members.peers.has_protocol_version(node, first))
@@ -195,6 +199,12 @@ impl Scans {
     ) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_unlocked(core, row);
+        }
+    }
+
+    pub(super) fn on_retry(&mut self, core: &mut ScanContext<'_>, ticket: u64) {
+        if let Some(scan) = self.open.get_mut(ticket) {
+            scan.on_retry(core);
         }
     }
 

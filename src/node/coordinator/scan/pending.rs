@@ -13,6 +13,7 @@ use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
 use crate::node::coordinator::context::Timer;
 use crate::node::coordinator::past::read::PastReader;
+use crate::node::coordinator::timers::STARTUP_RETRY_DELAY;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
@@ -43,6 +44,8 @@ pub(super) struct PendingScan {
     /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
     pub accounted_bytes: usize,
     replicas: ScanReplicas,
+    /// True while the scan waits to choose its replicas again.
+    is_retry_scheduled: bool,
     /// True if the scan may ask a peer for several pages at once.
     pub may_join_pages: bool,
 }
@@ -67,6 +70,7 @@ impl PendingScan {
             failure: None,
             accounted_bytes: 0,
             replicas,
+            is_retry_scheduled: false,
             may_join_pages: false,
         }
     }
@@ -167,6 +171,13 @@ impl PendingScan {
         let Some(node) = self.replicas.on_response(source) else {
             return;
         };
+        // The replica may only be waiting to hear from this node, so the client is spared the failure.
+        if matches!(response, PeerResponse::Refused(RefusalReason::Partial))
+            && core.has_just_started()
+            && !self.replicas.can_do_without(core, node)
+        {
+            return self.schedule_retry(core);
+        }
         let added = match (response, &mut core.cluster) {
             (PeerResponse::Page(page), _) => self.add(source, page),
             (PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial), Some(cluster)) => {
@@ -180,6 +191,23 @@ impl PendingScan {
         if let Err(failure) = added {
             self.replace_replica(core, node, failure);
         }
+        self.resume(core);
+    }
+
+    fn schedule_retry(&mut self, core: &mut ScanContext<'_>) {
+        if let Some(cluster) = &mut core.cluster
+            && !self.is_retry_scheduled
+        {
+            self.is_retry_scheduled = true;
+            cluster.schedule_hedge(core.shards.rt.now() + STARTUP_RETRY_DELAY, Timer::Scan(self.ticket));
+        }
+    }
+
+    /// Chooses all replicas again, after one that the scan needs has refused because this node has just started.
+    pub(super) fn on_retry(&mut self, core: &mut ScanContext<'_>) {
+        self.is_retry_scheduled = false;
+        self.replicas.forget_failures();
+        self.replan(core);
         self.resume(core);
     }
 

@@ -128,6 +128,17 @@ impl ScanReplicas {
         }
     }
 
+    /// True if enough replicas remain without `node` and those that have failed.
+    pub(super) fn can_do_without(&self, core: &mut ScanContext<'_>, node: NodeId) -> bool {
+        let is_excluded = |other| other == node || self.failed.iter().any(|(lost, _)| *lost == other);
+        self.choose(core, is_excluded).is_ok()
+    }
+
+    /// Lets the next plan use the replicas that have failed.
+    pub(super) fn forget_failures(&mut self) {
+        self.failed.clear();
+    }
+
     /// Chooses all replicas again. `lost` names a replica that has just failed. It is excluded, together with those
     /// that failed earlier in the same epoch.
     pub(super) fn replan(

@@ -122,6 +122,11 @@ impl Peers {
         self.peers[node.index()].links.iter().any(Link::is_open)
     }
 
+    /// True if a link to the member has been open since this node started.
+    pub(in crate::node::peer) fn has_been_linked(&self, node: NodeId) -> bool {
+        self.shards(node) > 0
+    }
+
     /// Returns the latest generation that this core has received from the member with this name.
     pub(in crate::node::peer) fn generation_of(&self, name: &str) -> Option<Generation> {
         self.peers.get(self.member_table.find(name)?.index())?.generation

@@ -64,6 +64,8 @@ const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(2);
 const INBOUND_LINKS_TIMEOUT: Duration = Duration::from_secs(10);
 /// An open link with outstanding requests is closed when it has received nothing for this long.
 const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The longest time between two readings of clocks that count as simultaneous.
+const CLOCK_READING_MAX: Duration = Duration::from_millis(10);
 
 /// One core's links to the other members, and what the core has learned about those members over the links.
 pub(crate) struct Peers {
@@ -371,7 +373,7 @@ impl Peers {
             }
         }
         self.log_lines(&lines);
-        self.check_clock_skew(now, self.rt.wall_ms());
+        self.check_clock_skew();
     }
 
     /// Checks the clock skew again if the wall clock has been stepped. It must run before any version is assigned in an
@@ -379,16 +381,29 @@ impl Peers {
     /// other members.
     pub(crate) fn check_for_clock_step(&mut self, now: Instant, wall_ms: u64) {
         if self.clocks.was_stepped(now, wall_ms) {
-            self.check_clock_skew(now, wall_ms);
+            self.check_clock_skew();
         }
     }
 
     /// Compares this node's wall clock with those of its peers, and logs any change in the result.
-    pub(in crate::node::peer) fn check_clock_skew(&mut self, now: Instant, wall_ms: u64) {
+    pub(in crate::node::peer) fn check_clock_skew(&mut self) {
+        let (now, wall_ms) = self.read_clocks();
         let name = |node: NodeId| self.member_table.name(node);
         let events = self.clocks.check(now, wall_ms).iter();
         let lines: Vec<LogLine> = events.map(|event| log_messages::clock_message(*event, name)).collect();
         self.log_lines(&lines);
+    }
+
+    /// Returns the monotonic clock and the wall clock of one moment. A pause between the two readings would look like a
+    /// step of the wall clock, so they are repeated after one.
+    fn read_clocks(&self) -> (Instant, u64) {
+        loop {
+            let now = self.rt.now();
+            let wall_ms = self.rt.wall_ms();
+            if self.rt.now().since(now) <= CLOCK_READING_MAX {
+                return (now, wall_ms);
+            }
+        }
     }
 
     /// Logs these lines, but only on core 0, because every core observes the same events.

@@ -108,15 +108,15 @@ impl Membership {
         }
     }
 
-    /// Builds the response to a ping from the member called `name`. `wall_ms` is the wall clock of this iteration of
-    /// the event loop.
-    pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
+    /// Builds the response to a ping from the member called `name`. It reads the wall clock anew, because this
+    /// iteration of the event loop may have begun before the ping was sent.
+    pub(crate) fn pong(&self, name: &str) -> Message<'static> {
         let sender = self.peers.member_table.find(name);
         let missing = self.bootstrap.incomplete_slices();
         // A member purges no tombstone while another reports pending rows.
-        let is_unsettled = self.placement.number == 0 && self.hand_over.relies_on_tombstones();
+        let is_unsettled = self.placement.number == 0 && self.views[0].relies_on_tombstones;
         Message::Pong {
-            wall_ms,
+            wall_ms: self.rt.wall_ms(),
             has_pending: sender
                 .and_then(|node| if is_unsettled { Some(true) } else { self.has_dirty_slices_for(node) }),
             missing_slices: missing.cloned().map(Box::new),

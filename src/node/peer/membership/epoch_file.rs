@@ -65,12 +65,14 @@ impl EpochFile {
         if let Some(content) = small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await? {
             return Ok(content);
         }
-        match read_node_file(rt, &dir.join(NODE_FILES[1])).await {
+        let node_path = dir.join(NODE_FILES[1]);
+        match read_node_file(rt, &node_path).await {
             Ok(Some(line)) if has_voted(&line) => Err(BadFile {
                 why: format!("{} is missing, and with it what this node has voted for", path.display()),
                 kind: None,
             }),
-            _ => Ok(EpochFile::default()),
+            Ok(_) => Ok(EpochFile::default()),
+            Err(error) => Err(BadFile { why: format!("{}: {error}", node_path.display()), kind: Some(error.kind()) }),
         }
     }
 

@@ -55,7 +55,6 @@ impl ForeignSlices {
         // The writes that this node has taken alone are on no other member.
         if !start.stored.ran_alone && !bugs::is_active(Bug::StaleRowsRefused) {
             foreign.with_sender = slices_with_sender(start, &settled, &before);
-            foreign.with_sender.subtract(&slices_without_holder(start, &last_list));
         }
         foreign
     }
@@ -88,6 +87,9 @@ impl ForeignSlices {
 /// Returns the slices of which a replica under the settled list `before` is still a member, and has its rows.
 fn slices_with_sender(start: &ListStart<'_>, settled: &SettledList, before: &Topology) -> Slices {
     let Some(origin) = start.origin.filter(|_| settled.is_backup) else {
+        if has_moved_with_cluster(start, settled, before) {
+            return Slices::ALL;
+        }
         return slices_of(before, |name| remains(start, name) && start.stored.identities.has_met(name));
     };
     // Restored members may have other names, so they are counted.
@@ -98,12 +100,13 @@ fn slices_with_sender(start: &ListStart<'_>, settled: &SettledList, before: &Top
     slices_of(before, |name| remains(start, name) && !origin.missing.iter().any(|missing| missing == name))
 }
 
-/// Returns the slices that may have been handed over under the last list, to members that have all left with them.
-fn slices_without_holder(start: &ListStart<'_>, last_list: &Topology) -> Slices {
-    let is_met = |name: &str| start.stored.identities.has_met(name);
-    let mut slices = slices_of(last_list, is_met);
-    slices.subtract(&slices_of(last_list, |name| is_met(name) && remains(start, name)));
-    slices
+/// True if this node has another name than under the settled list `before`, and the settings list enough members for a
+/// replica of each slice to be among them. They are counted, because their names may have changed too.
+fn has_moved_with_cluster(start: &ListStart<'_>, settled: &SettledList, before: &Topology) -> bool {
+    let config = start.config;
+    let remaining = config.topology.members().len().saturating_sub(config.accept.len());
+    let omitted = before.members().len().saturating_sub(remaining);
+    settled.list.me != config.own_name() && !config.changes.reforms && omitted < before.replication_factor()
 }
 
 /// True if the settings list another member with this name, and it keeps its directory.

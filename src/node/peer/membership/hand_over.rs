@@ -13,10 +13,14 @@
 //!
 //! The new dirty slices are durable before `MEMBERS` gets the new list, and the old ones are dropped only after
 //! that. An interrupted start thus forgets nothing.
+//!
+//! A delivery is final only once the list has settled, because an operator who corrects a list may empty its new
+//! members or leave them out. Until then the slices are *provisional*: a start with another list owes them again, and
+//! a member that is accepted with a new directory gets them again.
 
 use std::collections::BTreeSet;
 
-use super::list_start::{ListStart, slices_of};
+use super::list_start::{ListStart, own_slices, slices_of};
 use super::members_file::SettledList;
 use crate::base::bugs::{self, Bug};
 use crate::base::member::NodeId;
@@ -38,8 +42,8 @@ pub(crate) struct HandOver {
     recent_ms: u64,
     /// The last settled list, until the present one has settled.
     settled: Option<SettledList>,
-    /// True if this node replicated slices under that list which it does not replicate now.
-    has_given_up_settled_slices: bool,
+    /// The slices that this node has given up since the last settled list.
+    provisional: Slices,
 }
 
 struct LastStart {
@@ -48,6 +52,8 @@ struct LastStart {
     others: BTreeSet<String>,
     /// The slices that this node replicated.
     replicated: Slices,
+    /// The slices that this node had given up since the last settled list.
+    provisional: Slices,
 }
 
 impl HandOver {
@@ -57,6 +63,7 @@ impl HandOver {
             owed_in_backup: owed_in_backup.unwrap_or_default(),
             leftovers: start.stored.leftovers.clone(),
             recent_ms: start.recent_ms(),
+            provisional: start.provisional_slices(),
             ..HandOver::default()
         };
         if start.is_changed() {
@@ -64,10 +71,15 @@ impl HandOver {
         } else if start.stored.settled.is_some() || start.stored.unconfirmed || start.newly_restored().is_some() {
             hand_over.settled = start.settled_list();
         }
-        if let Some(SettledList { list, .. }) = &hand_over.settled
-            && let Some(before) = Topology::of_fields(&list.topology)
-        {
-            hand_over.has_given_up_settled_slices = !start.change_from(&before, &list.me).given_up().is_empty();
+        if let Some(settled) = &hand_over.settled {
+            hand_over.provisional.union(&own_slices(&settled.list));
+        }
+        hand_over.provisional.union(&hand_over.owed_in_backup);
+        hand_over.provisional.subtract(&start.slices_of_member(start.config.me));
+        for &node in &start.config.accept {
+            let mut slices = start.slices_of_member(node);
+            slices.intersect(&hand_over.provisional);
+            hand_over.add(node, &slices);
         }
         hand_over
     }
@@ -92,7 +104,8 @@ impl HandOver {
         }
 
         let replicated = slices_of(&last_list, |name| name == last_name);
-        self.last_start = Some(LastStart { others, replicated });
+        self.last_start = Some(LastStart { others, replicated, provisional: self.provisional.clone() });
+        self.provisional.union(&change.given_up());
     }
 
     /// True if the settings differ from those of the last start.
@@ -108,7 +121,12 @@ impl HandOver {
     /// True if a further change would make this node use its rows of slices that it has given up, however old they are.
     /// Their replicas must therefore purge no tombstone until the present list has settled.
     pub(super) fn relies_on_tombstones(&self) -> bool {
-        self.settled.is_some() && self.has_given_up_settled_slices
+        !self.provisional.is_empty()
+    }
+
+    /// Returns the slices that this node has given up since the last settled list.
+    pub(super) fn provisional_slices(&self) -> &Slices {
+        &self.provisional
     }
 
     /// Returns the other members of the last start that are not among the `present` names.
@@ -131,6 +149,9 @@ impl HandOver {
             && !bugs::is_active(Bug::DebtForgotten)
         {
             owed.union(dirty);
+            if !bugs::is_active(Bug::UnsettledDeliveryFinal) {
+                owed.union(&last.provisional);
+            }
             // Slices that this node replicated itself are sent to their new replicas anyway.
             owed.subtract(&last.replicated);
         }
@@ -162,6 +183,7 @@ impl HandOver {
     /// Records that the directory has no rows, so that it has given up nothing.
     pub(crate) fn forget_leftovers(&mut self) {
         self.leftovers = Leftovers::default();
+        self.provisional = Slices::NONE;
     }
 
     /// Returns the last settled list, unless that is the present one.
@@ -169,9 +191,10 @@ impl HandOver {
         self.settled.as_ref()
     }
 
-    /// Records that all members of the present list have been met. Returns true if `MEMBERS` must be written.
+    /// Records that all members have been met with the present list. Returns true if `MEMBERS` must be written.
     pub(super) fn settle(&mut self) -> bool {
-        self.settled.take().is_some()
+        let provisional = std::mem::take(&mut self.provisional);
+        self.settled.take().is_some() || !provisional.is_empty()
     }
 }
 
@@ -193,12 +216,12 @@ mod tests {
     #[test]
     fn a_changed_list_passes_on_the_dirty_slices_that_were_given_up() {
         let others = ["b:1", "typo:1"].map(str::to_owned).into();
-        let last_start = Some(LastStart { others, replicated: slices(&[1]) });
+        let last_start = Some(LastStart { others, replicated: slices(&[1]), provisional: slices(&[3]) });
         let hand_over = HandOver { last_start, ..HandOver::default() };
         let present = ["a:1", "b:1", "c:1"].map(str::to_owned);
         assert_eq!(hand_over.removed_members(&present), ["typo:1"]);
         assert!(hand_over.has_obsolete_marks("c:1") && !hand_over.has_obsolete_marks("b:1"));
-        assert_eq!(hand_over.owed_slices(&slices(&[1, 2]), false), slices(&[2]));
+        assert_eq!(hand_over.owed_slices(&slices(&[1, 2]), false), slices(&[2, 3]));
         assert_eq!(HandOver::default().owed_slices(&slices(&[1, 2]), false), Slices::NONE, "the marks are in place");
     }
 

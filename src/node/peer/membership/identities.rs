@@ -18,12 +18,15 @@
 //!
 //! Only core 0 writes the file. No two members may have the same identity. The names of former members stay in the file
 //! without their identities, because a directory that has missed deletions in the meantime would bring deleted keys
-//! back. From epoch 1 on, the identities in the epoch are used instead.
+//! back. Such a name is accepted again only with a directory that has remained a member under another name.
+//!
+//! From epoch 1 on, the identities in the epoch are used instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Membership;
 use super::members_file::FILE;
+use crate::cluster::change::START_EMPTY;
 use crate::cluster::epoch::format_node_id;
 use crate::cluster::ring::Topology;
 use crate::node::peer::link::peers::Peers;
@@ -43,10 +46,12 @@ impl Identities {
     pub(crate) fn validate(&self, topology: &Topology, me: &str, name: &str, node: u128) -> Result<(), String> {
         match self.0.get(name) {
             Some(known) if *known == node => return Ok(()),
+            // The directory has remained a member under another name, and returns to its former address.
+            Some(&RETIRED) if self.0.values().any(|known| *known == node) => {}
             Some(&RETIRED) => {
                 return Err(format!(
-                    "{name} was taken out of the list and has missed what was deleted since; start it with an empty -dir, \
-                     and {me} once with -accept-member {name}"
+                    "{name} was taken out of the list and has missed what was deleted since; check -peers; to take it \
+                     back, {START_EMPTY}, and {me} once with -accept-member {name}"
                 ));
             }
             Some(known) => {
@@ -144,8 +149,8 @@ impl KnownMembers {
                 member.node
             )),
             Some(member) if epoch < member.had => Err(format!(
-                "{name} is in epoch {epoch} and has been in {}: it runs on an old copy of its data directory; start it \
-                 with an empty -dir, then kvstore cluster replace {name}",
+                "{name} is in epoch {epoch} and has been in {}: it runs on an old copy of its data directory; \
+                 {START_EMPTY}, then kvstore cluster replace {name}",
                 member.had
             )),
             Some(member) if !member.node.is_empty() => Ok(()),
@@ -189,6 +194,21 @@ mod tests {
     fn topology(names: &[&str]) -> Topology {
         let member = |name: &&str| ring::Member { name: (*name).to_owned(), zone: String::new() };
         Topology::new(names.iter().map(member).collect(), 3, 10).unwrap()
+    }
+
+    #[test]
+    fn a_retired_name_is_accepted_only_with_a_directory_that_has_remained_a_member() {
+        let mut known = Identities::default();
+        for (name, node) in [("b:1", 2), ("c:1", 3), ("b:2", 2)] {
+            known.learn(name, node);
+        }
+        assert!(known.retire(&topology(&["a:1", "b:2"])));
+        let former = topology(&["a:1", "b:1", "c:1"]);
+        assert_eq!(known.validate(&former, "a:1", "b:1", 2), Ok(()));
+        let removed = known.validate(&former, "a:1", "c:1", 3).unwrap_err();
+        assert!(removed.contains("taken out of the list") && removed.contains("keep its directory"), "{removed}");
+        let copied = known.validate(&topology(&["a:1", "b:1", "b:2"]), "a:1", "b:1", 2).unwrap_err();
+        assert!(copied.contains("it was copied"), "{copied}");
     }
 
     #[test]

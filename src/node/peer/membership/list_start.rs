@@ -1,7 +1,8 @@
 //! Pure. The inputs of a start at which the member list in the settings applies, because no vote has replaced it.
 
 use super::identities::Identities;
-use super::members_file::{MembersFile, SettledList};
+use super::members_file::{ConfirmedList, MembersFile, SettledList};
+use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
 use crate::cluster::rebalance::Rebalance;
@@ -52,6 +53,23 @@ impl ListStart<'_> {
         Some(SettledList { list, left_ms: self.now_ms, is_backup: self.newly_restored().is_some() })
     }
 
+    /// Returns the slices that this node had given up at its last start, since the last settled list.
+    pub(super) fn provisional_slices(&self) -> Slices {
+        let mut slices = self.stored.provisional.clone();
+        // Version 0.14.0 records only the settled list.
+        if let Some(settled) = &self.stored.settled {
+            let (last_list, last_name) = self.last_list();
+            slices.union(&own_slices(&settled.list));
+            slices.subtract(&slices_of(&last_list, |name| name == last_name));
+        }
+        slices
+    }
+
+    /// Returns the slices that a member replicates under the list in the settings.
+    pub(super) fn slices_of_member(&self, node: NodeId) -> Slices {
+        Slice::all().filter(|slice| self.ring.is_replica(*slice, node)).collect()
+    }
+
     /// Compares the list `before`, in which this node was called `old_name`, with that in the settings.
     pub(super) fn change_from(&self, before: &Topology, old_name: &str) -> Rebalance<'_> {
         Rebalance::new(before, old_name, &self.config.topology, self.ring, self.config.me)
@@ -78,4 +96,9 @@ pub(super) fn slices_of(list: &Topology, is_chosen: impl Fn(&str) -> bool) -> Sl
     let chosen: Vec<bool> = list.members().iter().map(|member| is_chosen(&member.name)).collect();
     let ring = Ring::new(list);
     Slice::all().filter(|slice| ring.replicas(*slice).iter().any(|node| chosen[node.index()])).collect()
+}
+
+/// Returns the slices that this node replicated under an earlier list.
+pub(super) fn own_slices(list: &ConfirmedList) -> Slices {
+    Topology::of_fields(&list.topology).map_or(Slices::NONE, |topology| slices_of(&topology, |name| name == list.me))
 }

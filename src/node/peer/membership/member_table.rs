@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use crate::base::member::NodeId;
+use crate::cluster::change::START_EMPTY;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
 use crate::cluster::placement::Placement;
 use crate::node::peer::config::ClusterSettings;
@@ -129,10 +130,10 @@ impl MemberTable {
                 )
             }
             Role::NotMember => {
-                format!("{me} is no member in epoch {number}; to add it again, start it with -join and an empty -dir")
+                format!("{me} is no member in epoch {number}; to add it again, {START_EMPTY} and -join")
             }
             Role::RolledBack => format!(
-                "{me} runs on an old copy of its data directory: start it with an empty -dir, then kvstore cluster replace {me}"
+                "{me} runs on an old copy of its data directory: {START_EMPTY}, then kvstore cluster replace {me}"
             ),
         })
     }

@@ -71,6 +71,8 @@ pub(crate) struct MembersFile {
     pub confirmed: Option<ConfirmedList>,
     /// The last settled list, until that of the last start has settled.
     pub settled: Option<SettledList>,
+    /// The slices that this node has given up since the last settled list, or since it was a single node.
+    pub provisional: Slices,
     /// True if a node without a cluster has used the directory since its last start as a member.
     pub ran_alone: bool,
 }
@@ -83,7 +85,7 @@ pub(crate) struct ConfirmedList {
     pub leftovers: Leftovers,
 }
 
-/// A confirmed list whose members this node has all met. A list with a mistyped name never settles, and no tombstone is
+/// A list with which this node has met all its members. A list with a mistyped name never settles, and no tombstone is
 /// purged under it. So the settled list says which rows may be stale, whatever was listed after it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SettledList {
@@ -126,6 +128,8 @@ struct MembersJson {
     confirmed: Option<ConfirmedList>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     settled: Option<SettledList>,
+    #[serde(default, skip_serializing_if = "Slices::is_empty")]
+    provisional: Slices,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ran_alone: bool,
 }
@@ -182,6 +186,7 @@ impl MembersFile {
             leftovers: self.leftovers.clone(),
             confirmed: self.confirmed.clone(),
             settled: self.settled.clone(),
+            provisional: self.provisional.clone(),
             ran_alone: self.ran_alone,
         })
     }
@@ -213,6 +218,7 @@ impl MembersFile {
             leftovers: json.leftovers,
             confirmed: json.confirmed,
             settled: json.settled,
+            provisional: json.provisional,
             ran_alone: json.ran_alone,
             protocol_versions: json.protocol_versions,
         })

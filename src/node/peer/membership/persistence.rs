@@ -133,11 +133,8 @@ impl Membership {
         self.list_change.has_new_replica_sets = change.changes_own_replicas();
         let mut missing = change.gained();
         missing.union(still_missing);
-        if missing.is_empty() {
-            return;
-        }
-        // Any member may owe these slices, even one that the last list has left out. Those that have never met this
-        // node are awaited already.
+        // Any member may owe these slices, even one that the last list has left out. A node that gains none waits too,
+        // before it purges tombstones. Members that have never met this node are awaited already.
         for node in self.peers.others() {
             if self.bootstrap.pending_rows(node) == PendingRows::Clear {
                 self.bootstrap.restore(node, PendingRows::Owing);
@@ -230,6 +227,7 @@ impl Membership {
             leftovers: hand_over.leftovers().clone(),
             confirmed: confirmed.clone().filter(|_| !serving.is_list_confirmed),
             settled: hand_over.settled_list().cloned(),
+            provisional: hand_over.provisional_slices().clone(),
             ran_alone: false,
         }
     }

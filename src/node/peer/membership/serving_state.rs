@@ -20,7 +20,7 @@
 //!
 //! After every start, clients wait until each other member has reported its wall clock or is unreachable. Before that,
 //! a write could be refused for lack of replicas that are in fact up, or get its version from a clock that is an hour
-//! ahead. Once enough members for W and R have responded, only requests that ask for more replicas continue to wait.
+//! ahead. Once enough members for W and R have responded, a request waits only if it needs more than have done so.
 
 use super::Membership;
 use crate::base::condition::proposal::Proposal;
@@ -28,7 +28,7 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::cluster::bootstrap::{Bootstrap, PendingRows};
-use crate::cluster::failure_detector::DOWN_AFTER;
+use crate::cluster::failure_detector::{DOWN_AFTER, SUSPECT_AFTER};
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
@@ -65,7 +65,7 @@ pub(crate) struct ServingGate {
     /// True once a majority of the members, this node included, has been seen with this node's member list. It is
     /// always true after epoch 0.
     pub is_list_confirmed: bool,
-    /// True once the member list is confirmed, and all its members have been met.
+    /// True once all members have been met with this node's member list.
     is_list_settled: bool,
     /// True once the first probe of the peers after the start has ended: each has responded or is unreachable.
     pub(in crate::node::peer) has_probed_peers: bool,
@@ -109,20 +109,24 @@ impl ServingGate {
             has_failed_handshake || peers.detector.state(*node) == PeerState::Down
         };
         let is_behind = peers.newest_epoch_seen > peers.oldest_epoch && peers.has_just_started();
-        if self.state == ServingState::Undecided || is_behind || !missing.iter().all(is_unreachable) {
+        // A frozen member refuses no connection. If a majority agrees with this node's clock, it is awaited only until
+        // it is suspect.
+        let may_skip_silent = peers.clocks.is_confirmed() && now.since(peers.started) >= SUSPECT_AFTER;
+        let awaits_member = !may_skip_silent && !missing.iter().all(is_unreachable);
+        if self.state == ServingState::Undecided || is_behind || awaits_member {
             return Connectivity::Pending;
         }
         let replication_factor = peers.member_table.epoch.list.replication_factor();
-        let left = usize::from(replication_factor).saturating_sub(missing.len());
+        let left = replication_factor.saturating_sub(missing.len() as u16);
         let connectivity = if missing.is_empty() || now.since(peers.started) >= DOWN_AFTER {
             Connectivity::All
-        } else if !bootstrap.is_fresh() && left >= usize::from(w.max(r)) {
-            Connectivity::Quorums
+        } else if !bootstrap.is_fresh() && left >= w.max(r) {
+            Connectivity::Replicas(left)
         } else {
             return Connectivity::Pending;
         };
         if !self.has_probed_peers {
-            peers.check_clock_skew(now, peers.rt.wall_ms());
+            peers.check_clock_skew();
             self.has_probed_peers = true;
         }
         connectivity
@@ -164,20 +168,27 @@ impl NotServing {
 }
 
 impl Membership {
-    /// Updates the serving state, and settles the member list in the settings once all its members have been met.
+    /// Updates the serving state, and settles the member list in the settings once all members have been met with it.
     pub(super) fn update_serving_state(&mut self) {
         self.members_file_changed |= self.serving.update(&self.peers, &self.bootstrap);
         if self.serving.is_list_settled || !self.serving.is_list_confirmed || self.peers.member_table.epoch.number > 0 {
             return;
         }
         let identities = &mut self.known_members.identities;
-        let mut names = self.peers.others().map(|node| self.peers.member_table.name(node));
-        if names.all(|name| identities.has_met(name) && !identities.is_retired(name)) {
+        let is_known = |node: NodeId| {
+            let name = self.peers.member_table.name(node);
+            // The identity of a member is stored only once it has reported.
+            self.bootstrap.pending_rows(node) != PendingRows::Unheard && !identities.is_retired(name)
+        };
+        if !self.peers.others().all(is_known) {
+            return;
+        }
+        // Until now, a member that the list leaves out might merely have been mistyped.
+        self.members_file_changed |= identities.retire(&self.config.topology);
+        // A member that is known from an earlier list may have been started with a mistyped one.
+        if self.peers.others().all(|node| self.peers.has_been_linked(node)) {
             self.serving.is_list_settled = true;
             self.members_file_changed |= self.hand_over.settle();
-            // Only now can tombstones be purged without the members that the list leaves out. Until now, such a member
-            // might merely have been mistyped.
-            self.members_file_changed |= identities.retire(&self.config.topology);
         }
     }
 

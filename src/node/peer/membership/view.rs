@@ -121,6 +121,7 @@ impl Membership {
             unlinked: false,
             has_dirty_slices: Vec::new(),
             owes_slices: false,
+            relies_on_tombstones: self.rt.core() == 0 && self.hand_over.relies_on_tombstones(),
         }
     }
 }

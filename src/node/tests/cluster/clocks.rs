@@ -235,3 +235,19 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
         assert_eq!(cluster.request(C, &get("/get?key=k")), "200 2", "SEED={seed}");
     }
 }
+
+#[test]
+fn a_pause_between_two_readings_of_clocks_is_no_skew() {
+    let cluster = TestCluster::running(0);
+    for readings in 0..40 {
+        cluster.world.pause_at_clock_reading(readings, Duration::from_millis(700));
+        cluster.world.run_for(Duration::from_secs(2));
+        for node in [A, B, C] {
+            assert_eq!(cluster.request(node, &put("k", "v")), "200 OK");
+            assert!(!cluster.logged(node, "clock"), "{:#?}", cluster.setup(node).log);
+        }
+    }
+    cluster.world.set_skew_ms(ip_of(A), 700);
+    cluster.wait_for_health(A, "clock_skew");
+    assert!(cluster.logged(A, "clock"));
+}

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::fixture::*;
 use crate::base::test_size::seeds;
+use crate::cluster::failure_detector::DOWN_AFTER;
 use crate::node::tests::client::{Client, get, post, put};
+use crate::rt::sim::World;
 
 /// An operator starts all nodes with one command, and writes immediately.
 #[test]
@@ -80,4 +82,42 @@ fn a_request_that_needs_a_lost_member_is_eventually_refused() {
     let again = cluster.request(A, &get("/get?key=k&r=3"));
     assert_eq!(again, refused);
     assert!(cluster.world.now() - started_at < Duration::from_millis(100));
+}
+
+/// The members that started first refuse to read for the last one until they have connected to it.
+#[test]
+fn scans_and_prefix_deletions_wait_for_a_new_cluster() {
+    for seed in seeds(10) {
+        for request in [
+            get("/scan?consistency=all"),
+            get("/scan?consistency=quorum&limit=1"),
+            get("/scan?consistency=all&delimiter=/"),
+            post("/delete?prefix=k&consistency=all", ""),
+        ] {
+            let cluster = TestCluster::new(seed);
+            for node in [A, B, C] {
+                cluster.world.run_for(Duration::from_millis(200 + 20 * seed));
+                cluster.launch(node);
+            }
+            let response = cluster.request_when_listening(C, &request);
+            assert!(response.starts_with("200 "), "SEED={seed}: {request}{response}");
+        }
+    }
+}
+
+#[test]
+fn a_restarted_member_serves_quorums_without_waiting_for_a_stopped_or_frozen_one() {
+    for seed in seeds(6) {
+        for silence in [World::kill, World::pause] {
+            let cluster = TestCluster::running(seed);
+            assert_eq!(cluster.request(A, &put_with("w=3", "k", "v")), "200 OK");
+            cluster.stop(A);
+            silence(&cluster.world, ip_of(C));
+            let started_at = cluster.world.now();
+            cluster.launch(A);
+            assert_eq!(cluster.request_when_listening(A, &get("/get?key=k&consistency=quorum")), "200 v");
+            assert_eq!(cluster.request(A, &put_with("w=2", "k", "w")), "200 OK");
+            assert!(cluster.world.now() - started_at < DOWN_AFTER, "SEED={seed}");
+        }
+    }
 }

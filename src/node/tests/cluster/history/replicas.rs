@@ -118,3 +118,15 @@ fn a_list_of_changes_fails_if_the_replicas_stop_keeping_history() {
     cluster.world.run_for(Duration::from_secs(3));
     cluster.expect_error(A, &format!("/history?key=k&cursor={cursor}"), 410, "no_history");
 }
+
+#[test]
+fn a_read_of_the_past_waits_for_a_new_cluster() {
+    let mut cluster = TestCluster::new(0);
+    cluster.keep_history(HOUR);
+    for node in [A, B, C] {
+        cluster.world.run_for(Duration::from_millis(900));
+        cluster.launch(node);
+    }
+    let response = cluster.request_when_listening(C, &get("/kv/k?at=now&consistency=all"));
+    assert!(response.starts_with("404 "), "{response}");
+}

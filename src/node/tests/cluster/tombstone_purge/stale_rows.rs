@@ -186,3 +186,81 @@ fn a_backup_has_no_record_that_a_restore_would_falsify() {
     cluster.replace_files(A, &back_up(&cluster, A));
     assert_eq!(records(), [false; 3]);
 }
+
+/// A single node hands rows over to B under a list whose third member never starts, and B is then emptied.
+#[test]
+fn a_growth_that_is_begun_again_with_empty_members_loses_no_key() {
+    for third_name in ["c:1", "c:10"] {
+        let mut cluster = TestCluster::new(1);
+        cluster.gc_grace = Some(SHORT_GRACE);
+        cluster.adjust = Box::new(|config| config.cluster = None);
+        cluster.boot(A);
+        for at in 0..DELETED_KEYS {
+            cluster.expect(A, &format!("PUT /kv/gone{at}"), "old", "200");
+        }
+        cluster.adjust = Box::new(|_| ());
+        cluster.identities[usize::from(C)].name = third_name.to_owned();
+        restart_with(&mut cluster, &[A, B], 1);
+        cluster.world.run_for(SHORT_GRACE);
+
+        cluster.identities[usize::from(C)].name = "c:1".to_owned();
+        cluster.wipe(B, 201);
+        cluster.setup(A).accept.replace(vec![NodeId(B)]);
+        assert_eq!(restart_with(&mut cluster, &[A, B, C], 1), 0);
+        assert_all_find(&cluster, DELETED_KEYS);
+        assert!(!cluster.file(A, "MEMBERS").contains("provisional"));
+    }
+}
+
+#[test]
+fn members_return_to_their_former_addresses() {
+    for n in [1, 3] {
+        let mut cluster = start(3, n);
+        for port in ["2", "1"] {
+            for member in &mut cluster.identities {
+                member.name.replace_range(2.., port);
+            }
+            assert_eq!(restart_with(&mut cluster, &[A, B, C], n.into()), 0);
+            if port == "2" {
+                delete_half(&cluster, &[A, B, C]);
+            }
+            assert_all_find(&cluster, DELETED_KEYS / 2);
+        }
+    }
+}
+
+#[test]
+fn the_advice_for_a_name_that_was_never_met_is_to_correct_the_list() {
+    for (members, name) in [(1, "b:1"), (2, "c:1")] {
+        let mut cluster = start(members, 1);
+        cluster.members += 1;
+        restart_with(&mut cluster, &Vec::from_iter(0..members), 1);
+        for change in [json!({"remove": [name]}), json!({"remove": [name], "lost": [name]})] {
+            let refusal = cluster.request(A, &post("/cluster", &change.to_string()));
+            assert!(refusal.contains("correct -peers"), "{refusal}");
+            assert!(!["-force", "-lost", "-reform"].iter().any(|flag| refusal.contains(flag)), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn a_member_that_runs_alone_with_a_damaged_list_warns_and_keeps_its_tombstones() {
+    let mut cluster = start(2, 2);
+    cluster.stop(A);
+    cluster.world.disk(ip_of(A)).write(Path::new("/data/MEMBERS"), b"damaged");
+    cluster.adjust = Box::new(|config| config.cluster = None);
+    cluster.boot(A);
+    delete_half(&cluster, &[A]);
+    assert_eq!(cluster.metric(A, "tombstones"), DELETED_KEYS as u64 / 2);
+    assert!(cluster.logged(A, "/data/MEMBERS: ") && cluster.logged(A, "runs alone"));
+    assert_eq!(cluster.file(A, "MEMBERS"), "damaged");
+}
+
+#[test]
+fn a_damaged_label_of_a_backup_is_reported() {
+    let cluster = start(1, 1);
+    assert!(!cluster.logged(A, "BACKUP"));
+    cluster.world.disk(ip_of(A)).write(Path::new("/data/BACKUP"), b"damaged");
+    cluster.boot(A);
+    assert!(cluster.logged(A, "/data/BACKUP: "));
+}
