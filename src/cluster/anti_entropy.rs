@@ -14,24 +14,27 @@
 //!
 //! A core compares one page at a time, and then pauses for [`PAUSE_PER_WORK`] times as long as the page took. That time
 //! includes the other member's work and its wait for the disk, so a busy cluster is compared more slowly. It leaves out
-//! the round trip of a ping.
+//! the round trip of a ping. A pass that would miss its deadline pauses less (see `pace`).
 //!
 //! A core has one schedule for its routine passes, and one for its full passes. What outlasts a pass or a restart is in
 //! `store::repair_state`.
 
+mod pace;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::pace::Pace;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
-use crate::base::time::{DutyCycle, Instant};
+use crate::base::time::Instant;
 use crate::wire::anti_entropy::KeyVersion;
 
 /// The delay between startup and the first pass, unless `REPAIR_INTERVAL` is shorter. Writes that a crash has lost
 /// should not wait hours for repair.
 pub const FIRST_AFTER: Duration = Duration::from_secs(60);
-/// The ratio of the pause after a page to the time that the page took. It limits anti-entropy to about 5 % of a core.
+/// The ratio of the pause after a page to the time that the page took. A pass on time uses about 5 % of a core.
 pub const PAUSE_PER_WORK: u32 = 19;
 /// The longest pause after a successful page.
 pub const PAUSE_MAX: Duration = Duration::from_secs(20);
@@ -41,10 +44,8 @@ pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// After this many consecutive failures, a member is skipped until the next pass.
 pub const FAILURES_MAX: u32 = 3;
 
-const DUTY_CYCLE: DutyCycle =
-    DutyCycle { pause_per_work: PAUSE_PER_WORK, pause_min: Duration::ZERO, pause_max: PAUSE_MAX };
-/// The minimum delay before a page is retried after a `Busy` reply. Each core of a member serves only one comparison at
-/// a time.
+/// The minimum delay before a page is retried after a `Busy` reply. Only a few comparisons may wait for each core of a
+/// member, and none in older versions.
 const BUSY_RETRY_AFTER: Duration = Duration::from_millis(200);
 /// This many consecutive `Busy` replies count as one failure of a page.
 const BUSY_PER_FAILURE: u32 = 20;
@@ -75,6 +76,7 @@ pub struct AntiEntropy {
     busy: u32,
     /// True if the current pass has skipped nothing so far.
     is_complete: bool,
+    pace: Pace,
 }
 
 /// An input of the anti-entropy state machine.
@@ -118,6 +120,7 @@ impl AntiEntropy {
             failures: 0,
             busy: 0,
             is_complete: true,
+            pace: Pace::default(),
         }
     }
 
@@ -125,6 +128,23 @@ impl AntiEntropy {
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
         self.began.is_none().then_some(self.due)
+    }
+
+    pub(crate) fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    pub(crate) fn pace(&self) -> &Pace {
+        &self.pace
+    }
+
+    pub(crate) fn pace_mut(&mut self) -> &mut Pace {
+        &mut self.pace
+    }
+
+    /// Returns the unfinished jobs of the current pass, each with the key up to which it is done.
+    pub(crate) fn open_jobs(&self) -> impl Iterator<Item = (Job, Option<&[u8]>)> {
+        self.jobs.iter().enumerate().map(|(at, job)| (*job, self.after.as_deref().filter(|_| at == 0)))
     }
 
     /// Abandons the current pass, and makes the next one due. No page may be in flight.
@@ -141,6 +161,7 @@ impl AntiEntropy {
     /// although waiting for the network costs neither member any work.
     pub(crate) fn discount(&mut self, round_trip: Duration) {
         self.began = self.began.map(|began| began + round_trip);
+        self.pace.on_round_trip(round_trip);
     }
 
     /// Handles a `Busy` reply to the current page by scheduling a retry. Returns false if the caller must report
@@ -170,7 +191,8 @@ impl AntiEntropy {
                 if self.after.is_none() {
                     self.jobs.pop_front();
                 }
-                return self.pause(now, DUTY_CYCLE.pause_after(self.page_duration(now)));
+                let pause = self.pace.pause_after(now, self.page_duration(now));
+                return self.pause(now, pause);
             }
             Event::Failed => {
                 self.failures += 1;
@@ -211,7 +233,7 @@ impl AntiEntropy {
     }
 
     /// Returns how long the current page has taken.
-    fn page_duration(&self, now: Instant) -> Duration {
+    pub(crate) fn page_duration(&self, now: Instant) -> Duration {
         self.began.map_or(Duration::ZERO, |began| now.since(began))
     }
 
@@ -223,6 +245,7 @@ impl AntiEntropy {
             return Step::Idle;
         }
         self.due = now + self.interval;
+        self.pace = Pace::default();
         let is_complete = self.is_complete;
         Step::Ended { whole: is_complete }
     }

@@ -100,6 +100,7 @@ use crate::store::history::History;
 use crate::store::history::displaced::Keeper;
 
 pub(crate) use self::table::cache::sizing::CacheGrowth;
+pub(crate) use self::table::scan_buffers::ScanBuffers;
 #[doc(hidden)]
 pub use crate::compat::aliases::store::*;
 pub use crate::compat::scans::{Page, ScanRange};
@@ -335,11 +336,19 @@ impl Store {
         stats
     }
 
-    /// Returns the length of the tables that have keys after `key` or, if that is `None`, of all tables.
-    pub(crate) fn table_bytes_after(&self, key: Option<&[u8]>) -> u64 {
+    /// Estimates the bytes of tables that a scan reads after `key`, if it needs no timestamp below `since`.
+    pub(crate) fn table_bytes_after(&self, key: Option<&[u8]>, since: u64) -> u64 {
         let levels = self.levels();
-        let tables = levels.with_levels().map(|(_, table)| table.meta());
-        tables.filter(|table| Some(&table.largest[..]) > key).map(|table| table.bytes).sum()
+        let tables = levels.with_levels().filter(|(_, table)| table.meta().max_version.hlc >= since);
+        tables.map(|(_, table)| table.bytes_after(key.unwrap_or_default())).sum()
+    }
+
+    /// Counts the values and tombstones, once for each table or memtable that holds them.
+    pub(crate) fn stored_rows(&self) -> u64 {
+        let state = self.state.borrow();
+        let in_tables: u64 = state.levels.with_levels().map(|(_, table)| table.meta().entries).sum();
+        let in_memtables: u64 = state.memtables().map(|memtable| memtable.borrow().entries()).sum();
+        in_tables + in_memtables
     }
 
     pub(crate) fn blob_stats(&self) -> BlobStats {

@@ -24,6 +24,7 @@ use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
 use super::table::blobs::Blob;
 use super::table::cursor::CacheUse;
+use super::table::scan_buffers::ScanBuffers;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
 use crate::base::hash::partitioner::Partitioner;
@@ -48,6 +49,7 @@ struct PageRequest<'a> {
     range: &'a ScanRange,
     /// If true, the rows whose values are in blob files are returned as with [`Projection::Keys`].
     omits_blobs: bool,
+    buffers: Option<&'a Rc<ScanBuffers>>,
     /// The boundary at which the page starts.
     start: Cow<'a, [u8]>,
     rows_max: usize,
@@ -104,8 +106,9 @@ pub(crate) async fn visit_rows(
         skips_gaps: true,
         ..ScanRange::default()
     };
+    let buffers = Rc::default();
     loop {
-        range.after = match store.scan_without_blobs(&range, SCAN_PAGE_ROWS, SCAN_PAGE_BYTES).await {
+        range.after = match store.scan_without_blobs(&range, &buffers, SCAN_PAGE_ROWS, SCAN_PAGE_BYTES).await {
             Ok(page) => {
                 page.rows.iter().for_each(&mut visit);
                 page.resume
@@ -132,14 +135,20 @@ impl Store {
     }
 
     /// Like [`Store::scan_page`], but reads no blob file. A row whose value is in one has its metadata and an empty
-    /// value, until [`Store::add_values`] reads it.
+    /// value, until [`Store::add_values`] reads it. All pages of a scan share its `buffers`, and bypass the cache.
     pub(crate) async fn scan_without_blobs(
         &self,
         range: &ScanRange,
+        buffers: &Rc<ScanBuffers>,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        let request = PageRequest { omits_blobs: true, ..PageRequest::new(self, range, rows_max, bytes_max) };
+        debug_assert_eq!(range.direction, Direction::Forward, "the buffers read ahead in one direction");
+        let request = PageRequest {
+            omits_blobs: true,
+            buffers: Some(buffers),
+            ..PageRequest::new(self, range, rows_max, bytes_max)
+        };
         self.read_page(&request).await
     }
 
@@ -303,8 +312,6 @@ impl Store {
             is_ahead && bounds.accepts(meta)
         };
         let state = self.state.borrow();
-        let cache =
-            if request.range.is_background { CacheUse::Bypass } else { CacheUse::Fill(Rc::clone(self.shared.cache())) };
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
         let tables = (0..LEVELS).map(|level| match level {
@@ -313,6 +320,14 @@ impl Store {
         });
         let count = state.memtables().count() + tables.sum::<usize>();
         let refill = (rows_max / count + 1).clamp(REFILL_MIN, REFILL_MAX);
+        let cache = match request.buffers {
+            Some(buffers) => {
+                buffers.begin_page(count);
+                CacheUse::Buffered(Rc::clone(buffers))
+            }
+            None if request.range.is_background => CacheUse::Bypass,
+            None => CacheUse::Fill(Rc::clone(self.shared.cache())),
+        };
         let mut sources = Vec::with_capacity(count);
         sources.extend(
             state
@@ -341,6 +356,7 @@ impl<'a> PageRequest<'a> {
         PageRequest {
             range,
             omits_blobs: false,
+            buffers: None,
             start: range.start(),
             rows_max: rows_max.min(store.shared.tunables.page_entries_max),
             bytes_max,

@@ -191,6 +191,33 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"certificate_seconds":3000000}"#, "All 3 members are up"),
 ];
 
+#[test]
+fn repairs_tombstones_and_hot_key_groups_are_shown() {
+    let Some(mut browser) = Browser::start_without_cpu_shortage() else {
+        return;
+    };
+    let dir = scratch();
+    let browser = &mut browser;
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    browser.open(node.port, "/ui");
+    wait_for_element_text(browser, "tbody", "localhost");
+    // The mocked response also answers `/top`.
+    let busy = json!([{"key": "cart:7#", "client": "::1", "reads": 50, "writes": 20}]);
+    let top = json!({"seconds": 10, "keys": [], "groups": busy, "clients": busy, "missing": []});
+    let repair = json!({
+        "running": true, "remaining_bytes": 2048, "routine_running_ms": 40_000, "routine_remaining_bytes": 1024,
+    });
+    let last = json!({"repair": repair, "tombstone_note": "most rows are tombstones"});
+    mock_response(browser, &with_fields(&as_three_members(&node), &top), &last);
+    wait_for_element_text(browser, "#sentence", "All 3 members are up");
+    wait_for_element_text(browser, "#others", "A full repair on c:1 has 2.0 KiB to go.");
+    wait_for_element_text(browser, "#others", "A routine repair on c:1 has run for 40 s and has 1.0 KiB to go.");
+    wait_for_element_text(browser, "#others", "On c:1, most rows are tombstones.");
+    wait_for_element_text(browser, "#top", "cart:7# 5 · 2");
+    assert_no_overflow(browser);
+    assert_eq!(browser.complaints, [""; 0]);
+}
+
 fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     let told = |seconds: u64, requests: u64, errors: u64, [fast, slow]: [u64; 2]| {
         let times = json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});

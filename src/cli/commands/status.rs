@@ -36,6 +36,8 @@ const EXIT_UNREACHABLE: u8 = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds of requests with `-wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+/// The progress of a routine repair is shown once it has taken this long.
+const LONG_PASS_SECONDS: u64 = 10;
 /// The headings of the wide table.
 const HEADINGS: [&str; 12] =
     ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO", "MEMORY", "BUSY"];
@@ -316,9 +318,17 @@ impl NodeReport {
             Some(format!("last {kind} repair ended {}", log::format_time(ended_at.saturating_mul(1000))))
         };
         let remaining = self.count("repair_remaining_bytes").filter(|bytes| *bytes > 0);
-        let remaining = remaining.map(|bytes| format!("a full repair has {} to go", show_size(bytes)));
-        let parts: Vec<String> = [ended("routine"), ended("full"), remaining].into_iter().flatten().collect();
+        let remaining = remaining.map(|bytes| format!("a full repair has {} to go", show_bytes(bytes)));
+        let parts: Vec<String> =
+            [ended("routine"), ended("full"), self.routine_progress(), remaining].into_iter().flatten().collect();
         (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
+    fn routine_progress(&self) -> Option<String> {
+        let seconds = self.count("repair_routine_seconds").filter(|seconds| *seconds >= LONG_PASS_SECONDS)?;
+        let taken = show_duration(Duration::from_secs(seconds));
+        let remaining = show_bytes(self.count("repair_routine_remaining_bytes")?);
+        Some(format!("a routine repair has run for {taken} and has {remaining} to go"))
     }
 
     /// Says how far the cache has been filled. Returns `None` once less than a megabyte is left.
@@ -449,7 +459,8 @@ fn format_table(reports: &[NodeReport], is_wide: bool) -> String {
     for node in reports {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
         lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
-        let summaries = [node.repair_summary(), node.history_summary(), node.warming_summary()];
+        let tombstone_note = node.health["tombstone_note"].as_str().map(str::to_owned);
+        let summaries = [node.repair_summary(), tombstone_note, node.history_summary(), node.warming_summary()];
         for text in summaries.into_iter().flatten().chain(node.problems()) {
             lines.push(format!("{}: {text}", node.node));
         }
@@ -566,6 +577,19 @@ mod tests {
         assert_eq!(format_table(&reports, false), narrow);
         let wide = format_table(&reports, true);
         assert!(wide.contains("  IO     MEMORY  BUSY\n") && wide.ends_with("  epoll  1 B     -\n"), "{wide}");
+    }
+
+    #[test]
+    fn a_long_pass_and_many_tombstones_are_shown_on_a_healthy_node() {
+        let metrics =
+            json!({"dirty_slices": 0, "repair_routine_seconds": 9, "repair_routine_remaining_bytes": 3 << 29});
+        let mut report = report_with(metrics);
+        assert_eq!(report.repair_summary(), None);
+        report.metrics["repair_routine_seconds"] = 40.into();
+        report.health["tombstone_note"] = "the note".into();
+        assert_eq!(report.classify(false), Health::Healthy);
+        let table = format_table(&[report], false);
+        assert!(table.ends_with("has run for 40s and has 1.5 GB to go\na:1: the note\n"), "{table}");
     }
 
     #[test]

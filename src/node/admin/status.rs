@@ -12,10 +12,13 @@ use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::cpu_usage::cpu_fields;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::node::shared::metrics::JSON_NAMES;
-use crate::node::shared::purge_status::{PurgeReport, PurgeWarning};
+use crate::node::shared::purge_status::{PurgeReport, PurgeWarning, Reason};
 use crate::node::shared::settings_report::SettingsReport;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
+
+/// Fewer tombstones than this take too little space to be mentioned.
+const NOTABLE_TOMBSTONES_MIN: u64 = 10_000;
 
 /// The endpoint for which the status is collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +98,23 @@ impl NodeStatus {
     /// Why tombstones are not being purged in the normal way, if they are not.
     pub(crate) fn purge_warning(&self) -> Option<&PurgeWarning> {
         self.members.as_ref()?.purge_warning.as_ref()
+    }
+
+    /// Says what the tombstones wait for, if they are most of the stored rows.
+    pub(crate) fn tombstone_note(&self) -> Option<String> {
+        let tombstones = self.sum.get(Metric::Tombstones);
+        if tombstones < NOTABLE_TOMBSTONES_MIN || tombstones <= self.sum.stored_rows / 2 {
+            return None;
+        }
+        let percent = (100 * tombstones).checked_div(self.sum.stored_rows)?;
+        let is_replicated = self.members.as_ref().is_some_and(|members| members.replication_factor > 1);
+        let awaited = match self.purge_warning().map(|warning| (warning.reason, warning.members.join(", "))) {
+            Some((Reason::MemberDown, names)) => format!("GC_GRACE to pass and for {names} to return"),
+            Some((Reason::RepairIncomplete, names)) => format!("anti-entropy on {names}"),
+            None if is_replicated => "GC_GRACE to pass, for anti-entropy, and then for a compaction".to_owned(),
+            _ => "GC_GRACE to pass, and then for a compaction".to_owned(),
+        };
+        Some(format!("{percent} % of the stored rows are tombstones, which wait for {awaited}"))
     }
 
     /// The fields about memory and CPU that the JSON of `/metrics` and the status report share.
@@ -188,6 +208,8 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "slow_peers": slow_peers.collect::<Value>(),
         "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
+        "tombstone_note": status.tombstone_note(),
+        "repair": status.sum.repair,
         "restored": status.members.as_ref().map(|members| &members.restored),
         "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
         "certificate_seconds": expiry.map(|expiry| expiry as i64 - (status.wall_ms / 1000) as i64),

@@ -230,6 +230,7 @@ impl EventLoop<'_> {
             let members = &mut cluster.members;
             let repair = &mut cluster.repair;
             repair.poll_purging(&mut self.coordinator.shards, members);
+            self.coordinator.shards.free_idle_comparisons();
         }
         self.share_view();
         self.poll_handoffs();

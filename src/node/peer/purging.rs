@@ -8,6 +8,7 @@
 //! because it has no anti-entropy or runs an older version. None is purged while rows may be moving after a change of
 //! the settings.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -29,6 +30,7 @@ use crate::cluster::purge::{Blockage, Observation, Pass, Peer, Report, Timing, T
 use crate::cluster::vote::votes_needed;
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::node::shared::purge_status::{PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass};
+use crate::node::shared::repair_status::PassProblem;
 use crate::rt::mesh::Port;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
@@ -37,11 +39,15 @@ use crate::wire::protocol::watch::WatchMessage;
 const POLLS_PER_INTERVAL: u32 = 4;
 /// The longest pause between two requests for a member's report.
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Stands in for the problem of a member whose status says nothing about its passes.
+const PROBLEM_UNKNOWN: &str = "an older version runs, whose passes may be slow or fail";
 
 /// One core's part in the purging of tombstones.
 #[derive(Default)]
 pub(crate) struct Purging {
     state: PurgeState,
+    /// The problem of this core's passes that core 0 knows.
+    problem: Option<PassProblem>,
     /// Decides the state. Only core 0 has it.
     pub controller: Option<Box<PurgeController>>,
 }
@@ -54,6 +60,8 @@ pub(crate) struct PurgeController {
     unwritten: Option<Watermarks>,
     /// The latest complete pass of each core.
     passes: Vec<Option<Pass>>,
+    /// The problem of each core's passes.
+    problems: Vec<Option<PassProblem>>,
     /// The epoch to which `polls` belong. In another epoch, a name may belong to another data directory.
     epoch: u64,
     polls: Map<NodeId, MemberPoll>,
@@ -70,6 +78,8 @@ struct MemberPoll {
     /// down or the last request has failed.
     sent_at: Option<Instant>,
     report: Option<Report>,
+    /// The member's description of the problem of its passes.
+    problem: Option<String>,
     /// Why this member, while it is up, makes all members purge by age alone.
     exemption: Option<Reason>,
 }
@@ -112,6 +122,7 @@ impl Purging {
             file,
             unwritten: None,
             passes: vec![None; port.cores()],
+            problems: vec![None; port.cores()],
             epoch: members.peers.member_table.epoch.number,
             polls: Map::default(),
             shared: None,
@@ -149,11 +160,21 @@ impl Purging {
         }
     }
 
+    /// Tells core 0 if the problem of this core's passes has changed.
+    pub(crate) fn set_problem(&mut self, problem: Option<PassProblem>, port: &mut Port<Msg>) {
+        if let Some(controller) = &mut self.controller {
+            controller.problems[0] = problem;
+        } else if std::mem::replace(&mut self.problem, problem) != problem {
+            port.send(0, Msg(MsgKind::Purge(Box::new(PurgeMessage::Problem(problem)))));
+        }
+    }
+
     /// Handles a message from another core.
     pub(crate) fn on_message(&mut self, members: &mut Membership, core: usize, message: PurgeMessage) {
         match (message, &mut self.controller) {
             (PurgeMessage::Pass(pass), Some(controller)) => controller.passes[core] = Some(pass),
-            (PurgeMessage::Pass(_), None) => {}
+            (PurgeMessage::Problem(problem), Some(controller)) => controller.problems[core] = problem,
+            (PurgeMessage::Pass(_) | PurgeMessage::Problem(_), None) => {}
             (PurgeMessage::State(state), _) => {
                 self.state = state;
                 self.update_rollback_guard(members);
@@ -288,6 +309,10 @@ impl PurgeController {
             None => Some(Reason::OlderVersion),
             Some(report) => (!report.repairs).then_some(Reason::RepairDisabled),
         };
+        poll.problem = match status.get("repair") {
+            Some(repair) => repair["routine_problem"].as_str().map(str::to_owned),
+            None => Some(PROBLEM_UNKNOWN.to_owned()),
+        };
         let report = report.unwrap_or_default();
         // The age is counted back from when the request was sent, so the pass appears to have begun slightly earlier
         // than it did. That errs on the safe side.
@@ -329,7 +354,12 @@ impl PurgeController {
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
         let blockage = self.tracker.blockage(&seen);
-        let blocked = blockage.map(|blockage| blockage_warning(members, &blockage, seen.wall_ms));
+        let mut blocked = blockage.map(|blockage| blockage_warning(members, &blockage, seen.wall_ms));
+        if let Some(warning) = &mut blocked
+            && warning.reason == Reason::RepairIncomplete
+        {
+            warning.add_causes(&self.members_by_problem(peers));
+        }
         let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|warning| warning.reason);
         if let Some(warning) = &by_age
             && reason(&by_age) != reason(&state.warning)
@@ -342,6 +372,17 @@ impl PurgeController {
         };
         state.pass = seen.own_pass;
         state.warning = by_age.or(blocked);
+    }
+
+    /// Returns each problem of anti-entropy with the members that have it. Any of them can make the others late.
+    fn members_by_problem(&self, peers: &Peers) -> BTreeMap<&str, Vec<String>> {
+        let own = self.problems.iter().flatten().next().map(|problem| (peers.config.me, problem.describe()));
+        let others = peers.others().filter_map(|node| Some((node, self.polls.get(&node)?.problem.as_deref()?)));
+        let mut members: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (node, problem) in own.into_iter().chain(others) {
+            members.entry(problem).or_default().push(peers.member_table.name(node).to_owned());
+        }
+        members
     }
 
     /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.

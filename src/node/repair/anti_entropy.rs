@@ -7,7 +7,7 @@
 //!
 //! Each core compares one `page` at a time, which bounds the memory used. The `routine` and the `full` pass have a
 //! schedule each, and take turns page by page. A routine pass thus begins only while no old row is in flight, on which
-//! purging relies.
+//! purging relies. However late they are, together they stay within the duty cycle of other transfers.
 //!
 //! Local key ranges that are lost to corruption are skipped, and the pass continues after them; `repair::range_repair`
 //! repairs them. If the other member cannot read its rows, it is sent nothing, because it may have had newer ones (see
@@ -33,8 +33,9 @@ use crate::base::version::Version;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, FIRST_AFTER, Step};
 use crate::cluster::purge::Pass;
 use crate::node::shards::Shards;
-use crate::node::shared::repair_status::RepairStatus;
-use crate::node::shared::task::Oneshot;
+use crate::node::shared::repair_status::{PassProblem, RepairStatus};
+use crate::node::shared::task::{Oneshot, TRANSFER_DUTY_CYCLE};
+use crate::store::ScanBuffers;
 use crate::wire::anti_entropy::RepairFilter;
 
 /// The anti-entropy state of one core, which its task shares with the event loop.
@@ -45,6 +46,8 @@ pub(super) struct Passes {
     wakeup: Oneshot<()>,
     /// The number of rows that were sent since a pass last ended.
     sent_rows: u64,
+    /// Neither pass begins a page before this time.
+    paused_until: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,6 +72,7 @@ pub(super) fn start(task: &RepairTask, interval: Duration, full_interval: Option
         full: FullPass::new(start, interval, full_interval),
         wakeup: Oneshot::new(),
         sent_rows: 0,
+        paused_until: Instant::default(),
     }));
     task.rt.spawn(AntiEntropyTask { task: task.clone(), passes: Rc::clone(&passes) }.run());
     passes
@@ -88,7 +92,9 @@ impl AntiEntropyTask {
             let Step::Page { job, after } = step else {
                 continue;
             };
-            let event = match self.repair_page(kind, job, after).await {
+            let repaired = self.repair_page(kind, job, after).await;
+            self.passes.borrow_mut().end_page(kind, rt.now());
+            let event = match repaired {
                 Ok(upto) => Event::Done { upto },
                 Err(PageError::Unreadable(upto)) => Event::Unreadable { upto },
                 Err(PageError::Busy) if self.passes.borrow_mut().schedule(kind).retry_when_less_busy(rt.now()) => {
@@ -114,7 +120,18 @@ impl Passes {
     }
 
     pub(super) fn status(&self, shards: &Shards) -> Option<RepairStatus> {
-        self.full.status(shards, self.routine.ended_ms)
+        let now = shards.rt.now();
+        Some(RepairStatus {
+            routine_ended_ms: self.routine.ended_ms,
+            routine_running_ms: self.routine.running_for(now).map(millis),
+            routine_remaining_bytes: self.routine.schedule.pace().remaining_bytes(),
+            routine_problem: self.routine.problem(now).map(|problem| problem.describe().to_owned()),
+            ..self.full.status(shards)?
+        })
+    }
+
+    pub(super) fn routine_problem(&self, now: Instant) -> Option<PassProblem> {
+        self.routine.problem(now)
     }
 
     pub(super) fn request_full_pass(&mut self, shards: &Shards) {
@@ -126,7 +143,23 @@ impl Passes {
     fn next_due(&self) -> (PassKind, Instant) {
         let both = self.routine.schedule.due().zip(self.full.schedule.due());
         let (routine, full) = both.expect("the task reports each page before it begins the next");
-        if full < routine { (PassKind::Full, full) } else { (PassKind::Routine, routine) }
+        let kind = if full < routine { PassKind::Full } else { PassKind::Routine };
+        (kind, full.min(routine).max(self.paused_until))
+    }
+
+    /// Accounts for the time and the bytes of the page in flight.
+    fn end_page(&mut self, kind: PassKind, now: Instant) {
+        let bytes = self.buffers(kind).take_scanned_bytes();
+        let schedule = self.schedule(kind);
+        schedule.pace_mut().on_scanned(bytes);
+        self.paused_until = now + TRANSFER_DUTY_CYCLE.pause_after(schedule.page_duration(now));
+    }
+
+    fn buffers(&mut self, kind: PassKind) -> &mut Rc<ScanBuffers> {
+        match kind {
+            PassKind::Routine => &mut self.routine.buffers,
+            PassKind::Full => &mut self.full.buffers,
+        }
     }
 
     fn schedule(&mut self, kind: PassKind) -> &mut AntiEntropy {
@@ -139,9 +172,12 @@ impl Passes {
     /// Passes an event to one of the passes, and returns what to do next. Only a tick leads to a page.
     fn on(&mut self, kind: PassKind, core: &RepairParts<'_>, event: Event) -> Step {
         let step = match kind {
-            PassKind::Routine => self.routine.on(core.shards, core.members, &core.repair.hints, event),
+            PassKind::Routine => self.routine.on(core, event),
             PassKind::Full => self.full.on(core.shards, core.members, event),
         };
+        if matches!(step, Step::Ended { .. }) {
+            *self.buffers(kind) = Rc::default();
+        }
         if matches!(step, Step::Ended { .. }) && self.sent_rows > 0 {
             let sent = std::mem::take(&mut self.sent_rows);
             core.shards.logger.warn(&format!("repair: {sent} rows that other replicas lacked were sent to them"));

@@ -127,11 +127,13 @@ impl ReplicaRepair {
         self.anti_entropy.is_some()
     }
 
-    /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
+    /// Reports the outcome of anti-entropy passes to core 0 and, on core 0, advances the purge limit.
     pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
         if let Some(pass) = self.anti_entropy.as_ref().and_then(|passes| passes.borrow_mut().take_pass()) {
             self.purging.on_pass(pass, &mut shards.port);
         }
+        let problem = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().routine_problem(shards.rt.now()));
+        self.purging.set_problem(problem, &mut shards.port);
         self.purging.advance(members, &mut shards.port);
     }
 

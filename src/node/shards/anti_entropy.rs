@@ -4,20 +4,29 @@
 //! reply says so. Otherwise it lists as many key hashes and versions as fit. Rows that the peer lacks are not sent
 //! here, but in this node's own anti-entropy pass.
 //!
-//! Each core runs one such scan at a time, with a limited number of pages and a pause after each. Other requests are
-//! refused as busy, and their senders retry.
+//! Each core runs one such scan at a time, with a limited number of pages and a pause after each. A few more requests
+//! may wait. Others are refused as busy, and their senders retry.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::Shards;
 use crate::base::limits::{ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGES_MAX, TIME_QUANTUM};
+use crate::base::time::Instant;
+use crate::cluster::anti_entropy::PAUSE_MAX;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, Reply};
 use crate::rt::Rt;
-use crate::store::Store;
+use crate::rt::semaphore::Semaphore;
+use crate::store::{ScanBuffers, Store};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest};
+
+/// A core admits this many requests at once, and keeps the buffers of as many scans.
+const COMPARISONS_MAX: usize = 4;
+/// A scan that has not continued for this long has ended.
+const IDLE_MAX: Duration = PAUSE_MAX.saturating_mul(2);
 
 impl Shards {
     /// Reports the timeline of a shard, on the core that owns it. The result is delivered later as a reply.
@@ -42,30 +51,74 @@ impl Shards {
         let Some(store) = self.local(request.shard).map(Rc::clone) else {
             return refuse(Failure::Closed);
         };
-        let Some(permit) = ComparePermit::take(&self.is_comparing) else {
+        let comparisons = Rc::clone(&self.comparisons);
+        if comparisons.admitted.get() >= COMPARISONS_MAX {
             return refuse(Failure::Busy);
-        };
+        }
+        comparisons.admitted.set(comparisons.admitted.get() + 1);
         let comparer = RangeComparer { rt: self.rt.clone(), store, logger: self.logger.clone() };
         self.rt.spawn(async move {
-            let compared = comparer.compare(request).await;
-            drop(permit);
+            let compared = comparisons.run_in_turn(&comparer, request).await;
+            comparisons.admitted.set(comparisons.admitted.get() - 1);
             mailbox.push((reply_to, Reply::Compared(compared)));
         });
     }
-}
 
-/// The exclusive right to run a comparison on this core. It is released on drop.
-struct ComparePermit(Rc<Cell<bool>>);
-
-impl ComparePermit {
-    fn take(taken: &Rc<Cell<bool>>) -> Option<ComparePermit> {
-        (!taken.replace(true)).then(|| ComparePermit(Rc::clone(taken)))
+    /// Frees the buffers of the scans that no peer has continued.
+    pub(crate) fn free_idle_comparisons(&self) {
+        let now = self.rt.now();
+        self.comparisons.paused.borrow_mut().retain(|scan| now.since(scan.paused_at) < IDLE_MAX);
     }
 }
 
-impl Drop for ComparePermit {
-    fn drop(&mut self) {
-        self.0.set(false);
+/// The comparisons that one core serves.
+pub(super) struct Comparisons {
+    /// The number of requests that run or wait for their turn.
+    admitted: Cell<usize>,
+    turn: Semaphore,
+    /// The scans that peers may continue, least recently used first.
+    paused: RefCell<Vec<PausedScan>>,
+}
+
+/// What a comparison has read beyond its range.
+struct PausedScan {
+    shard: u16,
+    /// The last key that was compared.
+    upto: Option<Box<[u8]>>,
+    paused_at: Instant,
+    buffers: Rc<ScanBuffers>,
+}
+
+impl Comparisons {
+    pub(super) fn new() -> Comparisons {
+        Comparisons { admitted: Cell::new(0), turn: Semaphore::new(1), paused: RefCell::default() }
+    }
+
+    async fn run_in_turn(&self, comparer: &RangeComparer, request: CompareRequest) -> Result<CompareResult, Failure> {
+        let _turn = self.turn.acquire(1).await;
+        let shard = request.shard;
+        let to = request.range.to.clone();
+        let buffers = self.take_buffers(&request).unwrap_or_default();
+        let result = comparer.compare(request, &buffers).await?;
+        let upto = match &result {
+            CompareResult::Differs { resume: Some(key), .. } => Some(key.clone()),
+            _ => to,
+        };
+        let mut paused = self.paused.borrow_mut();
+        if paused.len() == COMPARISONS_MAX {
+            paused.remove(0);
+        }
+        paused.push(PausedScan { shard, upto, paused_at: comparer.rt.now(), buffers });
+        Ok(result)
+    }
+
+    /// Takes the buffers of the scan that ended closest before the requested range. A request does not name its pass,
+    /// and a wrong guess only costs a read.
+    fn take_buffers(&self, request: &CompareRequest) -> Option<Rc<ScanBuffers>> {
+        let mut paused = self.paused.borrow_mut();
+        let precedes = |at: &usize| paused[*at].shard == request.shard && paused[*at].upto <= request.range.after;
+        let closest = (0..paused.len()).filter(precedes).max_by_key(|at| &paused[*at].upto)?;
+        Some(paused.remove(closest).buffers)
     }
 }
 
@@ -77,13 +130,13 @@ struct RangeComparer {
 }
 
 impl RangeComparer {
-    async fn compare(&self, request: CompareRequest) -> Result<CompareResult, Failure> {
+    async fn compare(&self, request: CompareRequest, buffers: &Rc<ScanBuffers>) -> Result<CompareResult, Failure> {
         let CompareRequest { mut range, shard_filter, row_filter, page_rows, versions_max, .. } = request;
         let to = range.to.clone();
         let mut digest = RangeDigest::default();
         let mut versions = Vec::new();
         for _ in 0..ANTI_ENTROPY_PAGES_MAX {
-            let page = self.store.scan_without_blobs(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
+            let page = self.store.scan_without_blobs(&range, buffers, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| self.logger.unreadable(&error))?;
             for row in page.rows.iter() {
                 let hash = self.store.partitioner().hash(row.key);
@@ -117,8 +170,6 @@ impl RangeComparer {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::base::hash::KeyHash;
     use crate::base::record::{Entry, Row, State};
@@ -173,7 +224,7 @@ mod tests {
                 // A second page would exceed the number of versions that a reply may list.
                 versions_max: 3,
             };
-            comparer.compare(request).await
+            comparer.compare(request, &Rc::default()).await
         });
         assert!(matches!(compared, Ok(CompareResult::Same)), "{compared:?}");
     }

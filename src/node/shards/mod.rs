@@ -32,6 +32,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use self::anti_entropy::Comparisons;
 use self::apply::Gather;
 use self::owners::ShardMap;
 pub(crate) use self::pages::PageLength;
@@ -100,8 +101,7 @@ pub(crate) struct Shards {
     spare_batches: Spares<Box<RequestBatch>>,
     pages: Pages,
     subscribers: Subscribers,
-    /// True while this core is scanning a shard for a peer's anti-entropy request.
-    is_comparing: Rc<Cell<bool>>,
+    comparisons: Rc<Comparisons>,
     /// Every read that has to wait holds a clone of this. Each [`Barrier`] replaces it, and can thus tell when all
     /// earlier reads have finished.
     generation: Rc<()>,
@@ -189,7 +189,7 @@ impl Shards {
             log_waiters: Map::default(),
             pages: Pages::default(),
             subscribers: Subscribers::default(),
-            is_comparing: Rc::default(),
+            comparisons: Rc::new(Comparisons::new()),
             generation: Rc::default(),
         }
     }
@@ -483,6 +483,7 @@ impl Shards {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
             snapshot.add_shard(&store.stats(), store.blob_stats());
+            snapshot.stored_rows += store.stored_rows();
             let history = store.history.stats(store, self.now_ms());
             snapshot.add(Metric::HistoryBytes, history.bytes);
             snapshot.raise(Metric::HistorySince, history.since_ms.div_ceil(1000));

@@ -154,6 +154,7 @@ impl Counters {
             cores: Vec::new(),
             peers: Vec::new(),
             repair: None,
+            stored_rows: 0,
             prefixes: self.prefixes.borrow().clone(),
             tokens: self.tokens.by_name(),
             connection_limit: None,
@@ -179,6 +180,8 @@ pub(crate) struct Snapshot {
     pub peers: Vec<LatencyReport>,
     /// `None` without anti-entropy.
     pub repair: Option<RepairStatus>,
+    /// The number of values and tombstones in tables and memtables.
+    pub stored_rows: u64,
     pub prefixes: Vec<PrefixUsage>,
     /// The requests by the name of their token.
     pub tokens: BTreeMap<String, TokenCounts>,
@@ -230,6 +233,7 @@ impl Snapshot {
         }
         self.connection_limit = self.connection_limit.or(other.connection_limit);
         self.wal_syncs.merge(&other.wal_syncs);
+        self.stored_rows += other.stored_rows;
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);
         for (mine, theirs) in self.peers.iter_mut().zip(&other.peers) {
             mine.merge_worst(*theirs);

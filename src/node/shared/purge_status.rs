@@ -1,7 +1,10 @@
 //! Pure. The state of tombstone purging, as the cores of a node share it and as operators and other members read it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::repair_status::PassProblem;
 use crate::base::limits::PURGE_MEMBERS_NAMED_MAX;
 use crate::base::time::show_time;
 use crate::cluster::purge::{Pass, Watermarks};
@@ -26,6 +29,8 @@ pub(crate) struct PurgeState {
 pub(crate) enum PurgeMessage {
     /// To core 0: the sender has completed this pass.
     Pass(Pass),
+    /// To core 0: the problem of the sender's passes has changed.
+    Problem(Option<PassProblem>),
     /// From core 0: the current purge state.
     State(PurgeState),
 }
@@ -50,7 +55,7 @@ pub(crate) struct PurgeWarning {
 pub(crate) enum Reason {
     /// Purging is blocked by members that are down.
     MemberDown,
-    /// Purging is blocked by members whose anti-entropy passes do not complete.
+    /// Purging is blocked by members whose anti-entropy passes are slow or do not complete.
     RepairIncomplete,
     /// Tombstones are purged by age, because members have `REPAIR_INTERVAL=0s`.
     RepairDisabled,
@@ -96,12 +101,8 @@ impl From<Reason> for &'static str {
 
 impl PurgeWarning {
     pub(crate) fn new(reason: Reason, mut members: Vec<String>, since_ms: Option<u64>) -> Self {
-        let unnamed = members.len().saturating_sub(PURGE_MEMBERS_NAMED_MAX);
+        let names = list_names(&members);
         members.truncate(PURGE_MEMBERS_NAMED_MAX);
-        let names = match unnamed {
-            0 => members.join(", "),
-            more => format!("{} and {more} more", members.join(", ")),
-        };
         let since = show_time(since_ms.unwrap_or_default());
         let blocked = format!("the purging of tombstones has been held up since {since}");
         let by_age = "tombstones are purged by age alone, so a member that is away for longer than GC_GRACE can bring \
@@ -110,14 +111,22 @@ impl PurgeWarning {
             Reason::MemberDown => {
                 format!("{blocked} and waits for {names}; start a member that is down, or check the network")
             }
-            Reason::RepairIncomplete => format!(
-                "{blocked}, because anti-entropy is slow or does not complete on {names}; look for damaged files, a full \
-                 disk, a wrong clock or frequent restarts"
-            ),
+            Reason::RepairIncomplete => format!("{blocked} and waits for anti-entropy on {names}"),
             Reason::RepairDisabled => format!("{by_age}; REPAIR_INTERVAL is 0s on {names}"),
             Reason::OlderVersion => format!("{by_age}; upgrade {names} to 0.9.0 or later"),
         };
         PurgeWarning { reason, members, since_ms, needs_attention: true, message }
+    }
+
+    /// Adds the problems of anti-entropy, each with the members that report it.
+    pub(crate) fn add_causes(&mut self, causes: &BTreeMap<&str, Vec<String>>) {
+        if causes.is_empty() {
+            self.message += "; the latest passes were on time, so if this lasts, lower REPAIR_INTERVAL, or look in the \
+                             logs for a failure to write the file PURGE";
+        }
+        for (cause, members) in causes {
+            self.message += &format!("; on {}, {cause}", list_names(members));
+        }
     }
 
     /// Adds the command that removes the members, and what it costs.
@@ -136,5 +145,12 @@ impl PurgeWarning {
     pub(crate) fn held_seconds(&self, wall_ms: u64) -> u64 {
         let since_ms = self.since_ms.unwrap_or(wall_ms);
         wall_ms.saturating_sub(since_ms) / 1000
+    }
+}
+
+fn list_names(members: &[String]) -> String {
+    match members.len().saturating_sub(PURGE_MEMBERS_NAMED_MAX) {
+        0 => members.join(", "),
+        more => format!("{} and {more} more", members[..PURGE_MEMBERS_NAMED_MAX].join(", ")),
     }
 }

@@ -14,6 +14,39 @@ pub(crate) struct RepairStatus {
     pub full_began_ms: Option<u64>,
     pub full_ended_ms: Option<u64>,
     pub routine_ended_ms: Option<u64>,
+    /// How long the current routine pass has taken so far, or `None` between passes.
+    pub routine_running_ms: Option<u64>,
+    /// An estimate of the bytes that the routine pass has yet to compare. Older nodes do not report it.
+    #[serde(default)]
+    pub routine_remaining_bytes: u64,
+    /// The description of a [`PassProblem`].
+    pub routine_problem: Option<String>,
+}
+
+/// Why routine passes delay the purging of tombstones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PassProblem {
+    NoneEnded,
+    Slow,
+    MemberMissing,
+    RowsMoving,
+    Clock,
+    Unreadable,
+    RequestsFailed,
+}
+
+impl PassProblem {
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            PassProblem::NoneEnded => "no pass has ended since the node started",
+            PassProblem::Slow => "a pass takes longer than REPAIR_INTERVAL, so check the load of the CPUs and disks",
+            PassProblem::MemberMissing => "a pass could not reach all members, so check the network",
+            PassProblem::RowsMoving => "a pass does not count while rows move between members",
+            PassProblem::Clock => "no majority confirms the clock, so check NTP",
+            PassProblem::Unreadable => "a pass has met rows that a replica cannot read, so look for damaged files",
+            PassProblem::RequestsFailed => "requests to a replica have failed, so look for a full disk or overload",
+        }
+    }
 }
 
 impl RepairStatus {
@@ -25,6 +58,9 @@ impl RepairStatus {
             full_began_ms: self.full_began_ms.min(other.full_began_ms),
             full_ended_ms: self.full_ended_ms.min(other.full_ended_ms),
             routine_ended_ms: self.routine_ended_ms.min(other.routine_ended_ms),
+            routine_running_ms: self.routine_running_ms.max(other.routine_running_ms),
+            routine_remaining_bytes: self.routine_remaining_bytes + other.routine_remaining_bytes,
+            routine_problem: self.routine_problem.or(other.routine_problem),
         }
     }
 

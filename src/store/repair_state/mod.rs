@@ -155,6 +155,14 @@ impl RepairState {
         self.stored.agreements.iter().find(|agreement| agreement.peer == *peer).map_or(0, |agreement| agreement.below)
     }
 
+    /// Predicts what [`RepairState::begin_comparison`] returns, assuming that `peer` has lost no rows.
+    pub(crate) fn expected_since(&self, epoch: EpochId, peer: &PeerShard) -> u64 {
+        match self.stored.agreements.iter().find(|agreement| agreement.peer == *peer) {
+            Some(agreement) if self.stored.epoch == epoch => agreement.below.min(self.oldest_arrival),
+            _ => 0,
+        }
+    }
+
     /// Ends the comparison. At `position`, `peer` had all rows below the timestamp `below` that were here when the
     /// comparison began.
     pub(crate) fn end_comparison(&mut self, peer: PeerShard, below: u64, position: Position) {

@@ -19,6 +19,7 @@ use super::blobs::Blob;
 use super::cache::{BLOCK_BYTES_TYPICAL, Cache, Cached};
 use super::index_range::IndexRange;
 use super::lookup::Part;
+use super::scan_buffers::ScanBuffers;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::rt::disk::IoClass;
@@ -35,6 +36,8 @@ use crate::store::format::table::BlockHandle;
 pub(crate) enum CacheUse {
     /// It reads the disk, and so finds any damage there.
     Bypass,
+    /// It reads the disk through buffers that outlast it. It must move forward.
+    Buffered(Rc<ScanBuffers>),
     /// It takes the blocks that are cached, and leaves the cache as it is.
     Peek(Rc<Cache>),
     /// It serves a request, and caches what it reads.
@@ -49,7 +52,7 @@ impl CacheUse {
     fn to_fill(&self) -> Option<&Cache> {
         match self {
             CacheUse::Fill(cache) => Some(cache),
-            CacheUse::Bypass | CacheUse::Peek(_) => None,
+            CacheUse::Bypass | CacheUse::Buffered(_) | CacheUse::Peek(_) => None,
         }
     }
 }
@@ -150,7 +153,10 @@ impl TableCursor {
 
     /// Sets `index` and `number` for a seek to `key`, and reads a partition if necessary.
     async fn load_index(&mut self, key: &[u8]) -> Result<(), FileError> {
-        let index = self.table.index_at(self.cache.to_fill(), key, self.direction()).await?;
+        let index = match &self.cache {
+            CacheUse::Buffered(buffers) => Box::pin(buffers.index_at(&self.table, key)).await?,
+            cache => self.table.index_at(cache.to_fill(), key, self.direction()).await?,
+        };
         self.number = index.find(key, self.direction());
         self.index = Some(index);
         Ok(())
@@ -319,7 +325,7 @@ impl TableCursor {
     fn cached(&mut self) -> Option<Rc<Block>> {
         let handle = self.handle(self.number)?;
         match &self.cache {
-            CacheUse::Bypass => None,
+            CacheUse::Bypass | CacheUse::Buffered(_) => None,
             CacheUse::Fill(cache) => self.table.cached(cache, Part::Block(handle))?.into_block(),
             CacheUse::Peek(cache) => {
                 let id = self.table.block_id(handle.offset);
@@ -334,6 +340,10 @@ impl TableCursor {
         let Some(handle) = self.handle(self.number) else {
             return Ok(None);
         };
+        if let CacheUse::Buffered(buffers) = &self.cache {
+            let following = (self.number + 1..).map_while(|number| self.handle(number));
+            return buffers.block(&self.table, handle, following).await.map(Some);
+        }
         let CacheUse::Fill(cache) = self.cache.clone() else {
             return self.load_block(handle).await.map(Some);
         };

@@ -16,6 +16,7 @@ pub(super) mod lookup;
 pub(super) mod memory;
 pub(super) mod newer_rows;
 pub(super) mod pinned;
+pub(super) mod scan_buffers;
 pub(super) mod warm;
 pub(super) mod writer;
 
@@ -324,6 +325,21 @@ impl Table {
             None => self.index_partitions.bounds(self.index_partitions.find_offset(error.offset)?),
         };
         Some(self.range_between(bounds))
+    }
+
+    /// Estimates the length of the data blocks that have keys after `key`.
+    pub(super) fn bytes_after(&self, key: &[u8]) -> u64 {
+        let all = self.footer.index.offset;
+        if *key < *self.meta.smallest {
+            all
+        } else if *key >= *self.meta.largest {
+            0
+        } else if let Some(index) = self.pinned_index() {
+            all.saturating_sub(index.block_of(key).offset)
+        } else {
+            let passed = self.index_partitions.find(key, Direction::Forward) as u64;
+            all - all * passed / self.index_partitions.count() as u64
+        }
     }
 
     /// Returns the keys from `first` to just before `next`. `None` stands for an end of the table.

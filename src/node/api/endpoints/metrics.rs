@@ -50,6 +50,10 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
             out.extend_from_slice(format!("\"repair_{kind}_ended_at\":{ended_at},").as_bytes());
         }
         out.extend_from_slice(format!("\"repair_remaining_bytes\":{},", repair.remaining_bytes).as_bytes());
+        let bytes = repair.routine_remaining_bytes;
+        let seconds = repair.routine_running_ms.unwrap_or(0) / 1000;
+        let fields = format!("\"repair_routine_remaining_bytes\":{bytes},\"repair_routine_seconds\":{seconds},");
+        out.extend_from_slice(fields.as_bytes());
     }
     if let Some(backend) = status.backend {
         // Every value of this object is a number, which readers may rely on.
@@ -234,6 +238,10 @@ fn put_repair(out: &mut Vec<u8>, repair: &RepairStatus) {
     put(out, "kvstore_repair_ended_timestamp_seconds", help, ended.iter().map(|(label, at)| (&**label, *at)));
     let help = "Estimated bytes that the full anti-entropy pass has yet to compare.";
     put(out, "kvstore_repair_remaining_bytes", help, [("", repair.remaining_bytes as f64)]);
+    let help = "Estimated bytes that the routine anti-entropy pass has yet to compare.";
+    put(out, "kvstore_repair_routine_remaining_bytes", help, [("", repair.routine_remaining_bytes as f64)]);
+    let help = "How long the current routine anti-entropy pass has taken so far, or 0.";
+    put(out, "kvstore_repair_routine_seconds", help, [("", repair.routine_running_ms.unwrap_or(0) as f64 / 1e3)]);
 }
 
 fn put_process(out: &mut Vec<u8>, usage: &Usage) {

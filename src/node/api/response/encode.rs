@@ -376,6 +376,10 @@ impl Encoder {
             }
             body.push(b']');
         }
+        if let Some(note) = node.tombstone_note() {
+            let note = serde_json::Value::from(note);
+            body.extend_from_slice(format!(",\"tombstone_note\":{note}").as_bytes());
+        }
         if let Some(warning) = node.purge_warning() {
             let warning = serde_json::json!(warning);
             body.extend_from_slice(format!(",\"purge_warning\":{warning}").as_bytes());

@@ -1,7 +1,7 @@
 // The part of the key browser that shows, creates, edits and deletes one key.
 
+import { digits, el, size, small, span } from "./helpers.js";
 import { NOTATIONS, parseKey, preview, showKey } from "./notation.js";
-import { digits, el, size, small, span } from "./page.js";
 import { createKey, deleteKey, hasExpired, listHistory, putBack, readKey, updateKey } from "./requests.js";
 
 /** Longer values make a text area slow, so only their beginning is shown. */

@@ -1,8 +1,8 @@
 // The key browser. It lists one page of one level at a time, so its cost does not depend on the number of keys.
 
 import { Editor, button, input, labelled, say } from "./editor.js";
+import { byId, el, size, small } from "./helpers.js";
 import { parseKey, showKey } from "./notation.js";
-import { byId, el, size, small } from "./page.js";
 import { allowedPrefixes, listLevel, mayWrite } from "./requests.js";
 
 /** Splits a prefix after each delimiter, and drops the rest: "a/b/c" gives "a/" and "b/". */

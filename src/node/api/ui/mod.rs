@@ -35,6 +35,7 @@ const ICON: &str = include_str!("icon.svg");
 const FILES: &[File] = &[
     file("/ui", ContentType::Html, include_str!("page.html")),
     file("/ui/page.js", ContentType::Script, include_str!("page.js")),
+    file("/ui/helpers.js", ContentType::Script, include_str!("helpers.js")),
     file("/ui/page.css", ContentType::Style, include_str!("page.css")),
     file("/ui/icon.svg", ContentType::Svg, ICON),
     // Browsers request this path whenever a response is not an HTML page, as at `/` and `/ui/`.

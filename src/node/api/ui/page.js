@@ -1,15 +1,18 @@
 // The status page. It polls GET /cluster every two seconds, derives rates and findings from it, and renders them.
-// All data from a node is inserted as text nodes, never as markup.
+
+import {
+  DAY_SECONDS, NONE, SLICES, bar, byId, colour, copiesOf, count, digits, el, inZone, line, listed, micros, millis, nameOf,
+  percent, pill, rate, send, setToken, share, show, size, small, span, sum, svg, token, zonesOf,
+} from "./helpers.js";
 
 const INTERVAL_MS = 2000;
-const PATIENCE_MS = 5000;
 const HISTORY_MS = 300_000;
 /** The window for percentiles and hit rates. One polling interval would have too few requests. */
 const WINDOW_MS = 10_000;
 /** A member whose statistics are older than this has stopped reporting. */
 const FRESH_MS = 3000;
-const SLICES = 4096;
-const DAY_SECONDS = 86_400;
+/** The progress of a routine repair is shown once it has taken this long. */
+const LONG_PASS_MS = 10_000;
 // These thresholds match the Prometheus alerts.
 const CERTIFICATE_SECONDS_MIN = 14 * DAY_SECONDS;
 const CLOCK_MS_MAX = 100;
@@ -17,46 +20,16 @@ const L0_PER_SHARD_MAX = 12;
 const DISK_FREE_MIN = 0.15;
 /** The severities of findings, the worst first. */
 const TONES = ["bad", "warn", "note", "good"];
-const NONE = "–";
 /** The kinds of reads, each with the field of its latency histogram. */
 const READ_KINDS = [["GET", "read_times"], ["/mget", "mget_times"], ["/scan", "scan_times"]];
 
-// ---- Formatting
-
-const sum = (numbers) => numbers.reduce((all, it) => all + it, 0);
-const digits = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
-const rate = (n) => (n === undefined ? NONE : digits(n));
-const count = (n, thing) => `${digits(n)} ${thing}${n === 1 ? "" : "s"}`;
-const percent = (share) => `${Math.round(share * 100)}\u00a0%`;
-const share = (n) => (n === undefined ? NONE : percent(n / 100));
-const listed = (words) => new Intl.ListFormat("en").format(words.length > 4 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
-const micros = (us) => (us < 1e3 ? `${us} µs` : us < 1e6 ? `${us / 1e3} ms` : `${us / 1e6} s`);
-const millis = (us) => `${digits(us / 1e3)}\u00a0ms`;
-
-function size(bytes) {
-  const power = Math.max(0, Math.floor(Math.log2(bytes) / 10));
-  const n = bytes / 1024 ** power;
-  return `${n.toFixed(power && n < 100 ? 1 : 0)}\u00a0${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
-}
-
-function span(seconds) {
-  if (seconds >= 2 * DAY_SECONDS) return count(Math.floor(seconds / DAY_SECONDS), "day");
-  if (seconds >= 7200) return `${Math.floor(seconds / 3600)}\u00a0h`;
-  return seconds >= 120 ? `${Math.floor(seconds / 60)}\u00a0min` : `${Math.floor(seconds)}\u00a0s`;
-}
-
 // ---- Rates
 
-/** A node without a cluster has no name, so its address is shown. */
-const nameOf = (member) => member.name || location.host;
 const hasTold = (member) => member.age_ms !== undefined;
 const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
 const isShortOfCpu = (member) => isFresh(member) && member.cores_waiting + member.cores_full > 0;
 const isUp = (member) => member.state === "up";
 const isAway = (member) => member.state === "down" || member.state === "mismatch";
-const zonesOf = (members) => [...new Set(members.map((it) => it.zone))];
-const inZone = (members, zone) => members.filter((it) => it.zone === zone);
-const copiesOf = (members) => sum(members.map((it) => it.copies));
 
 /** For each member name: its reports within the window, and the latest rates from them. */
 let tracks = new Map();
@@ -299,6 +272,17 @@ function* ofPurging(cluster) {
   yield [["member_down", "older_version"].includes(warning.reason) ? "note" : "warn", sentence];
 }
 
+/** Reports a member's long repairs and its tombstones, which need no action by themselves. */
+function* ofRepair(member) {
+  const { repair, tombstone_note: note } = member;
+  const name = nameOf(member);
+  if (repair?.running) yield ["good", `A full repair on ${name} has ${size(repair.remaining_bytes)} to go.`];
+  if (repair?.routine_running_ms >= LONG_PASS_MS) {
+    yield ["good", `A routine repair on ${name} has run for ${span(repair.routine_running_ms / 1000)} and has ${size(repair.routine_remaining_bytes)} to go.`];
+  }
+  if (note) yield ["good", `On ${name}, ${note}.`];
+}
+
 /** Reports the members whose consistency, history or prefix rules differ from those of the first. */
 function* ofDifferences(members) {
   const compare = (field) => {
@@ -333,41 +317,12 @@ function findings(cluster) {
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
   all.push(...ofPurging(cluster), ...ofCpu(cluster), ...ofSlow(cluster));
   if (!all.length) all.push(["good", members.length > 1 ? `All ${members.length} members are up, and nothing needs doing.` : "The node is up, and nothing needs doing."]);
+  all.push(...fresh.flatMap((it) => [...ofRepair(it)]));
   const distinct = new Map(all.map((finding) => [finding.map((part) => part.textContent ?? part).join(), finding]));
   return [...distinct.values()].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
 }
 
 // ---- Rendering
-
-const byId = (id) => document.getElementById(id);
-
-function fill(node, attributes, children) {
-  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
-  node.append(...children.flat().filter(Boolean));
-  return node;
-}
-
-const el = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
-const svg = (tag, attributes, ...children) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
-const small = (...children) => el("small", {}, ...children);
-const line = (text, tone) => el("div", { class: tone || "" }, text);
-const pill = (text, tone) => el("span", { class: `pill ${tone}` }, text);
-const bar = (share, tone) => svg("svg", { class: `bar ${tone}`, "aria-hidden": true }, svg("rect", { width: `${share * 100}%`, height: "100%" }));
-const colour = (at) => `c${at % 7}`;
-
-/** Updates only the DOM nodes that differ, so that a selection survives and a screen reader repeats nothing. */
-function patch(old, wanted) {
-  const [olds, news] = [[...old.childNodes], [...wanted.childNodes]];
-  olds.slice(news.length).forEach((it) => it.remove());
-  news.forEach((next, at) => {
-    const now = olds[at];
-    if (!now) old.append(next);
-    else if (now.cloneNode().isEqualNode(next.cloneNode())) patch(now, next);
-    else now.replaceWith(next);
-  });
-}
-
-const show = (id, ...children) => patch(byId(id), el("div", {}, ...children));
 
 /** Returns the minutes that the charts show, which grow with the history. */
 const minutes = () => Math.max(1, Math.ceil((history.at(-1).at - history[0].at) / 60_000));
@@ -541,15 +496,9 @@ function draw(cluster) {
 
 // ---- Polling
 
-let token = "";
 let timer;
 /** Counts the requests, so that an outdated response can be dropped. */
 let asked = 0;
-
-const send = (url, options) => fetch(url, {
-  cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS), ...options,
-  headers: { ...options?.headers, ...(token && { Authorization: `Bearer ${token}` }) },
-});
 
 /** Fetches `{cluster}`, or `{isLocked}` after a 401, or `{failure}` with a message. */
 async function ask() {
@@ -566,7 +515,8 @@ async function ask() {
 
 /** Shows the login form. Polling stops until a token is entered. */
 function lock(isWrong) {
-  [token, tracks, history] = ["", new Map(), []];
+  setToken("");
+  [tracks, history] = [new Map(), []];
   for (const id of ["facts", "browser", "cluster", "top"]) show(id);
   Object.assign(byId("keys"), { hidden: true, open: false });
   const words = isWrong ? "The node does not know this token" : "This node needs a token";
@@ -592,7 +542,7 @@ async function refresh() {
 
 byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
-  token = byId("token").value.trim();
+  setToken(byId("token").value.trim());
   byId("token").value = "";
   // A token consists of printable ASCII, and fetch would refuse other characters.
   if (/^[ -~]+$/.test(token)) refresh();
@@ -602,5 +552,3 @@ byId("keys").addEventListener("toggle", () => import("./keys.js").then((it) => i
 // Browsers slow down the timers of a tab that is hidden.
 document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
 refresh();
-
-export { SLICES, bar, byId, colour, copiesOf, count, digits, el, listed, nameOf, percent, send, show, size, small, span, svg, zonesOf };

@@ -1,6 +1,6 @@
 // The sections on where the keys are: the ring, and a membership change. Many clusters need neither.
 
-import { SLICES, bar, colour, copiesOf, count, digits, el, listed, nameOf, percent, small, svg, zonesOf } from "./page.js";
+import { SLICES, bar, colour, copiesOf, count, digits, el, listed, nameOf, percent, small, svg, zonesOf } from "./helpers.js";
 
 /** Draws one circle of the ring chart. Each of `parts` has a size (`copies`) and a colour class (`tone`). */
 function arcs(parts, r, width) {

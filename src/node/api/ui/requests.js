@@ -1,6 +1,6 @@
 // The requests of the key browser. Keys travel only in the query or in JSON, because a browser resolves ".." in a path.
 
-import { send } from "./page.js";
+import { send } from "./helpers.js";
 
 const PAGE_ENTRIES = 50;
 /** The longest value must arrive within this time. */

@@ -1,7 +1,7 @@
-// The section of hot keys and busy clients, from GET /top. It is hidden if it is empty, or the token may not read it.
+// The section of hot keys, key groups and busy clients, from GET /top. It is hidden if it is empty, or the token may not read it.
 
+import { byId, digits, el, listed, send, show, small } from "./helpers.js";
 import { showKey } from "./notation.js";
-import { byId, digits, el, listed, send, show, small } from "./page.js";
 
 const ENTRIES_SHOWN = 10;
 const NAME_CHARACTERS_SHOWN = 120;
@@ -19,11 +19,12 @@ function ranking(title, entries, nameOf, seconds) {
     entries.slice(0, ENTRIES_SHOWN).map(item));
 }
 
-function section({ seconds, keys, clients, missing }) {
+function section({ seconds, keys, groups = [], clients, missing }) {
   const lacks = missing.length > 0 && ` They lack the requests to ${listed(missing)}.`;
   return el("section", {}, el("h2", {}, "Hot keys and busy clients"),
     small(`These are estimates for the last ${seconds}\u00a0s.`, lacks),
     el("div", { class: "shares" }, ranking("Key", keys, (it) => showKey(it.key), seconds),
+      ranking("Key group", groups, (it) => showKey(it.key), seconds),
       ranking("Client", clients, (it) => (it.name ? `${it.name} (${it.client})` : it.client), seconds)));
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::repair_status::RepairStatus;
-use crate::store::Store;
+use crate::store::{ScanBuffers, Store};
 
 const NOT_PLANNED: &str = "a member is down, the members are changing, or this node does not serve";
 const NOT_COMPARED: &str = "some rows were not compared, because of damage, a failed request or a membership change";
@@ -22,6 +22,7 @@ const SHARD_CLOSED: &str = "a shard is damaged";
 pub(super) struct FullPass {
     /// The schedule of the attempts.
     pub schedule: AntiEntropy,
+    pub buffers: Rc<ScanBuffers>,
     /// `REPAIR_FULL_INTERVAL`, or `None` if passes begin only on request.
     interval: Option<Duration>,
     /// The current job, until it skips rows. Its progress is not recorded beyond those.
@@ -31,6 +32,8 @@ pub(super) struct FullPass {
     /// True if the current attempt includes all replicas.
     is_plan_complete: bool,
     /// True if the current attempt is to be replaced as soon as it has no page in flight.
+    must_restart: bool,
+    /// True if an operator has asked this process for the unfinished pass.
     is_requested: bool,
     /// Why the last attempt has left a pass unfinished.
     failure: Option<&'static str>,
@@ -40,10 +43,12 @@ impl FullPass {
     pub(super) fn new(start: Instant, retry_interval: Duration, interval: Option<Duration>) -> FullPass {
         FullPass {
             schedule: AntiEntropy::new(start, retry_interval.min(interval.unwrap_or(Duration::MAX))),
+            buffers: Rc::default(),
             interval,
             job: None,
             planned: Vec::new(),
             is_plan_complete: false,
+            must_restart: false,
             is_requested: false,
             failure: None,
         }
@@ -56,8 +61,9 @@ impl FullPass {
             store.save_repair_state();
         }
         self.failure = None;
-        self.is_requested = self.schedule.due().is_none();
-        if !self.is_requested {
+        self.is_requested = true;
+        self.must_restart = self.schedule.due().is_none();
+        if !self.must_restart {
             self.schedule.restart(shards.rt.now());
         }
     }
@@ -65,7 +71,7 @@ impl FullPass {
     /// Handles an event, and returns what to do next. That is never [`Step::Plan`].
     pub(super) fn on(&mut self, shards: &Shards, members: &Membership, event: Event) -> Step {
         let now = shards.rt.now();
-        if std::mem::take(&mut self.is_requested) {
+        if std::mem::take(&mut self.must_restart) {
             self.schedule.restart(now);
             return Step::Idle;
         }
@@ -84,7 +90,22 @@ impl FullPass {
             }
             Step::Page { .. } | Step::Idle | Step::Plan => {}
         }
+        if matches!(step, Step::Page { .. }) && self.schedule.pace().needs_estimate(now) {
+            let bytes = unfinished(shards).map(|(_, store)| remaining_bytes(store)).sum();
+            let time_left = self.time_left(shards);
+            self.schedule.pace_mut().set_estimate(now, bytes, time_left);
+        }
         step
+    }
+
+    /// Returns the time until the next pass is due, or zero if an operator waits for this one.
+    fn time_left(&self, shards: &Shards) -> Duration {
+        let Some(interval) = self.interval.filter(|_| !self.is_requested) else {
+            return Duration::ZERO;
+        };
+        let began_ms = unfinished(shards).filter_map(|(_, store)| store.repair_state().full_pass().began_ms).min();
+        let elapsed_ms = began_ms.map_or(0, |began_ms| shards.wall_ms.saturating_sub(began_ms));
+        interval.saturating_sub(Duration::from_millis(elapsed_ms))
     }
 
     fn record_progress(&mut self, shards: &Shards, members: &Membership, event: &Event) {
@@ -143,20 +164,21 @@ impl FullPass {
         }
         let why = if self.is_plan_complete { NOT_COMPARED } else { NOT_PLANNED };
         self.failure = unfinished(shards).next().map(|_| why);
+        self.is_requested &= self.failure.is_some();
     }
 
     /// Returns the status of this core's shards, or `None` if it has none.
-    pub(super) fn status(&self, shards: &Shards, routine_ended_ms: Option<u64>) -> Option<RepairStatus> {
+    pub(super) fn status(&self, shards: &Shards) -> Option<RepairStatus> {
         let open = shards.open().map(|(_, store)| {
             let state = store.repair_state();
             let progress = state.full_pass();
             RepairStatus {
                 running: progress.is_unfinished && self.failure.is_none(),
-                remaining_bytes: progress.open_jobs().map(|job| store.table_bytes_after(job.after.as_deref())).sum(),
+                remaining_bytes: remaining_bytes(store),
                 failure: self.failure.map(str::to_owned),
                 full_began_ms: progress.began_ms,
                 full_ended_ms: progress.ended_ms,
-                routine_ended_ms,
+                ..RepairStatus::default()
             }
         });
         let closed =
@@ -168,6 +190,12 @@ impl FullPass {
 /// Returns the shards of this core whose pass is unfinished, each with its index.
 fn unfinished(shards: &Shards) -> impl Iterator<Item = (usize, &Rc<Store>)> {
     shards.open().filter(|(_, store)| store.repair_state().full_pass().is_unfinished)
+}
+
+/// Estimates the bytes of a shard that its pass has yet to scan.
+fn remaining_bytes(store: &Store) -> u64 {
+    let state = store.repair_state();
+    state.full_pass().open_jobs().map(|job| store.table_bytes_after(job.after.as_deref(), 0)).sum()
 }
 
 /// Returns the key up to which earlier attempts have done `job`.

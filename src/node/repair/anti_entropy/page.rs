@@ -108,7 +108,8 @@ impl AntiEntropyTask {
             Some((Rc::clone(core.shards.store_at(job.at)?), range, core.members.config.comparing.rows))
         });
         let (store, range, rows_max) = planned.await.ok_or(PageError::Unreadable(None))?;
-        let page = store.scan_without_blobs(&range, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
+        let buffers = Rc::clone(self.passes.borrow_mut().buffers(kind));
+        let page = store.scan_without_blobs(&range, &buffers, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
         let Page { rows, resume, .. } = page.map_err(|error| self.unreadable(error))?;
         let sent = self.call(move |passes, core| {
             let mut filter = repair_filter(core);

@@ -4,25 +4,33 @@
 //! A job asks for the timeline of the peer's shard before its first page, which shows whether their agreement still
 //! holds. It asks again after its last page, for the position at which the new agreement holds.
 
+use std::rc::Rc;
+use std::time::Duration;
+
 use super::plan::{epoch_id, peer_shard, plan_jobs};
 use super::repair_filter;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::timeline::{Position, Timeline};
-use crate::base::time::millis;
+use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
 use crate::cluster::purge::Pass;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::RepairParts;
-use crate::node::repair::handoff::ShardHints;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
+use crate::node::shared::repair_status::PassProblem;
+use crate::store::ScanBuffers;
 use crate::wire::anti_entropy::RepairFilter;
+
+/// A pass aims to take one interval at most. It counts as slow once it is late by the interval divided by this number.
+const OVERRUN_DIVISOR: u32 = 10;
 
 /// The routine passes of one core.
 pub(super) struct RoutinePass {
     pub schedule: AntiEntropy,
+    pub buffers: Rc<ScanBuffers>,
     /// The comparison of the current job. It is `None` if the job compares all rows and leads to no agreement.
     comparison: Option<Comparison>,
     /// What the current pass will prove about tombstones if it completes, or `None` if it cannot prove anything.
@@ -31,6 +39,11 @@ pub(super) struct RoutinePass {
     pub completed: Option<Pass>,
     /// When the last complete pass ended.
     pub ended_ms: Option<u64>,
+    /// When the current pass began, or `None` between passes.
+    began: Option<Instant>,
+    /// Why the current pass will not count for purging.
+    failure: Option<PassProblem>,
+    last_problem: Option<PassProblem>,
 }
 
 /// A job that leads to an agreement.
@@ -48,11 +61,22 @@ struct Comparison {
 
 impl RoutinePass {
     pub(super) fn new(schedule: AntiEntropy) -> RoutinePass {
-        RoutinePass { schedule, comparison: None, pass: None, completed: None, ended_ms: None }
+        RoutinePass {
+            schedule,
+            buffers: Rc::default(),
+            comparison: None,
+            pass: None,
+            completed: None,
+            ended_ms: None,
+            began: None,
+            failure: None,
+            last_problem: Some(PassProblem::NoneEnded),
+        }
     }
 
     /// Handles an event, and returns what to do next. That is never [`Step::Plan`].
-    pub(super) fn on(&mut self, shards: &Shards, members: &Membership, hints: &[ShardHints], event: Event) -> Step {
+    pub(super) fn on(&mut self, core: &RepairParts<'_>, event: Event) -> Step {
+        let RepairParts { shards, members, .. } = core;
         let now = shards.rt.now();
         match (&event, &mut self.comparison) {
             // The job has had no rows to compare, or `on_last_timeline` would have ended its comparison.
@@ -61,26 +85,81 @@ impl RoutinePass {
             (Event::Unreadable { .. }, Some(comparison)) => comparison.below = comparison.below.min(comparison.since),
             _ => {}
         }
+        if matches!(event, Event::Unreadable { .. }) {
+            self.failure = Some(PassProblem::Unreadable);
+        }
         let mut step = self.schedule.on(now, event);
         if step == Step::Plan {
-            let (jobs, is_complete) = plan_jobs(shards, members);
-            // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
-            // then proves nothing about tombstones.
-            let is_rebalancing = hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
-            self.pass = pass_from_now(shards, members).filter(|_| is_complete && !is_rebalancing);
-            if jobs.is_empty() && is_complete {
-                // This core shares no keys with other members, so it has nothing to send.
-                self.completed = self.pass.take().or(self.completed);
-                self.ended_ms = Some(shards.wall_ms);
-            }
-            step = self.schedule.on(now, Event::Planned { jobs, whole: is_complete });
+            let planned = self.begin_pass(core);
+            step = self.schedule.on(now, planned);
         }
         match step {
             Step::Ended { whole: is_complete } => self.end_pass(shards, members, is_complete),
             Step::Page { after: None, .. } => self.comparison = None,
             Step::Page { .. } | Step::Idle | Step::Plan => {}
         }
+        if matches!(step, Step::Page { .. }) && self.schedule.pace().needs_estimate(now) {
+            let bytes = self.remaining_bytes(core);
+            let time_left = self.schedule.interval().saturating_sub(self.running_for(now).unwrap_or_default());
+            self.schedule.pace_mut().set_estimate(now, bytes, time_left);
+        }
         step
+    }
+
+    /// Begins a pass, and returns the event with its jobs.
+    fn begin_pass(&mut self, RepairParts { repair, shards, members }: &RepairParts<'_>) -> Event {
+        let (jobs, is_complete) = plan_jobs(shards, members);
+        // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
+        // then proves nothing about tombstones.
+        let is_rebalancing = repair.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
+        let pass = match pass_from_now(shards, members) {
+            Ok(_) if is_rebalancing => Err(PassProblem::RowsMoving),
+            Ok(_) if !is_complete => Err(PassProblem::MemberMissing),
+            pass => pass,
+        };
+        self.pass = pass.ok();
+        self.failure = pass.err();
+        self.began = Some(shards.rt.now());
+        if jobs.is_empty() && is_complete {
+            // This core shares no keys with other members, so it has nothing to send.
+            self.completed = self.pass.take().or(self.completed);
+            self.ended_ms = Some(shards.wall_ms);
+        }
+        Event::Planned { jobs, whole: is_complete }
+    }
+
+    /// Estimates the bytes of tables that the current pass has yet to scan.
+    fn remaining_bytes(&self, core: &RepairParts<'_>) -> u64 {
+        let mut bytes = 0;
+        for (job, after) in self.schedule.open_jobs() {
+            let Some(store) = core.shards.store_at(job.at) else {
+                continue;
+            };
+            let since = if after.is_some() {
+                self.since()
+            } else {
+                let peer = peer_shard(core.members, job);
+                compared_since(core, store.repair_state().expected_since(epoch_id(core.members), &peer))
+            };
+            bytes += store.table_bytes_after(after, since);
+        }
+        bytes
+    }
+
+    /// Returns how long the current pass has taken, or `None` between passes.
+    pub(super) fn running_for(&self, now: Instant) -> Option<Duration> {
+        self.began.map(|began| now.since(began))
+    }
+
+    /// Returns how the current pass delays purging, or else how the last one did.
+    pub(super) fn problem(&self, now: Instant) -> Option<PassProblem> {
+        self.current_problem(now).or(self.last_problem)
+    }
+
+    fn current_problem(&self, now: Instant) -> Option<PassProblem> {
+        let interval = self.schedule.interval();
+        let overrun = self.running_for(now)?.saturating_sub(interval);
+        self.failure.or((overrun > interval / OVERRUN_DIVISOR).then_some(PassProblem::Slow))
     }
 
     /// Begins `job` with the timeline that the peer has reported.
@@ -91,11 +170,7 @@ impl RoutinePass {
         };
         let peer = peer_shard(core.members, job);
         let agreed = store.repair_state_mut().begin_comparison(epoch_id(core.members), &peer, timeline);
-        let purge_state = core.repair.purging.state();
-        // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
-        let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
-        let needs_all_rows = purge_state.is_by_age() || agreed < purged;
-        let since = if needs_all_rows { 0 } else { agreed };
+        let since = compared_since(core, agreed);
         let comparison = Comparison { job, since, below: repair_filter(core).young_from, position, has_rows: false };
         if bugs::is_active(Bug::AgreedBeforeCompared) {
             comparison.record(core.shards, core.members);
@@ -154,15 +229,26 @@ impl RoutinePass {
     /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
     /// or the clock is no longer confirmed.
     pub(super) fn check_pass(&mut self, shards: &Shards, members: &Membership) {
-        match (&mut self.pass, pass_from_now(shards, members)) {
-            (Some(pass), Some(now)) if pass.epoch == now.epoch => pass.sent_ms = pass.sent_ms.min(now.sent_ms),
-            _ => self.pass = None,
+        let Some(pass) = &mut self.pass else {
+            return;
+        };
+        match pass_from_now(shards, members) {
+            Ok(now) if pass.epoch == now.epoch => pass.sent_ms = pass.sent_ms.min(now.sent_ms),
+            now => {
+                self.pass = None;
+                self.failure = Some(now.err().unwrap_or(PassProblem::RowsMoving));
+            }
         }
     }
 
     /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
     fn end_pass(&mut self, shards: &Shards, members: &Membership, is_complete: bool) {
         self.check_pass(shards, members);
+        if self.pass.is_some() && !is_complete {
+            self.failure.get_or_insert(PassProblem::RequestsFailed);
+        }
+        self.last_problem = self.current_problem(shards.rt.now());
+        self.began = None;
         let counts = is_complete || bugs::is_active(Bug::PartialPassCounts);
         if let Some(pass) = self.pass.take().filter(|_| counts) {
             self.completed = Some(pass);
@@ -187,12 +273,26 @@ impl Comparison {
     }
 }
 
+/// Returns the timestamp from which rows are compared with a peer that has those below `agreed`.
+fn compared_since(core: &RepairParts<'_>, agreed: u64) -> u64 {
+    let purge_state = core.repair.purging.state();
+    // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
+    let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
+    let needs_all_rows = purge_state.is_by_age() || agreed < purged;
+    if needs_all_rows { 0 } else { agreed }
+}
+
 /// Returns what a complete pass would prove if it began now. It proves nothing during a membership change, or while the
 /// clock, which determines the age of rows, is not confirmed.
-fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
-    let is_stable = members.placement.next.is_none();
+fn pass_from_now(shards: &Shards, members: &Membership) -> Result<Pass, PassProblem> {
+    if members.placement.next.is_some() {
+        return Err(PassProblem::RowsMoving);
+    }
+    if !members.peers.clocks.is_confirmed() {
+        return Err(PassProblem::Clock);
+    }
     let settle_ms = millis(members.config.settle_time());
-    (is_stable && members.peers.clocks.is_confirmed()).then(|| Pass {
+    Ok(Pass {
         epoch: members.placement.number,
         began: shards.rt.now(),
         sent_ms: shards.wall_ms.saturating_sub(settle_ms),

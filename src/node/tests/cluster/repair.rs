@@ -1,5 +1,6 @@
 //! Tests of hinted handoff and repair when hints are outdated or unreadable, or when tables have corrupt blocks.
 
+mod pace;
 mod passes;
 mod records;
 

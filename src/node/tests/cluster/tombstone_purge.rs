@@ -216,6 +216,7 @@ fn advances_without_readable_tables() -> bool {
     cluster.world.run_for(2 * GRACE);
     let advances = cluster.file(A, "PURGE") != before;
     assert!(advances || warning(&cluster, A)["reason"] == "repair_incomplete");
+    assert!(advances || warning(&cluster, A).to_string().contains("look for damaged files"));
     advances
 }
 

@@ -253,7 +253,7 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
         let range = ScanRange::default();
         let keys_only = ScanRange { projection: Projection::Keys, ..ScanRange::default() };
         let keys = store.scan_page(&keys_only, 100, 4096).await.unwrap();
-        for page in [keys, store.scan_without_blobs(&range, 100, 4096).await.unwrap()] {
+        for page in [keys, store.scan_without_blobs(&range, &Rc::default(), 100, 4096).await.unwrap()] {
             assert_eq!(page.rows.len(), 40);
             for row in page.rows.iter() {
                 assert_eq!(row.entry.metadata(), (meta, State::Live { value: b"", text: false }));

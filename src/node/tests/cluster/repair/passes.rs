@@ -45,7 +45,7 @@ fn run_only(cluster: &TestCluster, nodes: &[u16]) {
     cluster.world.run_for(PASSES);
 }
 
-fn run_until(cluster: &TestCluster, condition: impl Fn() -> bool) {
+pub(super) fn run_until(cluster: &TestCluster, condition: impl Fn() -> bool) {
     let deadline = cluster.world.now() + 6 * SETTLE_TIME;
     while !condition() {
         assert!(cluster.world.now() < deadline, "{:?}", status(cluster));
@@ -53,11 +53,11 @@ fn run_until(cluster: &TestCluster, condition: impl Fn() -> bool) {
     }
 }
 
-fn status(cluster: &TestCluster) -> RepairStatus {
+pub(super) fn status(cluster: &TestCluster) -> RepairStatus {
     serde_json::from_str(&cluster.request(A, &get("/repair"))[4..]).expect("a status")
 }
 
-fn request_full_pass(cluster: &TestCluster) {
+pub(super) fn request_full_pass(cluster: &TestCluster) {
     assert!(cluster.request(A, &post("/repair", "")).contains("\"running\":true"));
 }
 
@@ -170,15 +170,14 @@ fn a_full_pass_resumes_after_a_restart_and_delays_no_purging() {
     let cluster = start(2, 2);
     fill(&cluster, A, "w=2", 200);
     cluster.world.run_for(3 * PASSES);
-    cluster.world.disk(ip_of(B)).slow_down(Duration::from_millis(40));
+    cluster.world.delay_link(ip_of(A), ip_of(B), Duration::from_millis(300));
     request_full_pass(&cluster);
     let watermarks = cluster.file(A, "PURGE");
-    cluster.world.run_for(2 * PASSES);
+    cluster.world.run_for(PASSES);
     let before = status(&cluster);
     assert!(before.running && before.routine_ended_ms > before.full_began_ms, "{before:?}");
     assert_ne!(cluster.file(A, "PURGE"), watermarks);
     cluster.stop(A);
-    cluster.world.disk(ip_of(B)).heal();
     // A pass that started over would read the first blocks again.
     damage_tables(&cluster, A, "/data/shards");
     cluster.boot(A);
