@@ -14,6 +14,7 @@ use super::{confirm, not_done, print, warn};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
 use crate::cli::server::log::escape;
+use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::client::{Client, Error, Kind, Options, WriteOptions, put_parameter};
 
@@ -71,8 +72,8 @@ fn count_text(keys: u64) -> String {
     }
 }
 
-/// Deletes the keys with a prefix, and prints their number.
-pub(super) fn prefix(options: Options, prefix: Vec<u8>, mode: DeleteMode) -> Result<(), StartError> {
+/// Deletes a range of the keys with a prefix, and prints their number.
+pub(super) fn prefix(options: Options, range: &Range, mode: DeleteMode) -> Result<(), StartError> {
     let nodes = &mut Client::from_settings(options)?;
     let must_ask = mode == DeleteMode::AskOnTerminal && std::io::stdin().is_terminal();
     // This read also finds a member that answers, because a write does not fail over from a silent node.
@@ -84,21 +85,19 @@ pub(super) fn prefix(options: Options, prefix: Vec<u8>, mode: DeleteMode) -> Res
             status => status.unwrap_or_default(),
         }),
     };
-    let range = Range { prefix, ..Range::default() };
     if mode == DeleteMode::DryRun {
-        let keys = keys_to_delete(nodes, &range, status.as_ref())?;
+        let keys = keys_to_delete(nodes, range, status.as_ref())?;
         return print_dry_run(&keys, nodes.options().quiet);
     }
     let mut deleted = 0;
     let is_done = status.is_some()
         && !must_ask
-        && delete_on_node(nodes, &range.prefix, &mut deleted)
-            .map_err(|error| with_prefix_progress(error, deleted, None))?;
+        && delete_on_node(nodes, range, &mut deleted).map_err(|error| with_prefix_progress(error, deleted, None))?;
     if !is_done {
         // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that
         // are written later.
         let keys =
-            keys_to_delete(nodes, &range, status.as_ref()).map_err(|error| with_deleted_count(error, deleted, None))?;
+            keys_to_delete(nodes, range, status.as_ref()).map_err(|error| with_deleted_count(error, deleted, None))?;
         let question = format!("delete {}", count_text(keys.len() as u64));
         if must_ask && !keys.is_empty() && !confirm(&question) {
             return Err(not_done(StartError::new(
@@ -124,11 +123,16 @@ fn print_dry_run(keys: &[String], quiet: bool) -> Result<(), StartError> {
 }
 
 /// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.
-/// The requests name no key and have no body, so a node that does not know `prefix` deletes nothing.
-fn delete_on_node(nodes: &mut Client, prefix: &[u8], deleted: &mut u64) -> Result<bool, Error> {
+/// The requests name no key and have no body, so a node that does not know `prefix` deletes nothing. One that does not
+/// know `end` refuses it.
+fn delete_on_node(nodes: &mut Client, range: &Range, deleted: &mut u64) -> Result<bool, Error> {
     let mut target = format!("/delete?limit={KEYS_PER_REQUEST}");
-    put_parameter(&mut target, "prefix", prefix);
+    put_parameter(&mut target, "prefix", &range.prefix);
+    if !range.end.is_empty() {
+        put_parameter(&mut target, "end", &range.end);
+    }
     let mut start = String::new();
+    put_query_value(&mut start, &range.start);
     loop {
         let sent = nodes.write(Method::Post, format!("{target}&start={start}"), None, WriteOptions::default());
         let response = match sent {

@@ -196,7 +196,7 @@ fn perform(action: Action, options: Options) -> Result<u8, StartError> {
             }
         }
         Action::Delete(keys, write_options) => delete::keys(&mut connect()?, &keys, write_options)?,
-        Action::DeletePrefix(prefix, mode) => delete::prefix(options, prefix, mode)?,
+        Action::DeletePrefix(range, mode) => delete::prefix(options, &range, mode)?,
         Action::Du(du) => du::du(&mut connect()?, &du)?,
         Action::History { key, entries_max } => history::history(&mut connect()?, &key, entries_max)?,
         Action::Revert(revert) => revert::revert(&revert, &options)?,

@@ -145,6 +145,8 @@ fn del() -> Syntax {
         about: "Deletes keys. It is not an error if a key does not exist.",
         flags: vec![
             flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them (in the zone, with local_quorum); asks on a terminal").single_valued(),
+            flag("start", "key", "", "with -prefix: the lowest key to delete").single_valued(),
+            flag("end", "key", "", "with -prefix: the highest key to delete").single_valued(),
             flag("if", "condition", "", "delete one KEY, and only if it is \"present\", has this version, or both (\"present,VERSION\")").single_valued(),
             switch("dry-run", "with -prefix: print the keys and their number, and delete nothing"),
             YES,

@@ -33,6 +33,20 @@ fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     assert_eq!((run_cli("ls"), batches()), (String::new(), 2.into()));
 }
 
+#[test]
+fn del_keeps_to_a_range_on_the_node_in_its_own_listing_and_in_a_dry_run() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let run_cli = |line: &str| printed(&node.run(line), 0);
+    for number in 1..=6 {
+        run_cli(&format!("put e&{number} v"));
+    }
+    assert_eq!(run_cli("del -prefix e -start e&2 -end e&3 -dry-run"), "e&2\ne&3\n2 keys would be deleted\n");
+    assert_eq!(run_cli("del -prefix e -start e&2 -end e&3"), "2 keys deleted\n");
+    assert_eq!(run_cli("del -prefix e -start e&5 -end e&5 -r 1"), "1 key deleted\n");
+    assert_eq!(run_cli("ls"), "e&1\ne&4\ne&6\n");
+}
+
 fn delete_with_responses(script: &[(&str, u16, &str)]) -> Ended {
     run_with_responses("del -timeout 60s -prefix p/", script)
 }

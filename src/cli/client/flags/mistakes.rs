@@ -48,7 +48,7 @@ pub(super) fn hint(action: &Action, raw: &RawFlags) -> Option<String> {
         }
         Action::Export(export) => prefix_as_node(raw).or_else(|| wildcard(&export.range.prefix)),
         Action::Delete(keys, _) => keys.iter().find_map(|key| wildcard(key)),
-        Action::DeletePrefix(prefix, _) => wildcard(prefix),
+        Action::DeletePrefix(range, _) => wildcard(&range.prefix),
         Action::Scan { range, .. } | Action::Count { range, .. } | Action::List { range, .. } => {
             wildcard(&range.prefix)
         }

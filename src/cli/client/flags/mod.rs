@@ -67,7 +67,7 @@ pub(super) enum Action {
         version: bool,
     },
     Delete(Vec<Vec<u8>>, WriteOptions),
-    DeletePrefix(Vec<u8>, DeleteMode),
+    DeletePrefix(Range, DeleteMode),
     Du(Du),
     History {
         key: Vec<u8>,
@@ -286,12 +286,20 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
         (false, true) => DeleteMode::Confirmed,
         (false, false) => DeleteMode::AskOnTerminal,
     };
+    for name in ["start", "end"] {
+        let problem = match raw.bytes(name) {
+            Some(_) if raw.bytes("prefix").is_none() => "goes with -prefix",
+            Some(bound) if bound.is_empty() => "is empty: leave it out to set no bound",
+            _ => continue,
+        };
+        return Err(raw.usage_error(format!("-{name} {problem}")));
+    }
     match (keys, raw.bytes("prefix")) {
         _ if write_options.condition.is_some() && keys.len() != 1 => Err(raw.usage_error("del -if takes one KEY")),
         ([], None) => Err(raw.usage_error("del needs a KEY, or -prefix")),
         // An unset shell variable must not delete all data.
         ([], Some(prefix)) if prefix.is_empty() => Err(raw.usage_error("-prefix is empty: that would be every key")),
-        ([], Some(prefix)) => Ok(Action::DeletePrefix(prefix, mode)),
+        ([], Some(prefix)) => Ok(Action::DeletePrefix(raw.range(Some(prefix)), mode)),
         (_, Some(_)) => Err(raw.usage_error("del takes keys or -prefix, not both")),
         (_, None) if mode == DeleteMode::DryRun => Err(raw.usage_error("-dry-run goes with -prefix")),
         (keys, None) => {
@@ -537,6 +545,9 @@ mod tests {
             ("del", "del needs a KEY"),
             ("del -prefix= -yes", "that would be every key"),
             ("del -prefix a b", "not both"),
+            ("del -prefix a -end=", "-end is empty"),
+            ("del -prefix a -start=", "-start is empty"),
+            ("del -end b a", "-end goes with -prefix"),
             ("export -dir a b", "a -dir of its own"),
             ("backup", "needs a NAME"),
             ("backup localhost:8081", "the name of a backup"),

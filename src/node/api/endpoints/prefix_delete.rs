@@ -189,8 +189,7 @@ impl PrefixDeletion {
         let round_keys = coordinator.shards.shared.tunables.prefix_delete_round_keys;
         let query = ScanQuery {
             from: self.next.as_deref().map(Box::from),
-            // Keys are UTF-8, in which the byte 0xff never occurs.
-            to: Some([&self.request.prefix, &b"\xff"[..]].concat().into()),
+            to: Some(self.request.upper_bound().into()),
             direction: Direction::Forward,
             rows_max: Some(round_keys.min(self.keys_left().saturating_add(1))),
             writer: &KEY_WRITER,

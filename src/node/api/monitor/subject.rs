@@ -101,7 +101,10 @@ pub(in crate::node::api) fn group_at<'o>(partitioner: Partitioner, op: &'o Op<'_
 /// Describes an operation that is audited in `node.log`.
 pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String> {
     match op {
-        Op::Data(DataOp::DeletePrefix(request)) => Some(format!("delete prefix {}", quoted(&request.prefix))),
+        Op::Data(DataOp::DeletePrefix(request)) => {
+            let end = request.end.as_ref().map(|end| format!(" up to {}", quoted(end)));
+            Some(format!("delete prefix {}{}", quoted(&request.prefix), end.unwrap_or_default()))
+        }
         Op::Data(DataOp::Batch(items, _)) => {
             let prefix = quoted(deleted_prefix(items, header_fields)?);
             Some(format!("delete prefix {prefix} by a batch of {} keys", items.len()))

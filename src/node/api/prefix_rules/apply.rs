@@ -55,7 +55,7 @@ impl PrefixRules {
                     ConsistencyLevel::LocalQuorum => node.write,
                     _ => ConsistencyLevel::Quorum,
                 };
-                let to = [&request.prefix[..], b"\xff"].concat();
+                let to = request.upper_bound();
                 write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)))
             }
             // A state and its lock never expire, and always use a majority.

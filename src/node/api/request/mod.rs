@@ -493,7 +493,7 @@ fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
 /// Decodes the head of a request to `/delete`.
 fn delete_key_or_prefix<'a>(request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     match parameters(request, &routes::DELETE_PARAMS)? {
-        [key, consistency, replicas, condition, None, None, None, None] => {
+        [key, consistency, replicas, condition, None, None, None, None, None] => {
             let key = key.map(|key| validate_key(key, NO_KEY)).transpose()?;
             delete(request, key, [consistency, replicas, condition])
         }

@@ -218,10 +218,24 @@ pub(crate) struct PrefixDeleteRequest {
     pub prefix: Vec<u8>,
     /// The lowest key to delete, which is not below `prefix`.
     pub from: Vec<u8>,
+    /// The highest key to delete, if the client has named one.
+    pub end: Option<Vec<u8>>,
     pub keys_max: u64,
     pub tenant: Tenant,
     /// The consistency level of the deletions. At least a majority lists the keys, of the zone with `local_quorum`.
     pub level: ConsistencyLevel,
+}
+
+impl PrefixDeleteRequest {
+    /// Returns the inclusive upper bound of the keys to delete.
+    pub(crate) fn upper_bound(&self) -> Vec<u8> {
+        // Keys are UTF-8, in which the byte 0xff never occurs.
+        let above_prefix = [&self.prefix, &b"\xff"[..]].concat();
+        match &self.end {
+            Some(end) if *end < above_prefix => end.clone(),
+            _ => above_prefix,
+        }
+    }
 }
 
 /// A decoded request for a watch stream or a long poll.

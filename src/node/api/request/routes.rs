@@ -112,7 +112,8 @@ pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consis
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const TXN_PARAMS: [&str; 2] = ["consistency", "w"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
-pub(super) const DELETE_PARAMS: [&str; 8] = ["key", "consistency", "w", "if", "prefix", "limit", "cursor", "start"];
+pub(super) const DELETE_PARAMS: [&str; 9] =
+    ["key", "consistency", "w", "if", "prefix", "limit", "cursor", "start", "end"];
 pub(super) const MGET_PARAMS: [&str; 5] = ["key", "format", "consistency", "r", "at"];
 pub(super) const MGET_POST_PARAMS: [&str; 4] = ["format", "consistency", "r", "at"];
 pub(super) const SCAN_PARAMS: [&str; 15] = [

@@ -46,6 +46,29 @@ fn a_prefix_is_deleted_up_to_the_limit_and_in_the_order_of_the_pipeline() {
 }
 
 #[test]
+fn a_range_includes_both_bounds_and_stays_within_its_prefix() {
+    filled(0, 2, 10).assert_pipelined(&[
+        (delete("prefix=p/&end=p"), r#"200 {"deleted":0,"more":false}"#),
+        (delete("prefix=p/&start=p/00005&end=p/00004"), r#"200 {"deleted":0,"more":false}"#),
+        (delete("prefix=p/&end=p/00003&limit=2"), r#"200 {"deleted":2,"more":true}"#),
+        (delete("prefix=p/&end=p/00003&limit=2"), r#"200 {"deleted":2,"more":false}"#),
+        (delete("prefix=p/&start=p/00005&end=p/00006"), r#"200 {"deleted":2,"more":false}"#),
+        (delete("prefix=p/&start=p/00008&end=z"), r#"200 {"deleted":2,"more":false}"#),
+        (get("/scan"), r#"200 {"p":"v","p/00004":"v","p/00007":"v","p0":"v"}"#),
+    ]);
+}
+
+#[test]
+fn health_says_when_most_rows_are_tombstones() {
+    let node = filled(0, 1, 10_000);
+    let request = |request: String| node.client(async |client: &mut Client| client.request(&request).await);
+    assert!(!request(get("/health")).contains("tombstone"));
+    assert!(request(delete("prefix=p/")).starts_with("200 "));
+    let health = request(get("/health"));
+    assert!(health.contains("% of the stored rows are tombstones, which wait for GC_GRACE"), "{health}");
+}
+
+#[test]
 fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
     let with = |field: &str| delete("prefix=p").replacen("\r\n", &format!("\r\n{field}\r\n"), 1);
     filled(0, 1, 3).assert_pipelined(&[
@@ -60,7 +83,9 @@ fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
         (with("Idempotency-Key: a"), "400 if and Idempotency-Key"),
         (with("If-Match: *"), "400 If-Match"),
         (delete("prefix=p&ttl=1"), "400 unknown parameter ttl"),
-        (delete("prefix=p&end=p0"), "400 unknown parameter end"),
+        (delete("prefix=p&end="), "400 end is empty"),
+        (delete("prefix=p&end"), "400 end is empty"),
+        (delete("key=p&end=p0"), "400 end goes with prefix"),
         (delete("prefix=p&w=2"), "400 a key has 1 copies"),
         (get("/scan?count"), r#"200 {"count":5}"#),
     ]);
