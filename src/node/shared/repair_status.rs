@@ -42,7 +42,7 @@ impl PassProblem {
             PassProblem::Slow => "a pass takes longer than REPAIR_INTERVAL, so check the load of the CPUs and disks",
             PassProblem::MemberMissing => "a pass could not reach all members, so check the network",
             PassProblem::RowsMoving => "a pass does not count while rows move between members",
-            PassProblem::Clock => "no majority confirms the clock, so check NTP",
+            PassProblem::Clock => "no majority confirmed the clock during a pass, so check NTP if that recurs",
             PassProblem::Unreadable => "a pass has met rows that a replica cannot read, so look for damaged files",
             PassProblem::RequestsFailed => "requests to a replica have failed, so look for a full disk or overload",
         }

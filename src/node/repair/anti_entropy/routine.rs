@@ -114,7 +114,8 @@ impl RoutinePass {
         let is_rebalancing = repair.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
         let pass = match pass_from_now(shards, members) {
             Ok(_) if is_rebalancing => Err(PassProblem::RowsMoving),
-            Ok(_) if !is_complete => Err(PassProblem::MemberMissing),
+            // Members that are down cannot confirm the clock.
+            Ok(_) | Err(PassProblem::Clock) if !is_complete => Err(PassProblem::MemberMissing),
             pass => pass,
         };
         self.pass = pass.ok();

@@ -131,7 +131,8 @@ fn a_slow_pass_shows_its_progress_and_is_named_in_the_warning() {
     });
     assert!((1..first.routine_remaining_bytes).contains(&second.routine_remaining_bytes), "{first:?} {second:?}");
     assert!(second.routine_running_ms > Some(15_000) && !second.running && second.remaining_bytes == 0, "{second:?}");
-    cluster.wait_for_health(A, "on a:1, b:1, a pass takes longer than REPAIR_INTERVAL");
+    cluster.wait_for_health(A, "a pass takes longer than REPAIR_INTERVAL");
+    cluster.wait_for_health(B, "a:1, a pass takes longer than REPAIR_INTERVAL");
     let health = cluster.request(A, &get("/health"));
     assert!(health.contains("repair_incomplete") && !health.contains("damaged"), "{health}");
 }
