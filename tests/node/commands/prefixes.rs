@@ -44,6 +44,13 @@ fn del_keeps_to_a_range_on_the_node_in_its_own_listing_and_in_a_dry_run() {
     assert_eq!(run_cli("del -prefix e -start e&2 -end e&3 -dry-run"), "e&2\ne&3\n2 keys would be deleted\n");
     assert_eq!(run_cli("del -prefix e -start e&2 -end e&3"), "2 keys deleted\n");
     assert_eq!(run_cli("del -prefix e -start e&5 -end e&5 -r 1"), "1 key deleted\n");
+    for (line, error) in [
+        ("del -prefix e -end=", "-end is empty"),
+        ("del -prefix e -start=", "-start is empty"),
+        ("del -end f e&1", "-end goes with -prefix"),
+    ] {
+        assert!(refused(&node.run(line), 2).0.contains(error), "{line}");
+    }
     assert_eq!(run_cli("ls"), "e&1\ne&4\ne&6\n");
 }
 
