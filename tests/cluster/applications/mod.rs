@@ -70,6 +70,12 @@ fn an_outbox_that_is_scanned_from_its_start_loses_no_event() {
 
 #[test]
 #[ignore = "long run"]
+fn events_are_stored_once_and_expire_by_their_own_time() {
+    run_scenario("events", &[]);
+}
+
+#[test]
+#[ignore = "long run"]
 fn leases_let_each_job_finish_once() {
     run_scenario("queue", &[SHORT_TIMEOUT]);
 }

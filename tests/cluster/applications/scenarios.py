@@ -256,6 +256,25 @@ def outbox():
     needs_safeguard(slow_writer, from_last_key)
 
 
+def events():
+    now = time.time_ns() // 10**6
+
+    def batch(number):
+        return [{"id": f"{at:02}", "time": now + number} for at in range(20)]
+
+    def late_event(recipes):
+        source = next(unique)
+        recipes.store_events(kv, source, [{"id": "a", "time": now - 2 * recipes.RETENTION_MS}])
+        require(not recipes.newest_events(kv, source), "an event has outlived its retention")
+
+    steps = amid_faults(lambda client, number: recipes.store_events(client, "door", batch(number)))
+    recipes.store_events(kv, "door", batch(max(steps)))
+    stored = [event for number in sorted(steps) for event in batch(number)]
+    assert [json.loads(row.value) for row in kv.scan("events/door/")] == stored
+    assert recipes.newest_events(kv, "door") == stored[::-1][:50]
+    needs_safeguard(late_event, {"ends=ends": 'ttl="1d"'})
+
+
 def sessions():
     def step(client, number):
         session_id = recipes.log_in(client, number)
