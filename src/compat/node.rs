@@ -1,5 +1,6 @@
 //! The released configuration of a node, and the function that runs one core with it.
 
+use std::io;
 use std::net::SocketAddr;
 
 use crate::base::consistency::ConsistencyLevel;
@@ -9,9 +10,10 @@ use crate::base::limits::{BLOB_THRESHOLD_DEFAULT, REPAIR_FULL_INTERVAL_DEFAULT};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
+use crate::node::shared::error;
 use crate::node::shared::mesh::Msg;
 use crate::node::shared::settings_report::SettingsReport;
-use crate::node::{Announce, Credentials, LogHandler, NodeConfig, NodeError, run_core};
+use crate::node::{Announce, Credentials, LogHandler, NodeConfig, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::rt::reload::Latest;
@@ -31,6 +33,40 @@ pub struct Config {
     pub door: AccessPolicy,
     pub credentials: Option<Latest<Credentials>>,
     pub cluster: Option<ClusterConfig>,
+}
+
+/// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.
+#[derive(Debug)]
+pub enum NodeError {
+    /// A shard cannot be opened. `why` names the file and offset, and `kind` is the underlying I/O error, if known. The
+    /// exit status is 1: an operator must investigate.
+    Open { shard: u16, why: String, kind: Option<io::ErrorKind> },
+    /// A metadata file of the data directory is unreadable or invalid. `why` describes the problem, and `kind` is the
+    /// underlying I/O error, if known. The exit status is 1.
+    File { why: String, kind: Option<io::ErrorKind> },
+    /// The node cannot listen on its addresses. The exit status is 1.
+    Listen(io::Error),
+    /// A core can no longer poll its sockets. The exit status is 74.
+    Net(io::Error),
+    /// A shard has failed, usually because its log did, so writes in flight have an unknown outcome. The exit status is
+    /// 74, and a restart recovers.
+    Log(String),
+}
+
+impl From<error::NodeError> for NodeError {
+    fn from(error: error::NodeError) -> NodeError {
+        use error::NodeError as Current;
+        match error {
+            Current::Open { shard, why, kind } => NodeError::Open { shard, why, kind },
+            Current::File { why, kind } => NodeError::File { why, kind },
+            Current::LostVotes(why) | Current::OtherMembers(why) | Current::OutdatedRows(why) => {
+                NodeError::File { why, kind: None }
+            }
+            Current::Listen(why) => NodeError::Listen(why),
+            Current::Net(why) => NodeError::Net(why),
+            Current::Log(why) => NodeError::Log(why),
+        }
+    }
 }
 
 /// Serves on this core until `Rt::stop` is raised, or a part of the node fails. Call it once on each core.
@@ -62,5 +98,5 @@ pub async fn run(
         repair_full_interval: Some(REPAIR_FULL_INTERVAL_DEFAULT),
         monitor: MonitorConfig::default(),
     };
-    run_core(rt, port, config, announce, log_handler).await
+    run_core(rt, port, config, announce, log_handler).await.map_err(NodeError::from)
 }

@@ -77,7 +77,6 @@ mod sources;
 mod tests;
 pub(crate) mod watch;
 
-use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -96,6 +95,7 @@ use self::peer::membership::Membership;
 use self::peer::small_file::BadFile;
 use self::shards::Shards;
 use self::shards::owners::ShardMap;
+use self::shared::error;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
 use self::shared::settings_report::SettingsReport;
@@ -120,7 +120,7 @@ pub use self::shared::mesh::Started;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::node::*;
-pub use crate::compat::node::{Config, run};
+pub use crate::compat::node::{Config, NodeError, run};
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
@@ -163,24 +163,6 @@ pub(crate) struct NodeConfig {
     pub cluster: Option<ClusterSettings>,
 }
 
-/// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.
-#[derive(Debug)]
-pub enum NodeError {
-    /// A shard cannot be opened. `why` names the file and offset, and `kind` is the underlying I/O error, if known. The
-    /// exit status is 1: an operator must investigate.
-    Open { shard: u16, why: String, kind: Option<io::ErrorKind> },
-    /// A metadata file of the data directory is unreadable or invalid. `why` describes the problem, and `kind` is the
-    /// underlying I/O error, if known. The exit status is 1.
-    File { why: String, kind: Option<io::ErrorKind> },
-    /// The node cannot listen on its addresses. The exit status is 1.
-    Listen(io::Error),
-    /// A core can no longer poll its sockets. The exit status is 74.
-    Net(io::Error),
-    /// A shard has failed, usually because its log did, so writes in flight have an unknown outcome. The exit status is
-    /// 74, and a restart recovers.
-    Log(String),
-}
-
 /// Called on core 0, once, when all shards of all cores are open and every core accepts connections.
 pub type Announce = Box<dyn FnOnce(&Started)>;
 
@@ -194,7 +176,7 @@ pub(crate) async fn run_core(
     config: NodeConfig,
     announce: Announce,
     log_handler: impl Into<LogHandler>,
-) -> Result<(), NodeError> {
+) -> Result<(), error::NodeError> {
     let logger = Logger::new(&rt, log_handler.into());
     if let Some(settings) = config.disk {
         rt.disk().turn_on(settings);
@@ -259,7 +241,7 @@ async fn serve(
     coordinator: &mut Coordinator,
     config: NodeConfig,
     announce: Announce,
-) -> Result<(), NodeError> {
+) -> Result<(), error::NodeError> {
     if config.cluster.is_none() {
         event_loop::changed_list::prepare_to_run_alone(rt, &mut coordinator.shards, &config.store.dir).await;
     }
@@ -282,23 +264,23 @@ async fn serve(
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);
     }
-    let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
+    let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));
     rt.spawn(Rc::clone(&coordinator.shards.warmer).run(rt.clone()));
     let announce = (announce, gathered.started);
     let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, gathered.early, announce);
     core.credentials = config.credentials;
     core.prefix_rules = config.prefix_rules;
-    core.serve().await.map_err(NodeError::Net)?;
+    core.serve().await.map_err(error::NodeError::Net)?;
     match core.fault.take() {
-        Some(why) => Err(NodeError::Log(why)),
+        Some(why) => Err(error::NodeError::Log(why)),
         None => Ok(()),
     }
 }
 
-impl From<BadFile> for NodeError {
-    fn from(bad: BadFile) -> NodeError {
+impl From<BadFile> for error::NodeError {
+    fn from(bad: BadFile) -> error::NodeError {
         let BadFile { why, kind } = bad;
-        NodeError::File { why, kind }
+        error::NodeError::File { why, kind }
     }
 }

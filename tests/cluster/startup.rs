@@ -119,3 +119,17 @@ fn serves_alone(node: &Node, missing_peer_port: u16) {
     assert_eq!(status, 503, "{text}");
     assert!(text.contains("too few replicas can be read"), "{text}");
 }
+
+#[test]
+fn the_hint_for_a_damaged_file_does_not_depend_on_the_name_of_the_directory() {
+    for (file, hint) in [("CLOCK", "restore it, or remove it"), ("EPOCH", "with an empty -dir")] {
+        let dir = scratch();
+        let [port, missing_peer_port] = ports();
+        let flags = ["-peers", &peer_list(&[missing_peer_port])];
+        let start = || Node::try_start(dir.path(), port, &[("KVSTORE_DIR", "EPOCHS")], &flags);
+        start().expect("it starts").kill();
+        std::fs::write(dir.path().join("EPOCHS").join(file), "damaged").expect("it is ours");
+        let printed = start().err().expect("it does not start");
+        assert!(printed.contains(hint), "{file}: {printed}");
+    }
+}

@@ -71,6 +71,9 @@ fn commands_use_tls_and_explain_failures() {
         ("other/ca.pem", format!("put -url {url} a b"), 3, "not signed by"),
         ("other/ca.pem", format!("verify {url}"), 3, "not signed by"),
         ("", format!("bench {url}"), 1, "not signed by"),
+        ("other/ca.pem", format!("get -url {url} a"), 3, "must hold the issuer"),
+        ("other/ca.pem", format!("verify {url}"), 3, "must hold the issuer"),
+        ("other/ca.pem", format!("bench {url}"), 1, "must hold the issuer"),
         ("none", format!("status {url}"), 2, "TLS_CA_FILE: none does not exist"),
     ] {
         command(dir.path()).env("TLS_CA_FILE", ca).run(&line).exits(code).says(words);

@@ -126,7 +126,7 @@ fn prepare(options: &RestoreOptions) -> Result<(Source, Target, Option<MemberLis
     let source = choose(options)?;
     let target = Target::mark(&options.data_dir)?;
     // If the markers cannot be removed, the next restore accepts them.
-    let list = source.verify().inspect_err(|_| target.undo().unwrap_or_default())?;
+    let list = source.verify(|why| damaged(&source.dir, why)).inspect_err(|_| target.undo().unwrap_or_default())?;
     Ok((source, target, list))
 }
 
@@ -317,25 +317,25 @@ fn any_in_set(dir: &Path, set: &BackupSet) -> Result<MemberBackup, StartError> {
 }
 
 /// Returns the member list and the group separator of the backup `dir`, for the other member `name`.
-fn list_for(name: &str, dir: &Path) -> Result<MemberList, StartError> {
-    let list = MemberList::read(dir).map_err(|why| damaged(dir, &why))?;
-    let list = list.ok_or_else(|| damaged(dir, "it has no list of members"))?;
+fn list_for(name: &str, dir: &Path, damaged: impl Fn(&str) -> StartError) -> Result<MemberList, StartError> {
+    let list = MemberList::read(dir).map_err(|why| damaged(&why))?;
+    let list = list.ok_or_else(|| damaged("it has no list of members"))?;
     let identity = identity::inspect(dir).map_err(with_failure_exit)?.identity;
-    let partitioner = identity.ok_or_else(|| damaged(dir, "it has no intact file NODE"))?.partitioner;
+    let partitioner = identity.ok_or_else(|| damaged("it has no intact file NODE"))?.partitioner;
     let group_separator = partitioner.has_groups().then_some(partitioner);
     Ok(MemberList { me: name.to_owned(), group_separator, ..list })
 }
 
 impl Source {
-    /// Reads every file that the restore needs, and returns the member list.
-    fn verify(&self) -> Result<Option<MemberList>, StartError> {
+    /// Reads every file that the restore needs, and returns the member list. `damaged` makes the error for damage.
+    fn verify(&self, damaged: impl Fn(&str) -> StartError) -> Result<Option<MemberList>, StartError> {
         let dir = &self.dir;
         if let Some(name) = &self.missing_member {
-            return list_for(name, dir).map(Some);
+            return list_for(name, dir, damaged).map(Some);
         }
         match first_damage(dir)? {
-            Some(location) => Err(damaged(dir, &location)),
-            None => MemberList::read(dir).map_err(|why| damaged(dir, &why)),
+            Some(location) => Err(damaged(&location)),
+            None => MemberList::read(dir).map_err(|why| damaged(&why)),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::cli::{StartError, print_to};
 use crate::remote::split_scheme;
 use crate::rt::blocking_fs;
 use crate::rt::threaded::wall_ms;
-use crate::rt::tls::{Certificates, Key, Mode, Tls, Trust};
+use crate::rt::tls::{Certificates, Key, Mode, Tls, TlsError, Trust};
 
 pub use super::tls_settings::TlsSettings;
 
@@ -111,7 +111,7 @@ fn system_authorities() -> impl Iterator<Item = Certificates> {
 pub(in crate::cli) fn hint(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::Unsupported => Some("use http://, or start the node with TLS_MODE=offer or require"),
-        _ if error.to_string().starts_with("TLS: ") => {
+        _ if TlsError::is_cause_of(error) => {
             Some("TLS_CA_FILE must hold the issuer of the server's certificate, and that must name the URL's host")
         }
         _ => None,

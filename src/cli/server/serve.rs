@@ -29,12 +29,12 @@ use crate::cli::config::settings::Source;
 use crate::cli::config::{cluster, cpus, env_file, memory, report};
 use crate::cli::{StartError, VERSION};
 use crate::node;
+use crate::node::NodeConfig;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterSettings;
-use crate::node::peer::membership::{epoch_file, members_file};
+use crate::node::shared::error::NodeError;
 use crate::node::shared::settings_report::SettingsReport;
-use crate::node::{NodeConfig, NodeError};
 use crate::rt::dir_guard::EXIT_IO;
 use crate::rt::disk::DiskSettings;
 use crate::rt::linux::{Backend, Cores, RunError};
@@ -453,39 +453,29 @@ impl From<linux::StartError> for StartError {
 
 /// Converts the failure of a running core into an error message, a hint and an exit code.
 fn describe_node_error(core: usize, error: &NodeError) -> StartError {
-    let (exit, error, hint) = match error {
-        NodeError::Open { shard, why, kind } => (1, format!("shard {shard} cannot be opened: {why}"), open_hint(*kind)),
-        NodeError::File { why, .. } if why.starts_with(members_file::OTHER_MEMBERS) => (
-            1,
-            why.clone(),
-            "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have",
-        ),
-        NodeError::File { why, .. } if why.starts_with(members_file::OUTDATED_ROWS) => (
-            1,
-            why.clone(),
-            "start all members with their earlier settings, then make the change with kvstore cluster set, add or remove; or start once with -reform, which accepts that risk",
-        ),
-        NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => {
-            (1, why.clone(), "start this node with an empty -dir, then: kvstore cluster replace with its name")
+    let hint = match error {
+        NodeError::Open { kind, .. } => open_hint(*kind),
+        NodeError::File { kind, .. } => file_hint(*kind),
+        NodeError::LostVotes(_) => "start this node with an empty -dir, then: kvstore cluster replace with its name",
+        NodeError::OtherMembers(_) => {
+            "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have"
         }
-        NodeError::File { why, kind } => (1, why.clone(), file_hint(*kind)),
-        NodeError::Listen(why) => (
-            1,
-            format!("core {core} cannot listen: {why}"),
-            "use addresses of this machine for -listen, and check the limit of open files (ulimit -n)",
-        ),
-        NodeError::Net(why) => (
-            EXIT_IO,
-            format!("core {core} cannot wait for its sockets: {why}"),
-            "check the kernel log, then start again; everything answered OK is on disk",
-        ),
-        NodeError::Log(why) => (
-            EXIT_IO,
-            format!("a shard cannot go on ({why}); writes without an answer may or may not be stored"),
-            "check free space and the kernel log, then start again; everything answered OK is on disk",
-        ),
+        NodeError::OutdatedRows(_) => {
+            "start all members with their earlier settings, then make the change with kvstore cluster set, add or \
+             remove; or start once with -reform, which accepts that risk"
+        }
+        NodeError::Listen(_) => {
+            "use addresses of this machine for -listen, and check the limit of open files (ulimit -n)"
+        }
+        NodeError::Net(_) => "check the kernel log, then start again; everything answered OK is on disk",
+        NodeError::Log(_) => "check free space and the kernel log, then start again; everything answered OK is on disk",
     };
-    StartError { exit, ..StartError::new(error, hint) }
+    let message = match error {
+        NodeError::Listen(_) | NodeError::Net(_) => format!("core {core} {error}"),
+        _ => error.to_string(),
+    };
+    let exit = if matches!(error, NodeError::Net(_) | NodeError::Log(_)) { EXIT_IO } else { 1 };
+    StartError { exit, ..StartError::new(message, hint) }
 }
 
 /// Returns the hint for an unusable metadata file. `kind` is the I/O error, or `None` if the content is invalid.

@@ -10,10 +10,10 @@ use crate::base::slices::Slices;
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::rebalance::stale_rows::Verdict;
-use crate::node::NodeError;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::members_file::{self, MembersFile, OUTDATED_ROWS};
 use crate::node::shards::Shards;
+use crate::node::shared::error::NodeError;
 use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::scan::visit_rows;
@@ -115,7 +115,7 @@ pub(super) async fn settle_foreign_rows(
              member in the list is known to have the current ones"
         );
         if !members.config.changes.reforms {
-            return Err(NodeError::File { why, kind: None });
+            return Err(NodeError::OutdatedRows(why));
         }
         shards.logger.warn(&format!("{why}; they are used because of -reform"));
     }

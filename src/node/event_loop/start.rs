@@ -19,7 +19,6 @@ use std::time::Duration;
 use super::changed_list;
 use crate::base::slices::Slices;
 use crate::base::version::Version;
-use crate::node::NodeError;
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
@@ -28,6 +27,7 @@ use crate::node::peer::{purge_file, small_file};
 use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::{LABEL, Origin};
+use crate::node::shared::error::NodeError;
 use crate::node::shared::mesh::{Msg, MsgKind, Started, broadcast};
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -65,9 +65,12 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     members.origin = read_origin(&coordinator.shards, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;
     if !members.config.changes.reforms {
-        stored_members.check_backup(&members.config.topology)?;
+        stored_members.check_backup(&members.config.topology).map_err(|bad| NodeError::OtherMembers(bad.why))?;
     }
-    let epoch_file = EpochFile::open(rt, &members.dir).await?;
+    let epoch_file = EpochFile::open(rt, &members.dir).await.map_err(|bad| match bad.kind {
+        Some(_) => bad.into(),
+        None => NodeError::LostVotes(bad.why),
+    })?;
     if epoch_file.epoch.is_none() {
         members.load_foreign_slices(&stored_members).await?;
     }

@@ -6,6 +6,7 @@ pub(super) mod connection_limit;
 pub(super) mod counters;
 pub(super) mod deadlines;
 pub(crate) mod epoch_msg;
+pub(crate) mod error;
 pub(super) mod logging;
 pub(super) mod mailbox;
 pub(super) mod memory;

@@ -12,6 +12,7 @@
 
 mod certificate;
 mod diagnosis;
+mod error;
 pub(super) mod session;
 mod trust;
 
@@ -24,6 +25,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig, ServerConnection};
 
 pub use self::certificate::{Certificates, Key};
+pub(crate) use self::error::TlsError;
 use self::session::Session;
 pub use self::trust::Trust;
 

@@ -14,6 +14,7 @@ use rustls::Connection;
 
 use super::Binding;
 use super::diagnosis::explain;
+use super::error::TlsError;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 
@@ -85,6 +86,7 @@ impl Session {
     /// answers in plain HTTP. Other errors come from the socket.
     pub(in crate::rt) fn check(&self) -> io::Result<()> {
         match &self.failure {
+            Some((ErrorKind::InvalidData, why)) => Err(io::Error::new(ErrorKind::InvalidData, TlsError(why.clone()))),
             Some((kind, text)) => Err(io::Error::new(*kind, text.as_str())),
             None => Ok(()),
         }
@@ -197,7 +199,7 @@ impl Session {
             if let Err(why) = self.decrypt(&mut records) {
                 // The alert tells the other end why.
                 self.flush(socket);
-                self.fail(ErrorKind::InvalidData, &format!("TLS: {why}"));
+                self.fail(ErrorKind::InvalidData, &why);
             }
             let mut reader = self.connection.reader();
             while let Ok(piece @ [_, ..]) = reader.fill_buf() {

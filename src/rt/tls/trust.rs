@@ -17,6 +17,7 @@ use rustls::{
 use super::PROVIDER;
 use super::certificate::{Certificates, validity};
 use super::diagnosis::explain;
+use super::error::TlsError;
 use super::session::Session;
 use crate::rt::reload::Latest;
 
@@ -70,7 +71,7 @@ impl Trust {
     /// Starts a client session of a command with the server at `authority`.
     pub(in crate::rt) fn dial(authority: &str) -> io::Result<Session> {
         let config = COMMAND_CONFIG.get();
-        dial(&config.ok_or_else(|| io::Error::other("TLS: no authority is trusted"))?, authority)
+        dial(&config.ok_or_else(|| io::Error::other(TlsError("no authority is trusted".to_owned())))?, authority)
     }
 
     /// Verifies a chain as if the server at `authority` had presented it.

@@ -34,8 +34,8 @@ use crate::node::api::prefix_rules::PrefixRules;
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::ring::Topology;
 use crate::node;
-use crate::node::peer::membership::members_file::OUTDATED_ROWS;
 use crate::node::shared::backup_files::Replication;
+use crate::node::shared::error::NodeError;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
@@ -134,7 +134,7 @@ struct Node {
 }
 
 /// One entry for each core that has returned.
-type CoreExits = Rc<RefCell<Vec<Result<(), String>>>>;
+type CoreExits = Rc<RefCell<Vec<Result<(), Rc<NodeError>>>>>;
 
 /// Returns the address at which clients reach the node.
 pub(super) fn address(node: u16) -> SocketAddr {
@@ -326,7 +326,7 @@ impl SimCluster {
             self.variation().apply(&mut config, node, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
-                let exit = served.await.map_err(|error| format!("{error:?}"));
+                let exit = served.await.map_err(Rc::new);
                 exits.borrow_mut().push(exit);
             });
         }
@@ -402,9 +402,9 @@ impl SimCluster {
         let fault = exits.iter().find_map(|exit| exit.clone().err());
         if let Some(why) = &fault
             && !of.may_fail
-            && !(self.wrong_lists.contains_key(&node) && why.contains(OUTDATED_ROWS))
+            && !(self.wrong_lists.contains_key(&node) && matches!(**why, NodeError::OutdatedRows(_)))
         {
-            return Err(Violation(format!("node {node} gave up: {why}")));
+            return Err(Violation(format!("node {node} gave up: {why:?}")));
         }
         if of.stopping_since.is_none() {
             if exits.is_empty() {

@@ -60,10 +60,7 @@ fn unpack(
 
 /// Verifies the contents. A message about damage does not name the temporary folder, which is removed.
 fn verify(input: &Path, source: &Source) -> Result<Option<MemberList>, StartError> {
-    let subject = format!("{} is damaged: ", source.dir.display());
-    source
-        .verify()
-        .map_err(|failure| failure.error.strip_prefix(&subject).map(|why| damaged(input, why)).unwrap_or(failure))
+    source.verify(|why| damaged(input, why))
 }
 
 /// Converts the errors of the stream `input`. An I/O error names `path`.

@@ -13,7 +13,7 @@ use crate::base::limits::{
 };
 use crate::base::test_size::seeds;
 use crate::http::request::Method;
-use crate::node::NodeError;
+use crate::node::shared::error::NodeError;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
