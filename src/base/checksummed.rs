@@ -67,6 +67,8 @@ impl fmt::Display for InvalidFile {
     }
 }
 
+impl std::error::Error for InvalidFile {}
+
 /// Returns `line` followed by its checksum line. `line` must not contain a line break.
 fn add_checksum(line: &str) -> Vec<u8> {
     debug_assert!(!line.contains('\n'), "one line");

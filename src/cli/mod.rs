@@ -43,6 +43,7 @@ pub mod server;
 mod text_table;
 
 use std::ffi::OsString;
+use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -63,6 +64,14 @@ pub struct StartError {
     /// Exit code of the process.
     pub exit: u8,
 }
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.error)
+    }
+}
+
+impl std::error::Error for StartError {}
 
 impl StartError {
     /// Creates an error with exit code 1: the host, the data directory or the settings prevent a start.

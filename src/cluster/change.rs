@@ -10,6 +10,7 @@
 mod settings;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +90,17 @@ pub enum ChangeError {
     /// Paxos requests had already been sent, so the change may still be decided.
     Unknown,
 }
+
+impl fmt::Display for ChangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bad(why) | Self::Refused(why) | Self::NotYet(why) | Self::NotApplied(why) => f.write_str(why),
+            Self::Unknown => f.write_str("the outcome is not known yet: check it with kvstore cluster"),
+        }
+    }
+}
+
+impl std::error::Error for ChangeError {}
 
 /// The plan for a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]

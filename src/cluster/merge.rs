@@ -28,6 +28,7 @@
 //! reverse scan the order of keys is inverted, so that "smallest" and "after" refer to descending keys.
 
 use std::cmp::Ordering;
+use std::fmt;
 
 use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
@@ -58,6 +59,14 @@ pub(super) enum Progress {
 /// a resume key before its own last row. The caller must abandon the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidPage;
+
+impl fmt::Display for InvalidPage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the page does not continue the scan")
+    }
+}
+
+impl std::error::Error for InvalidPage {}
 
 /// The merge of one scan, owned by the core that answers the scan.
 pub struct Merge {

@@ -4,12 +4,21 @@
 //! Nothing is allocated unless a name or the value is encoded. Of the values, only the one asked for is decoded.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use super::byte_search::find;
 
 /// A `%` that is not followed by two hex digits: 400 with this text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadPercent;
+
+impl fmt::Display for BadPercent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(Self::TEXT)
+    }
+}
+
+impl std::error::Error for BadPercent {}
 
 impl BadPercent {
     pub const TEXT: &'static str = "bad percent-encoding";

@@ -1,5 +1,6 @@
 //! A keep-alive HTTP connection to one server at a time, with one request in flight.
 
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -80,6 +81,14 @@ pub struct ClientError {
     /// The cause. `InvalidData` means that the response is not valid HTTP.
     pub error: io::Error,
 }
+
+impl fmt::Display for ClientError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl std::error::Error for ClientError {}
 
 impl Connection {
     pub fn new(clock: Clock) -> io::Result<Connection> {

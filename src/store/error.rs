@@ -28,6 +28,14 @@ pub(crate) struct LoadError {
     pub(crate) checksum: Option<u32>,
 }
 
+impl fmt::Display for LoadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl std::error::Error for LoadError {}
+
 impl LoadError {
     /// Wraps an error after which the file may be intact, whatever its kind.
     pub(crate) fn inconclusive(error: FileError) -> LoadError {
@@ -136,8 +144,12 @@ impl fmt::Display for OpenError {
     }
 }
 
+impl std::error::Error for OpenError {}
+
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.file, self.why)
     }
 }
+
+impl std::error::Error for ReadError {}

@@ -3,6 +3,8 @@
 //! [`super::protocol`] describes the format. Each reader validates its field, and returns [`Malformed`] if the field is
 //! truncated or exceeds a limit.
 
+use std::fmt;
+
 use super::small_list::SmallList;
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
@@ -15,6 +17,14 @@ use crate::base::version::Version;
 /// The error that a message body is not valid for its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the message is malformed")
+    }
+}
+
+impl std::error::Error for Malformed {}
 
 impl From<Short> for Malformed {
     fn from(_: Short) -> Malformed {

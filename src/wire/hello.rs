@@ -552,6 +552,8 @@ impl Display for BadHandshake {
     }
 }
 
+impl std::error::Error for BadHandshake {}
+
 impl Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mine, theirs) = (&self.mine, &self.theirs);
@@ -577,6 +579,8 @@ impl Display for Mismatch {
     }
 }
 
+impl std::error::Error for Mismatch {}
+
 impl Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -585,6 +589,8 @@ impl Display for Refusal {
         }
     }
 }
+
+impl std::error::Error for Refusal {}
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 //! works on a copy of the arguments, so that `pkill -f "kvstore.*8083"` and `ps` still see the command as it was typed.
 
 use std::ffi::{OsStr, OsString};
+use std::fmt;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::builder::ValueParser;
@@ -184,6 +185,7 @@ pub(in crate::cli) fn normalize_flags(command: &Command, argv: &[impl AsRef<OsSt
 }
 
 /// A clap error, reworded and with single-dash flags.
+#[derive(Debug)]
 pub(in crate::cli) struct ArgError {
     pub(in crate::cli) message: String,
     /// The argument that caused the error.
@@ -191,6 +193,14 @@ pub(in crate::cli) struct ArgError {
     /// A similar flag, if clap has found one.
     pub(in crate::cli) suggested: Option<String>,
 }
+
+impl fmt::Display for ArgError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for ArgError {}
 
 /// Rewords an error of clap.
 pub(in crate::cli) fn describe_error(error: &clap::Error) -> ArgError {

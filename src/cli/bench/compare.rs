@@ -73,8 +73,7 @@ fn parse(argv: &[String]) -> Result<CompareOptions, StartError> {
     let line = syntax().parse(argv, USAGE)?;
     let mut conditions = Vec::new();
     for text in line.texts("fail-if") {
-        let more = fail_if::parse(text)
-            .map_err(|bad| refused(format!("-fail-if {text:?}, byte {}: {}", bad.offset, bad.why)))?;
+        let more = fail_if::parse(text).map_err(|bad| refused(format!("-fail-if {text:?}, {bad}")))?;
         conditions.extend(more);
     }
     let files: [&str; 2] = line

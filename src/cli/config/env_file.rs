@@ -11,6 +11,8 @@
 //! Any other line is reported as malformed, and `crate::cli::config::load` decides whether that is an error.
 //! Variables are not expanded, and the environment of the process is never modified.
 
+use std::fmt;
+
 use crate::base::limits::GROUP_SEPARATOR_BYTES_MAX;
 
 /// One `KEY=VALUE` assignment.
@@ -32,6 +34,14 @@ pub struct Malformed {
     pub line: usize,
     pub why: &'static str,
 }
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}: {}", self.line, self.why)
+    }
+}
+
+impl std::error::Error for Malformed {}
 
 /// The parsed content of an env file.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -12,6 +12,8 @@
 //! A change that may be noise does not fail. A change between runs that are too short to test for significance does
 //! fail, because CI would otherwise pass slower versions whenever its runs are short.
 
+use std::fmt;
+
 use super::json::Report;
 use super::metric::Metric;
 use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
@@ -46,6 +48,14 @@ pub struct ConditionParseError {
     pub offset: usize,
     pub why: String,
 }
+
+impl fmt::Display for ConditionParseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "byte {}: {}", self.offset, self.why)
+    }
+}
+
+impl std::error::Error for ConditionParseError {}
 
 /// The change from `a` to `b` in percent of `a`; infinite from zero to anything else.
 pub(super) fn change(a: f64, b: f64) -> f64 {

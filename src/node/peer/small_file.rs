@@ -8,10 +8,10 @@
 //! so a later change must be scheduled again.
 
 use std::cell::RefCell;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use crate::base::checksummed::InvalidFile;
 use crate::base::time::Instant;
@@ -30,6 +30,14 @@ pub(crate) struct BadFile {
     pub why: String,
     pub kind: Option<io::ErrorKind>,
 }
+
+impl fmt::Display for BadFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+impl std::error::Error for BadFile {}
 
 /// Reads and decodes a metadata file. If the file does not exist, returns the default value.
 pub(crate) async fn read<T: Default>(

@@ -6,6 +6,7 @@
 //! mistake it for the directory that they know.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,7 @@ use crate::base::checksummed;
 use crate::base::checksummed::node_format;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
 use crate::base::slices::Slices;
+use crate::http::BACKUP_BUSY_TEXT;
 use crate::rt::Rt;
 use crate::rt::disk::IoClass;
 use crate::rt::file::Mode;
@@ -140,6 +142,24 @@ pub(crate) enum BackupError {
     Full(String),
     Failed(String),
 }
+
+impl fmt::Display for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            BackupError::Exists => "a backup of this name exists; remove it, or take another name",
+            BackupError::NotFound => "there is no complete backup of this name",
+            BackupError::NoSuchFile => "the backup has no table or blob file with this path",
+            BackupError::NotHeld => "transactions were not held for this backup all the time",
+            BackupError::TooMany => &format!("a node keeps {BACKUPS_MAX} backups; remove one"),
+            BackupError::InUse => "a node has been started on this backup, so it is left alone",
+            BackupError::Busy => BACKUP_BUSY_TEXT,
+            BackupError::Full(why) | BackupError::Failed(why) => why,
+        };
+        f.write_str(text)
+    }
+}
+
+impl std::error::Error for BackupError {}
 
 pub(crate) type BackupResult = Result<BackupReply, BackupError>;
 
@@ -339,8 +359,8 @@ pub(crate) fn is_data_file(path: &str) -> bool {
     path.contains("/sst/")
 }
 
-impl std::fmt::Display for BackupName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for BackupName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }

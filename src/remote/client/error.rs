@@ -1,6 +1,6 @@
 //! Pure. Maps a response, or the lack of one, to an error, and decides whether another node may be tried.
 
-use std::io;
+use std::{fmt, io};
 
 use serde_json::Value;
 
@@ -28,6 +28,14 @@ pub(crate) struct Error {
     /// True if members are down, and the node's zone could serve the request with `local_quorum`.
     pub would_local_quorum_serve: bool,
 }
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}
 
 /// What a failed request has done. Of several failures, the greatest is the one to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -50,6 +50,8 @@ impl<E: fmt::Display> fmt::Display for RunError<E> {
     }
 }
 
+impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {}
+
 impl<E> From<StartError> for RunError<E> {
     fn from(error: StartError) -> Self {
         Self::Start(error)

@@ -30,6 +30,7 @@ pub mod record;
 pub(crate) mod row_format;
 pub mod table;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::base::codec::Short;
@@ -41,6 +42,14 @@ pub use crate::compat::aliases::store::in_format::*;
 /// "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt(pub &'static str);
+
+impl fmt::Display for Corrupt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+impl std::error::Error for Corrupt {}
 
 impl From<Short> for Corrupt {
     fn from(_: Short) -> Corrupt {

@@ -9,6 +9,7 @@ mod fuzz;
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
+use std::fmt;
 use std::rc::Rc;
 
 use super::files::in_history_dir;
@@ -44,6 +45,18 @@ pub(crate) enum PastError {
     Incomplete,
     Unreadable(ReadError),
 }
+
+impl fmt::Display for PastError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotCovered { since_ms } => write!(f, "the history is complete only since Unix time {since_ms} ms"),
+            Self::Incomplete => f.write_str("the shard waits for rows from other replicas"),
+            Self::Unreadable(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for PastError {}
 
 /// Displaced rows under the keys of history tables.
 pub(super) enum Part {

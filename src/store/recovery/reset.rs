@@ -11,9 +11,9 @@
 //! As with the blocks of tables, data is not given up if it reads differently each time. [`ReopenError::sign`] lets the
 //! caller detect that. The decision to reset a shard is made in `node/repair/shard_rebuild.rs`.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::{fmt, io};
 
 use super::gaps::Gaps;
 use crate::base::version::Version;
@@ -34,6 +34,14 @@ pub struct ReopenError {
     /// intact, as after an I/O error.
     pub sign: Option<u32>,
 }
+
+impl fmt::Display for ReopenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+impl std::error::Error for ReopenError {}
 
 impl Store {
     /// Tries once more to open a shard that could not be opened.

@@ -21,6 +21,8 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
+use std::fmt;
+
 use super::paxos::PaxosMessage;
 use super::{Message, RefusalReason, new_crc};
 use crate::base::codec::{Cursor, Short};
@@ -101,6 +103,20 @@ pub enum FrameError {
     /// The checksum is correct, but the body is not valid for its kind, so the sender is at fault.
     Body { kind: u8 },
 }
+
+impl fmt::Display for FrameError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Magic(magic) => write!(f, "unknown magic number {magic:#06x}"),
+            Self::Version(version) => write!(f, "unexpected version {version}"),
+            Self::Length(bytes) => write!(f, "a body of {bytes} bytes is too long"),
+            Self::Checksum => f.write_str("wrong checksum"),
+            Self::Body { kind } => write!(f, "malformed body of kind {kind}"),
+        }
+    }
+}
+
+impl std::error::Error for FrameError {}
 
 /// Appends one frame.
 ///

@@ -1,5 +1,6 @@
 //! Reads a stream, and verifies its checksums.
 
+use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
 use std::path::Path;
 
@@ -44,6 +45,18 @@ pub(in crate::cli) enum StreamError {
     Packed(&'static str),
     Io(io::Error),
 }
+
+impl fmt::Display for StreamError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Damaged(why) => write!(f, "the stream is damaged: {why}"),
+            Self::Packed(what) => write!(f, "the stream must be unpacked first: {what}"),
+            Self::Io(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for StreamError {}
 
 const REPACKED: StreamError = StreamError::Packed("a tar archive, but not as kvstore backup -to - writes it");
 

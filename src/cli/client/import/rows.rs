@@ -1,5 +1,7 @@
 //! Pure. The row source of an import, independent of the format, and `-skip` for the formats that are not line-based.
 
+use std::fmt;
+
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{ExportLine, Row};
 
@@ -18,6 +20,14 @@ pub(super) struct ParseError {
     pub(super) column: u64,
     pub(super) why: String,
 }
+
+impl fmt::Display for ParseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}, column {}: {}", self.line, self.column, self.why)
+    }
+}
+
+impl std::error::Error for ParseError {}
 
 /// One element of the input. If it is invalid, the elements after it can still be read.
 pub(super) struct Parsed {
@@ -43,8 +53,7 @@ pub(super) struct CountedRows<P> {
 
 impl ParseError {
     fn with_hint(self, hint: String) -> StartError {
-        let ParseError { line, column, why } = self;
-        StartError::new(format!("line {line}, column {column}: {why}"), hint)
+        StartError::new(self.to_string(), hint)
     }
 }
 

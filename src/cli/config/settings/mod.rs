@@ -557,5 +557,7 @@ impl fmt::Display for BadValue {
     }
 }
 
+impl std::error::Error for BadValue {}
+
 #[cfg(test)]
 mod tests;

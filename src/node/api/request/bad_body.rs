@@ -1,5 +1,7 @@
 //! Pure. The error for a request body that is invalid.
 
+use std::fmt;
+
 use crate::http::server::status::Status;
 
 /// The error for an invalid body: the status and the message of the response.
@@ -8,6 +10,14 @@ pub(crate) struct BodyError {
     pub status: Status,
     pub text: String,
 }
+
+impl fmt::Display for BodyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for BodyError {}
 
 impl BodyError {
     pub(crate) fn new(text: impl Into<String>) -> BodyError {

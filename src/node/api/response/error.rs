@@ -1,17 +1,17 @@
 //! Pure. The errors of the client API, and the single mapping from each error to its status, code and message.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use crate::base::condition::proposal::Rejection;
 use crate::base::condition::transaction::Declined;
 use crate::base::limits::{
-    BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX, TRANSACTION_READ_BYTES_MAX,
+    KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX, TRANSACTION_READ_BYTES_MAX,
 };
 use crate::base::quote::quoted;
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
-use crate::http::BACKUP_BUSY_TEXT;
 use crate::http::query::BadPercent;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::auth::scope::OutsideScope;
@@ -172,6 +172,14 @@ pub(crate) enum ApiError {
         cause: Box<ApiError>,
     },
 }
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem().text)
+    }
+}
+
+impl std::error::Error for ApiError {}
 
 impl From<BadPercent> for ApiError {
     fn from(_: BadPercent) -> ApiError {
@@ -461,30 +469,18 @@ fn describe_peer_rejection(why: &HandshakeRejection) -> (Status, &'static str, C
 }
 
 fn describe_reconfig_error(declined: &ChangeError) -> (Status, &'static str, Cow<'_, str>) {
+    let text = declined.to_string().into();
     match declined {
-        ChangeError::Bad(why) => (Status::BadRequest, "bad_order", why.into()),
-        ChangeError::Refused(why) => (Status::Conflict, "change_refused", why.into()),
-        ChangeError::NotYet(why) => (Status::Conflict, "change_later", why.into()),
-        ChangeError::NotApplied(why) => (Status::ServiceUnavailable, "unavailable", why.into()),
-        ChangeError::Unknown => (
-            Status::ServiceUnavailable,
-            "unknown",
-            "the outcome is not known yet: check it with kvstore cluster".into(),
-        ),
+        ChangeError::Bad(_) => (Status::BadRequest, "bad_order", text),
+        ChangeError::Refused(_) => (Status::Conflict, "change_refused", text),
+        ChangeError::NotYet(_) => (Status::Conflict, "change_later", text),
+        ChangeError::NotApplied(_) => (Status::ServiceUnavailable, "unavailable", text),
+        ChangeError::Unknown => (Status::ServiceUnavailable, "unknown", text),
     }
 }
 
 fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, str>) {
-    let text = match error {
-        BackupError::Exists => "a backup of this name exists; remove it, or take another name".into(),
-        BackupError::NotFound => "there is no complete backup of this name".into(),
-        BackupError::NoSuchFile => "the backup has no table or blob file with this path".into(),
-        BackupError::NotHeld => "transactions were not held for this backup all the time".into(),
-        BackupError::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
-        BackupError::InUse => "a node has been started on this backup, so it is left alone".into(),
-        BackupError::Busy => BACKUP_BUSY_TEXT.into(),
-        BackupError::Full(why) | BackupError::Failed(why) => why.into(),
-    };
+    let text = error.to_string().into();
     match error {
         BackupError::NotFound | BackupError::NoSuchFile => (Status::NotFound, "no_such_backup", text),
         BackupError::Full(_) => (Status::InsufficientStorage, "disk_full", text),
