@@ -12,7 +12,7 @@ const WINDOW_UNITS_MIN: f64 = 40.0;
 /// A transfer is late if it takes twice the usual latency, and at least this much more than that latency.
 const LATE_MARGIN: Duration = Duration::from_millis(1);
 /// No latency above that of a hard disk counts as usual, not even on a disk that has had a queue since the start.
-const USUAL_MAX: Duration = Duration::from_millis(10);
+pub(super) const USUAL_MAX: Duration = Duration::from_millis(10);
 /// The weights of a window in the usual latency. It rises slowly, so that a growing queue does not come to look usual.
 const USUAL_FALL: f64 = 0.5;
 const USUAL_RISE: f64 = 0.01;
@@ -56,8 +56,8 @@ pub(super) struct Observations {
     units: f64,
     /// The part of `units` that the reads of requests have cost.
     read_units: f64,
-    /// The sum of the latencies of all transfers.
-    in_flight: Duration,
+    /// The latencies of all transfers.
+    in_flight: Samples,
     /// The latencies of the small transfers of the log, and of the small reads of requests.
     latencies: [Samples; 2],
     /// The same for their large transfers, each divided by its units.
@@ -72,7 +72,7 @@ impl Observations {
     /// Adds a transfer that has `waited` in the scheduler, and then spent `latency` in the disk.
     pub(super) fn add_transfer(&mut self, class: IoClass, bytes: usize, waited: Duration, latency: Duration) {
         self.units += units(bytes);
-        self.in_flight += latency;
+        self.in_flight.add(1, latency);
         if class == IoClass::Read {
             self.read_units += units(bytes);
         }
@@ -93,7 +93,7 @@ impl Observations {
     fn merge(&mut self, other: &Observations) {
         self.units += other.units;
         self.read_units += other.read_units;
-        self.in_flight += other.in_flight;
+        self.in_flight.add(other.in_flight.count, other.in_flight.sum);
         for (own, other) in self.latencies.iter_mut().zip(other.latencies) {
             own.add(other.count, other.sum);
         }
@@ -115,6 +115,8 @@ pub(super) struct Window {
     pub queue: Option<Duration>,
     /// False if the window had no small transfer, and thus cannot show a queue.
     pub is_measured: bool,
+    /// The mean latency of all transfers, if those of requests were late because of the disk.
+    pub late_latency: Option<Duration>,
 }
 
 /// The latency of one disk.
@@ -148,9 +150,13 @@ impl DiskLatency {
         self.usual.into_iter().flatten().min() >= Some(REMOTE_LATENCY)
     }
 
-    /// Lets the next latencies count as the usual ones.
-    pub(super) fn forget_usual(&mut self) {
-        self.usual = [None; 2];
+    /// Returns true if a small transfer of the log, or a small read of a request, is late with this latency.
+    pub(super) fn is_late(&self, class: IoClass, latency: Duration) -> bool {
+        self.usual[class as usize].is_some_and(|usual| latency >= usual + usual.max(LATE_MARGIN))
+    }
+
+    pub(super) fn set_usual(&mut self, class: IoClass, latency: Duration) {
+        self.usual[class as usize] = Some(latency.min(USUAL_MAX));
     }
 
     /// Adds what a core has observed, and returns the window that this has ended.
@@ -164,7 +170,7 @@ impl DiskLatency {
         self.window_start = now;
 
         // Transfers that hardly overlap cannot have waited for each other.
-        let overlaps = observed.in_flight >= 2 * length;
+        let overlaps = observed.in_flight.sum >= 2 * length;
         let is_log_busy = observed.latencies[IoClass::Log as usize].sum >= length.mul_f64(LOG_BUSY_SHARE);
         let small = (overlaps || is_log_busy).then_some(observed.latencies);
         let large = overlaps.then_some(observed.large_latencies);
@@ -177,12 +183,14 @@ impl DiskLatency {
             self.learn_usual(&observed);
         }
 
-        let have_requests_waited = small_queue.is_some() || large_queue.is_some() || observed.waited > length;
+        let is_disk_late = small_queue.is_some() || large_queue.is_some();
+        let have_requests_waited = is_disk_late || observed.waited > length;
         average(&mut self.waiting_share, have_requests_waited.into(), length, SATURATION_PERIOD);
         average(&mut self.read_share, observed.read_units / observed.units.max(1.0), length, SATURATION_PERIOD);
         let is_measured = observed.latencies.iter().any(|latencies| latencies.count > 0);
         let queue = small_queue.filter(|_| overlaps);
-        Some(Window { length, delivered: observed.units / length.as_secs_f64(), queue, is_measured })
+        let late_latency = observed.in_flight.mean().filter(|_| is_disk_late);
+        Some(Window { length, delivered: observed.units / length.as_secs_f64(), queue, is_measured, late_latency })
     }
 
     /// Returns the greatest excess over the usual latency, if all that was measured is late even without `cpu_delay`.

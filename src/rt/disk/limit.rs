@@ -26,15 +26,6 @@ const RATE_MIN: f64 = 100.0;
 /// A disk that delivers more units per second than this empties its queue quickly, and gets no limit.
 pub(super) const RATE_MAX: f64 = 20_000.0;
 
-/// What a window has shown about a high latency.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Finding {
-    /// The disk has a queue, to which nothing may be added for this long.
-    Queue(Duration),
-    /// The latency does not depend on the rate, so the disk has become slower.
-    SlowerDisk,
-}
-
 /// The estimate of one disk's limit.
 #[derive(Debug, Default)]
 pub(super) struct Estimator {
@@ -56,8 +47,6 @@ pub(super) struct Estimator {
     /// No limit is set before this time.
     retry_at: Instant,
     retry_pause: Duration,
-    /// True if the last failed trial has lowered the rate, but not the latency, and no window was on time since.
-    seems_slower: bool,
 }
 
 /// Tells a queue from a short pause of the disk, which looks the same but happens at any rate. If each pause counted,
@@ -102,9 +91,8 @@ impl QueueStreak {
 #[derive(Debug, Default)]
 struct Trial {
     began_at: Instant,
-    /// The longest queue that the transfers from before the trial have met, and the units per second at that time.
+    /// The longest queue that the transfers from before the trial have met.
     queue_before: Duration,
-    rate_before: f64,
     /// The sums of the windows after those transfers.
     sums: WindowSums,
 }
@@ -114,7 +102,6 @@ struct WindowSums {
     count: u32,
     queue: Duration,
     length: Duration,
-    units: f64,
 }
 
 impl WindowSums {
@@ -122,7 +109,6 @@ impl WindowSums {
         self.count += 1;
         self.queue += queue;
         self.length += window.length;
-        self.units += window.delivered * window.length.as_secs_f64();
     }
 
     fn mean_queue(&self) -> Duration {
@@ -135,12 +121,13 @@ impl Estimator {
         self.rate.map(|rate| Limit::Estimated { rate, holds_reads: self.holds_reads })
     }
 
-    /// Adds a window, in which the limit `has_held` transfers back or not.
-    pub(super) fn observe(&mut self, now: Instant, window: Window, has_held: bool) -> Option<Finding> {
+    /// Adds a window, in which the limit `has_held` transfers back or not. If the disk has a queue, returns the time
+    /// for which nothing may be added to it.
+    pub(super) fn observe(&mut self, now: Instant, window: Window, has_held: bool) -> Option<Duration> {
         average(&mut self.delivered, window.delivered, window.length, WINDOW_MIN * TRIAL_WINDOWS);
         // A disk that delivers clearly less than lately has stalled or serves a neighbour. The average follows in time.
         let is_disturbed = window.delivered < DECREASE * DECREASE * self.delivered;
-        let finding = match window.queue {
+        let drain = match window.queue {
             Some(_) if is_disturbed || now < self.retry_at => None,
             Some(queue) => self.on_queue(now, window, queue, has_held),
             None => {
@@ -151,7 +138,7 @@ impl Estimator {
         if self.rate.is_some_and(|rate| rate > RATE_MAX || now - self.trial.began_at > LIFETIME) {
             self.lift();
         }
-        finding
+        drain
     }
 
     fn likely_cause(&self, is_long: bool, is_limit_reached: bool) -> Cause {
@@ -164,10 +151,10 @@ impl Estimator {
         }
     }
 
-    fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Finding> {
+    fn on_queue(&mut self, now: Instant, window: Window, queue: Duration, has_held: bool) -> Option<Duration> {
         self.streak.windows += 1;
         let is_long = queue > window.length;
-        let drain = Finding::Queue(queue.min(window.length));
+        let drain = queue.min(window.length);
         let Some(age) = self.age.map(|age| age + 1) else {
             let reached_limit = self.rate.filter(|rate| self.delivered > DECREASE * DECREASE * rate);
             let cause = self.likely_cause(is_long, reached_limit.is_some());
@@ -202,13 +189,13 @@ impl Estimator {
         if queue.mul_f64(DECREASE) > queue_before {
             // The queue clearly grows, so the limit is too high. The rate is now known more exactly.
             self.begin_trial(began_at, queue);
-            return Some(Finding::Queue(queue - queue_before));
+            return Some(queue - queue_before);
         }
         self.judge(now, window, queue)
     }
 
     /// Adds a window to the trial. At its end, a limit that has halved the queue rises.
-    fn judge(&mut self, now: Instant, window: Window, queue: Duration) -> Option<Finding> {
+    fn judge(&mut self, now: Instant, window: Window, queue: Duration) -> Option<Duration> {
         self.trial.sums.add(window, queue);
         if self.trial.sums.count < TRIAL_WINDOWS {
             return None;
@@ -221,18 +208,18 @@ impl Estimator {
         // A limit that has helped before gets a second trial too, because it may lie too close to the disk's rate.
         if self.extend_to_reads() || std::mem::take(&mut self.has_helped) {
             self.begin_trial(now, queue);
-            return Some(Finding::Queue(queue.min(window.length)));
+            return Some(queue.min(window.length));
         }
-        self.fail_trial(now, &sums)
+        self.fail_trial(now);
+        None
     }
 
     /// Sets the limit from the rate at which the disk serves its queue.
     fn begin_trial(&mut self, began_at: Instant, queue_before: Duration) {
-        let rate_before = self.queue_rate;
-        self.rate = Some(RATE_MIN.max(DECREASE * rate_before));
+        self.rate = Some(RATE_MIN.max(DECREASE * self.queue_rate));
         self.risen_for = Duration::ZERO;
         self.streak.pause_windows = 0;
-        self.trial = Trial { began_at, queue_before, rate_before, sums: WindowSums::default() };
+        self.trial = Trial { began_at, queue_before, sums: WindowSums::default() };
     }
 
     /// Makes the limit hold reads back too. Returns false if it already did.
@@ -240,24 +227,16 @@ impl Estimator {
         !std::mem::replace(&mut self.holds_reads, true)
     }
 
-    fn fail_trial(&mut self, now: Instant, sums: &WindowSums) -> Option<Finding> {
+    fn fail_trial(&mut self, now: Instant) {
         self.lift();
         self.retry_pause = (2 * self.retry_pause).clamp(PROBE_PERIOD, LIFETIME);
         self.retry_at = now + self.retry_pause;
-        // The rate need not have fallen, because the logs may take what the others give up.
-        let half_decrease = DECREASE.midpoint(1.0);
-        let has_rate_fallen = sums.units / sums.length.as_secs_f64() < half_decrease * self.trial.rate_before;
-        let seems_slower = has_rate_fallen && sums.mean_queue() > self.trial.queue_before.mul_f64(DECREASE);
-        // One trial can mislead on a disk that delivers in bursts.
-        let seemed_slower = std::mem::replace(&mut self.seems_slower, seems_slower);
-        (seemed_slower && seems_slower).then_some(Finding::SlowerDisk)
     }
 
     fn on_no_queue(&mut self, window: Window, has_held: bool) {
         if window.is_measured {
             self.streak.windows = 0;
             self.age = None;
-            self.seems_slower = false;
         }
         let Some(rate) = &mut self.rate else { return };
         if has_held {

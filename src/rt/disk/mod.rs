@@ -2,14 +2,16 @@
 //! (docs/decisions/0056-disk-scheduler.md).
 //!
 //! `latency` detects a queue in the disk, `limit` estimates the disk's rate unless that is stated, and `order` divides
-//! it among the classes. `state` joins them, and the cores share it behind a lock. While there is no limit, a core
-//! takes that lock only to report its observations, every few milliseconds.
+//! it among the classes. `probe` notices that the disk has become slower. `state` joins them, and the cores share it
+//! behind a lock. While there is no limit, a core takes that lock only to report its observations, every few
+//! milliseconds.
 
 #![expect(clippy::disallowed_types, reason = "the cores share one disk")]
 
 mod latency;
 mod limit;
 mod order;
+mod probe;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use self::latency::Observations;
 pub(crate) use self::latency::Saturation;
 use self::order::{Limit, Priority};
+use self::probe::Turn;
 use self::state::{DiskState, REPORT_INTERVAL};
 use super::semaphore::Semaphore;
 use super::{Rt, either};
@@ -80,7 +83,7 @@ pub(crate) struct DiskScheduler {
     shared: SharedDisk,
     /// While the scheduler is off, it only counts.
     is_on: Cell<bool>,
-    /// True if there was a limit at the last report.
+    /// True if there was a limit or a probe at the last report.
     is_limited: Cell<bool>,
     /// Only the first waiting transfer of each priority asks for its turn, which saves the others their timers.
     queues: [Semaphore; Priority::ALL.len()],
@@ -101,6 +104,8 @@ pub(super) struct Transfer {
     bytes: usize,
     waited: Duration,
     began_at: Instant,
+    /// True if a probe measures this transfer.
+    is_measured: bool,
 }
 
 impl Rt {
@@ -172,15 +177,17 @@ impl DiskScheduler {
     /// Waits until a transfer may begin.
     pub(super) async fn begin(&self, rt: &Rt, class: IoClass, bytes: usize) -> Transfer {
         let mut waited = Duration::ZERO;
+        let mut is_measured = false;
         if self.is_limited.get() {
-            // The box keeps the future of every read small.
+            // The boxes keep the future of every read small.
             waited = Box::pin(self.wait_for_turn(rt, class, bytes)).await;
+            is_measured = Box::pin(self.wait_for_probe(rt, class)).await;
         }
         let stats = &mut self.stats.borrow_mut()[class as usize];
         stats.operations += 1;
         stats.bytes += bytes as u64;
         stats.waited += waited;
-        Transfer { class, bytes, waited, began_at: rt.now() }
+        Transfer { class, bytes, waited, began_at: rt.now(), is_measured }
     }
 
     /// Returns the time for which the transfer has waited.
@@ -205,6 +212,18 @@ impl DiskScheduler {
         }
     }
 
+    /// Waits while a probe keeps the disk idle. Returns true if the probe measures this transfer.
+    async fn wait_for_probe(&self, rt: &Rt, class: IoClass) -> bool {
+        loop {
+            let turn = self.state().probe_turn(rt.now(), class);
+            match turn {
+                Turn::Begin => return false,
+                Turn::Measure => return true,
+                Turn::Wait(pause) => rt.sleep(pause).await,
+            }
+        }
+    }
+
     fn priority(&self, class: IoClass) -> Option<Priority> {
         let is_near_stall = Rc::strong_count(&self.urgency.0) > 1;
         Priority::of(class, is_near_stall, self.is_warming_preferred.get())
@@ -215,7 +234,10 @@ impl DiskScheduler {
             return;
         }
         let now = rt.now();
-        let Transfer { class, bytes, waited, began_at } = transfer;
+        let Transfer { class, bytes, waited, began_at, is_measured } = transfer;
+        if is_measured {
+            self.state().on_measured(class, bytes, now - began_at);
+        }
         self.unreported.borrow_mut().add_transfer(class, bytes, waited, now - began_at);
         if now - self.reported_at.get() >= REPORT_INTERVAL {
             self.report(rt, now);
@@ -226,7 +248,7 @@ impl DiskScheduler {
         self.reported_at.set(now);
         let mut state = self.state();
         let needs_timer = state.report(now, &self.unreported.take());
-        self.is_limited.set(state.limit().is_some());
+        self.is_limited.set(state.may_hold(now));
         drop(state);
         if needs_timer {
             rt.spawn(measure_own_delay(rt.clone()));

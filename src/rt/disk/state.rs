@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::DiskSettings;
-use super::latency::{DiskLatency, Observations, Saturation};
-use super::limit::{Estimator, Finding, RATE_MAX};
-use super::order::{DiskOrder, Limit, Priority, Ticket, UNIT_BYTES};
+use super::latency::{DiskLatency, Observations, Saturation, Window};
+use super::limit::{Estimator, RATE_MAX};
+use super::order::{DiskOrder, Limit, Priority, Ticket, UNIT_BYTES, units};
+use super::probe::{Probe, Turn};
+use super::{DiskSettings, IoClass};
 use crate::base::time::Instant;
 
 /// A core reports its observations at this interval, for as long as transfers end.
@@ -19,6 +20,7 @@ pub(super) struct DiskState {
     latency: DiskLatency,
     estimator: Estimator,
     order: DiskOrder,
+    probe: Probe,
     /// True if an estimated limit has held transfers back in the last window, so that a queue may begin at any time.
     has_held: bool,
 }
@@ -42,6 +44,24 @@ impl DiskState {
 
     pub(super) fn is_slow(&self) -> bool {
         self.limit().is_some() || self.latency.is_remote()
+    }
+
+    /// Returns true if a transfer may have to wait, for a limit or for a probe.
+    pub(super) fn may_hold(&self, now: Instant) -> bool {
+        self.limit().is_some() || self.probe.is_running(now)
+    }
+
+    /// Tells a transfer that the limit has admitted what to do about the probe.
+    pub(super) fn probe_turn(&mut self, now: Instant, class: IoClass) -> Turn {
+        self.probe.turn(now, class)
+    }
+
+    /// Learns from a transfer that has had the disk to itself.
+    pub(super) fn on_measured(&mut self, class: IoClass, bytes: usize, latency: Duration) {
+        let latency = latency.div_f64(units(bytes));
+        if let Some(usual) = self.probe.on_measured(latency, self.latency.is_late(class, latency)) {
+            self.latency.set_usual(class, usual);
+        }
     }
 
     /// Records the arrival of a transfer. Returns a ticket if it must ask for its turn.
@@ -69,19 +89,26 @@ impl DiskState {
 
     /// Adds what a core has observed. Returns true if that core should measure its own delay.
     pub(super) fn report(&mut self, now: Instant, observations: &Observations) -> bool {
-        if let Some(window) = self.latency.observe(now, observations)
-            && self.settings.limits.is_none()
-        {
-            self.has_held = self.order.take_has_held();
-            match self.estimator.observe(now, window, self.has_held) {
-                Some(Finding::Queue(queue)) => self.order.drain(now, queue),
-                Some(Finding::SlowerDisk) => self.latency.forget_usual(),
-                None => {}
+        if let Some(window) = self.latency.observe(now, observations) {
+            if self.settings.limits.is_none() {
+                self.estimate_limit(now, window);
             }
-            if self.limit().is_none() {
-                self.order.release_all();
+            if let Some(latency) = window.late_latency
+                && self.saturation(now).is_some()
+            {
+                self.probe.on_late(window.length, latency, now + REPORT_INTERVAL);
             }
         }
         self.latency.needs_timers() || self.has_held
+    }
+
+    fn estimate_limit(&mut self, now: Instant, window: Window) {
+        self.has_held = self.order.take_has_held();
+        if let Some(queue) = self.estimator.observe(now, window, self.has_held) {
+            self.order.drain(now, queue);
+        }
+        if self.limit().is_none() {
+            self.order.release_all();
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::disks::{Disk, Model};
 use crate::base::time::Instant;
 use crate::rt::disk::latency::Observations;
 use crate::rt::disk::order::{Priority, Ticket};
+use crate::rt::disk::probe::Turn;
 use crate::rt::disk::state::{DiskState, REPORT_INTERVAL};
 use crate::rt::disk::{DiskSettings, IoClass};
 
@@ -82,6 +83,7 @@ struct Transfer {
     source: Source,
     arrived_at: Instant,
     began_at: Instant,
+    is_measured: bool,
 }
 
 impl Source {
@@ -104,6 +106,8 @@ enum Event {
     Arrive(Source),
     /// The first waiting transfer of the priority with this index asks for its turn.
     Poll(usize),
+    /// A transfer that waits for a probe asks again.
+    Begin(Transfer),
     End(Transfer),
 }
 
@@ -229,6 +233,7 @@ impl Machine {
             Event::Commit => self.commit(core),
             Event::Arrive(source) => self.arrive(core, source),
             Event::Poll(priority) => self.poll(core, priority),
+            Event::Begin(transfer) => self.begin(core, Transfer { began_at: self.now, ..transfer }),
             Event::End(transfer) => {
                 self.leave_device(core, transfer);
                 self.observe(core, transfer);
@@ -248,7 +253,7 @@ impl Machine {
 
     fn arrive(&mut self, core: usize, source: Source) {
         let (class, bytes) = source.class_and_bytes(self.setup.work);
-        let transfer = Transfer { source, arrived_at: self.now, began_at: self.now };
+        let transfer = Transfer { source, arrived_at: self.now, began_at: self.now, is_measured: false };
         let priority = Priority::of(class, self.setup.work.is_urgent && core.is_multiple_of(2), true);
         let state = self.state.as_mut().filter(|_| self.cores[core].is_limited);
         let ticket = state.and_then(|state| state.arrive(self.now, priority, bytes));
@@ -272,7 +277,15 @@ impl Machine {
         }
     }
 
-    fn begin(&mut self, core: usize, transfer: Transfer) {
+    fn begin(&mut self, core: usize, mut transfer: Transfer) {
+        let (class, _) = transfer.source.class_and_bytes(self.setup.work);
+        if let Some(state) = self.state.as_mut().filter(|_| self.cores[core].is_limited) {
+            match state.probe_turn(self.now, class) {
+                Turn::Begin => {}
+                Turn::Measure => transfer.is_measured = true,
+                Turn::Wait(pause) => return self.schedule(self.now + pause, core, Event::Begin(transfer)),
+            }
+        }
         if transfer.source != Source::Log {
             let core = &mut self.cores[core];
             core.begun += 1;
@@ -304,6 +317,9 @@ impl Machine {
         let Some(state) = &mut self.state else { return };
         let core = &mut self.cores[core];
         let (class, bytes) = transfer.source.class_and_bytes(self.setup.work);
+        if transfer.is_measured {
+            state.on_measured(class, bytes, self.now - transfer.began_at);
+        }
         let waited = transfer.began_at - transfer.arrived_at;
         core.unreported.add_transfer(class, bytes, waited, self.now - transfer.began_at);
         if self.now - core.reported_at >= REPORT_INTERVAL {
@@ -311,7 +327,7 @@ impl Machine {
             if state.report(self.now, &std::mem::take(&mut core.unreported)) {
                 core.unreported.add_timer(timer_delay);
             }
-            core.is_limited = state.limit().is_some();
+            core.is_limited = state.may_hold(self.now);
         }
     }
 

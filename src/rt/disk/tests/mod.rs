@@ -191,3 +191,14 @@ fn background_work_that_already_waits_becomes_urgent_too() {
     });
     assert!(waited < 100 * MS, "{waited:?}");
 }
+
+#[test]
+fn probes_find_the_latency_of_a_disk_that_has_become_slower() {
+    let machine = Machine::new(None);
+    machine.world.disk(0).slow_down(8 * MS);
+    machine.load(IoClass::Read, SMALL, 1);
+    for (seconds, saturation) in [(5, Some(Saturation::Reads)), (40, None)] {
+        machine.rate(IoClass::Read, seconds);
+        assert_eq!(machine.cores[0].disk().saturation(machine.world.now()), saturation);
+    }
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::rt::disk::latency::Window;
-use crate::rt::disk::limit::{Estimator, Finding};
+use crate::rt::disk::limit::Estimator;
 use crate::rt::disk::order::{DiskOrder, Limit, Priority};
 use crate::rt::disk::state::DiskState;
 use crate::rt::disk::{DiskLimits, DiskSettings, IoClass};
@@ -66,7 +66,13 @@ fn times_held(disk: impl Fn(u64, f64) -> (f64, Option<u64>)) -> Vec<u64> {
         let has_held = allowed < 3000.0;
         let (delivered, queue_ms) = disk(ms, allowed);
         let queue = queue_ms.map(Duration::from_millis);
-        let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
+        let window = Window {
+            length: Duration::from_millis(WINDOW_MS),
+            delivered,
+            queue,
+            is_measured: true,
+            late_latency: None,
+        };
         estimator.observe(at(ms), window, has_held);
         times.extend(has_held.then_some(ms));
     }
@@ -104,9 +110,15 @@ fn a_queue_that_grows_under_a_limit_lowers_it_before_the_trial_ends() {
     let mut estimator = Estimator::default();
     let mut observe = |index: u64, delivered, queue_ms: Option<u64>| {
         let queue = queue_ms.map(Duration::from_millis);
-        let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
-        let finding = estimator.observe(at(index * WINDOW_MS), window, estimator.limit().is_some());
-        (finding, estimator.limit().map(|limit| limit.rate().round()))
+        let window = Window {
+            length: Duration::from_millis(WINDOW_MS),
+            delivered,
+            queue,
+            is_measured: true,
+            late_latency: None,
+        };
+        let drain = estimator.observe(at(index * WINDOW_MS), window, estimator.limit().is_some());
+        (drain, estimator.limit().map(|limit| limit.rate().round()))
     };
     for index in 0..100 {
         observe(index, 3000.0, None);
@@ -114,8 +126,8 @@ fn a_queue_that_grows_under_a_limit_lowers_it_before_the_trial_ends() {
     observe(100, 3000.0, Some(5));
     assert_eq!(observe(101, 3000.0, Some(5)).1, Some(2700.0));
     // The disk has spent its saved budget, and delivers less than the limit.
-    let (finding, rate) = observe(102, 2500.0, Some(15));
-    assert!(matches!(finding, Some(Finding::Queue(growth)) if growth.as_millis() == 10), "{finding:?}");
+    let (drain, rate) = observe(102, 2500.0, Some(15));
+    assert_eq!(drain, Some(Duration::from_millis(10)));
     assert_eq!(rate, Some(2475.0));
 }
 
@@ -134,7 +146,13 @@ fn pauses_that_come_at_any_rate_do_not_keep_a_limit_low() {
             let demand = if ms < 5000 { 1000.0 } else { 10_000.0 };
             let delivered = estimator.limit().map_or(demand, |limit| limit.rate().min(demand));
             let queue = (ms % period_ms < 3 * WINDOW_MS).then_some(Duration::from_millis(queue_ms));
-            let window = Window { length: Duration::from_millis(WINDOW_MS), delivered, queue, is_measured: true };
+            let window = Window {
+                length: Duration::from_millis(WINDOW_MS),
+                delivered,
+                queue,
+                is_measured: true,
+                late_latency: None,
+            };
             estimator.observe(at(ms), window, delivered < demand);
             last_rates.extend((ms >= 20_000).then_some(delivered));
         }

@@ -206,3 +206,19 @@ fn saturation_is_reported_for_a_single_log_that_is_throttled() {
         assert_eq!(outcome.is_saturated, is_saturated, "{}", disk.name);
     }
 }
+
+#[test]
+fn a_disk_that_has_become_slower_does_not_stay_saturated() {
+    let disk = Model { early_latencies: &[(3.0, 0.0002)], jitter: 0.3, ..disks::CACHED };
+    let reads = Work { readers: 4, ..Work::default() };
+    let writes = Work { writes: 1000.0, ..Work::default() };
+    for work in [reads, writes, Work { readers: 4, ..writes }] {
+        for limits in [None, disks::VOLUME.limits()] {
+            for &cores in sized(&[1][..], &[1, 4, 16][..]) {
+                let saturated =
+                    [5.0, 60.0].map(|seconds| schedule(setup(disk, cores, work, seconds), limits).is_saturated);
+                assert_eq!(saturated, [true, false], "{cores} cores, {work:?}, {limits:?}");
+            }
+        }
+    }
+}
