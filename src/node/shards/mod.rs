@@ -510,6 +510,8 @@ impl Shards {
         disk_metrics::add_to(&mut snapshot, &self.rt);
         snapshot.add(Metric::CacheHits, hits);
         snapshot.add(Metric::CacheMisses, misses);
+        snapshot.add(Metric::CacheRowHits, self.shared.cache().row_hits());
+        snapshot.add(Metric::CacheRowBytes, self.shared.cache().row_bytes());
         snapshot
     }
 }

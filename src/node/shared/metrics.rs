@@ -230,6 +230,12 @@ metrics! {
         CacheHits = 24, "cache_hits", result = "hit";
         CacheMisses = 25, "cache_misses", result = "miss";
     }
+    "kvstore_cache_row_hits_total": "Hits in the cache that have found a row, and needed no block." {
+        CacheRowHits = 101, "cache_row_hits";
+    }
+    "kvstore_cache_row_bytes": "The part of the cache's memory that holds single rows." {
+        CacheRowBytes = 102, "cache_row_bytes";
+    }
     "kvstore_cache_warming_bytes": "Estimated bytes that are still to be read into the cache; 0 once it is warm." {
         CacheWarmingBytes = 77, "cache_warming_bytes";
     }

@@ -14,6 +14,7 @@
 mod admission;
 pub(crate) mod output;
 mod raw;
+mod recent_misses;
 mod row_share;
 mod rows;
 mod shared_reads;
@@ -130,7 +131,8 @@ pub(crate) struct Cache {
     decoded: RefCell<unsync::Cache<BlockId, Cached, ByteWeighter, FixedState>>,
     /// The capacity that the decoded tier has once it has finished shrinking.
     decoded_target: Cell<u64>,
-    hits: Cell<u64>,
+    row_hits: Cell<u64>,
+    block_hits: Cell<u64>,
     misses: Cell<u64>,
 }
 
@@ -174,7 +176,8 @@ impl Cache {
             reads: SharedReads::default(),
             decoded: RefCell::new(decoded),
             decoded_target: Cell::new(bytes),
-            hits: Cell::new(0),
+            row_hits: Cell::new(0),
+            block_hits: Cell::new(0),
             misses: Cell::new(0),
         };
         cache.resize(capacity, bytes);
@@ -194,7 +197,7 @@ impl Cache {
         let cached = rows.get(owner, key, hash).filter(|record| is_valid(Record(record).row().entry))?;
         let mut record = self.row_buffer.take();
         cached.clone_into(&mut record);
-        self.hits.update(|hits| hits + 1);
+        self.row_hits.update(|hits| hits + 1);
         self.row_share.borrow_mut().on_row_hit();
         Some(CopiedRow { record, buffer: &self.row_buffer })
     }
@@ -248,7 +251,7 @@ impl Cache {
     ) -> Option<Cached> {
         let decoded = self.decoded.borrow().get(&id).cloned();
         let cached = decoded.or_else(|| self.promote(id, len, decode))?;
-        self.hits.update(|hits| hits + 1);
+        self.block_hits.update(|hits| hits + 1);
         Some(cached)
     }
 
@@ -437,7 +440,12 @@ impl Cache {
 
     /// Returns the numbers of hits and misses so far.
     pub(crate) fn stats(&self) -> (u64, u64) {
-        (self.hits.get(), self.misses.get())
+        (self.row_hits() + self.block_hits.get(), self.misses.get())
+    }
+
+    /// Returns how many of the hits have found a row.
+    pub(crate) fn row_hits(&self) -> u64 {
+        self.row_hits.get()
     }
 }
 

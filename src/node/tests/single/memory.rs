@@ -72,3 +72,17 @@ fn memtables_are_flushed_early_only_once_the_caches_are_at_their_minimum() {
         assert_eq!(metric(&node, "flushes") > 0, is_flushed);
     }
 }
+
+#[test]
+fn metrics_show_the_hits_and_the_memory_of_cached_rows() {
+    let (node, _) = small_node();
+    node.assert_pipelined(&[(put("small", "v"), "200 OK")]);
+    write_values(&node, 30);
+    node.world.run_for(Duration::from_secs(2));
+    assert_eq!(metric(&node, "cache_row_bytes"), 0);
+    for hits in 0..3 {
+        node.assert_pipelined(&[(get("/get?key=small"), "200 v")]);
+        assert_eq!(metric(&node, "cache_row_hits"), hits);
+    }
+    assert!(metric(&node, "cache_row_bytes") > 0);
+}

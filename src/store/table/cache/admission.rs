@@ -3,18 +3,16 @@
 //! It may if it was missed before, not long ago, as with the ghost queue of S3-FIFO. A long scan reads each block once,
 //! and so evicts nothing that is in use.
 
-use std::hash::{BuildHasher, Hash};
+use std::hash::Hash;
 
-use crate::base::hash::FixedState;
+use super::recent_misses::RecentMisses;
 
 /// The filter remembers about one miss for this many entries of the cache.
 const ENTRIES_PER_MISS: u64 = 4;
-const MISSES_MIN: usize = 256;
 
 #[derive(Default)]
 pub(super) struct AdmissionFilter {
-    /// The fingerprints of recent misses. Each replaces the one that its hash selects.
-    misses: Vec<u16>,
+    misses: RecentMisses,
     /// An estimate of the cached bytes that nobody has asked for. Any miss is worth more than those.
     unrequested_bytes: u64,
 }
@@ -33,13 +31,6 @@ impl AdmissionFilter {
             self.unrequested_bytes = rest;
             return true;
         }
-        let wanted = ((entries / ENTRIES_PER_MISS) as usize).max(MISSES_MIN);
-        if !(wanted / 2..wanted * 2).contains(&self.misses.len()) {
-            self.misses = vec![0; wanted];
-        }
-        let hash = FixedState.hash_one(id);
-        let fingerprint = (hash >> 48) as u16;
-        let position = hash as usize % self.misses.len();
-        std::mem::replace(&mut self.misses[position], fingerprint) == fingerprint
+        self.misses.record(id, entries / ENTRIES_PER_MISS)
     }
 }

@@ -1,21 +1,25 @@
 //! Pure. Decides how much of the cache holds rows instead of blocks.
 //!
-//! Only a block that is read from the disk twice within a short time shows what more memory would have saved. If both
-//! reads were for the same row, that row would have done the block's work in less room. Otherwise the block was needed.
-//! So the share grows while the misses of blocks go back to single rows, and stays as it is while nothing is missed.
-
-use std::hash::BuildHasher;
+//! Only a read from the disk that repeats a recent one shows what more memory would have saved. If the same row was
+//! missed, that row would have done the block's work in less room. If only the block was, the block was needed. So the
+//! share grows while rows are missed again, and stays as it is while nothing is missed.
 
 use super::BlockId;
-use crate::base::hash::{FixedState, KeyHash};
+use super::recent_misses::RecentMisses;
+use crate::base::hash::KeyHash;
 
-/// Rows gain only if they save this many times as many reads per byte as blocks. Blocks serve scans too.
-const BLOCK_ADVANTAGE: u64 = 2;
+/// A row that is missed again gains this many times its size, because some of the other hot rows have been forgotten.
+const ROW_GAIN: u64 = 4;
+/// A block that is missed again for another row costs this many times that row's size. Blocks serve scans too.
+const ROW_LOSS: u64 = 8;
 /// Blocks keep the room divided by this number, because rows are found through them.
 const BLOCK_ROOM_DIVISOR: u64 = 8;
-/// One read is remembered for this many bytes of room, which is about one for four blocks.
-const ROOM_BYTES_PER_READ: u64 = 8 << 10;
-const READS_MIN: usize = 64;
+/// One missed block is remembered for this many bytes of room.
+const ROOM_BYTES_PER_BLOCK: u64 = 8 << 10;
+/// Rows are sampled by their size, so that one stands for this many bytes of rows, however small they are.
+const SAMPLE_BYTES: u64 = 2 << 10;
+/// One sampled row is remembered for this many bytes of room.
+const ROOM_BYTES_PER_SAMPLE: u64 = 4 << 10;
 /// The most that one read costs the rows. The repairs of two peers read each blob twice, and must not push rows out.
 const LOSS_BYTES_MAX: u64 = 8 << 10;
 
@@ -34,10 +38,10 @@ pub(super) struct RowShare {
     pub data_bytes: u64,
     /// The memory that the misses have assigned to rows.
     earned_bytes: u64,
-    /// The fingerprints of the block and the key of recent reads. Each replaces the one that its block selects.
-    reads: Vec<(u16, u16)>,
-    /// The bytes that requests have read from the disk since a row was last used.
-    bytes_since_hit: u64,
+    missed_blocks: RecentMisses,
+    missed_rows: RecentMisses,
+    /// The bytes that requests have read from the disk since a row was last used, or would have been if it were cached.
+    bytes_since_use: u64,
 }
 
 impl RowShare {
@@ -53,48 +57,60 @@ impl RowShare {
 
     /// Records the last read of a lookup. `row_bytes` is the cost of its row, or `None` if that cannot be cached.
     pub(super) fn on_lookup(&mut self, read: DiskRead, key: KeyHash, row_bytes: Option<u64>) {
-        let wanted = ((self.room / ROOM_BYTES_PER_READ) as usize).max(READS_MIN);
-        if !(wanted / 2..wanted * 2).contains(&self.reads.len()) {
-            self.reads = vec![(0, 0); wanted];
-        }
-        let hash = FixedState.hash_one(read.id);
-        let position = hash as usize % self.reads.len();
-        let (block, key) = ((hash >> 48) as u16, key.fingerprint() as u16);
-        let (earlier_block, earlier_key) = std::mem::replace(&mut self.reads[position], (block, key));
-        if earlier_block != block {
+        let is_block_repeated = self.missed_blocks.record(read.id, self.room / ROOM_BYTES_PER_BLOCK);
+        let Some(row_bytes) = row_bytes else {
+            if is_block_repeated {
+                self.lose(u64::from(read.bytes).min(LOSS_BYTES_MAX));
+            }
+            return;
+        };
+        let is_sampled = key.fingerprint() % SAMPLE_BYTES < row_bytes;
+        if !is_sampled {
             return;
         }
-        let block_bytes = u64::from(read.bytes);
-        let gain = if row_bytes.is_some() && earlier_key == key { block_bytes } else { 0 };
-        let loss = row_bytes.map_or(block_bytes.min(LOSS_BYTES_MAX), |bytes| BLOCK_ADVANTAGE * bytes);
+        if self.missed_rows.record(key.fingerprint(), self.room / ROOM_BYTES_PER_SAMPLE) {
+            self.bytes_since_use = 0;
+            self.gain(ROW_GAIN * SAMPLE_BYTES);
+        } else if is_block_repeated {
+            self.lose(ROW_LOSS * SAMPLE_BYTES);
+        }
+    }
+
+    fn gain(&mut self, bytes: u64) {
         // The room may be small for a moment, during a large request, so it only stops the growth.
-        let bytes_max = self.earned_bytes_max().max(self.earned_bytes);
-        self.earned_bytes = (self.earned_bytes + gain).saturating_sub(loss).min(bytes_max);
+        self.earned_bytes += bytes.min(self.earned_bytes_max().saturating_sub(self.earned_bytes));
+    }
+
+    fn lose(&mut self, bytes: u64) {
+        self.earned_bytes = self.earned_bytes.saturating_sub(bytes);
     }
 
     #[inline]
     pub(super) fn on_row_hit(&mut self) {
-        self.bytes_since_hit = 0;
+        self.bytes_since_use = 0;
     }
 
     /// Records a read of any request. Scans thus take the room of rows only once no lookup uses them any more.
     pub(super) fn on_miss(&mut self, bytes: u64) {
-        self.bytes_since_hit += bytes;
-        if self.bytes_since_hit > self.room {
-            self.earned_bytes = self.earned_bytes.saturating_sub(bytes);
+        self.bytes_since_use += bytes;
+        if self.bytes_since_use > self.room {
+            self.lose(bytes);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::hash::BuildHasher;
     use std::rc::Rc;
 
     use fastrand::Rng;
 
     use super::super::{Cache, Cached, Owner};
     use super::*;
+    use crate::base::hash::FixedState;
     use crate::base::record::{Entry, Row, State};
+    use crate::base::test_size::sized;
     use crate::base::version::Version;
 
     const CAPACITY: u64 = 1 << 20;
@@ -115,10 +131,14 @@ mod tests {
     impl Trace {
         /// Warms the cache with a table whose length is this percentage of its capacity.
         fn new(data_percent: u64, caches_rows: bool) -> Trace {
-            let cache = Cache::new(CAPACITY);
-            let blocks = CAPACITY * data_percent / 100 / BLOCK.len() as u64;
+            Trace::with_capacity(CAPACITY, data_percent, caches_rows)
+        }
+
+        fn with_capacity(capacity: u64, data_percent: u64, caches_rows: bool) -> Trace {
+            let cache = Cache::new(capacity);
+            let blocks = capacity * data_percent / 100 / BLOCK.len() as u64;
             cache.set_data_bytes(blocks * BLOCK.len() as u64);
-            cache.resize(CAPACITY, 0);
+            cache.resize(capacity, 0);
             for block in 0..blocks {
                 cache.offer(block_id(block), &BLOCK);
             }
@@ -197,6 +217,28 @@ mod tests {
         assert!(misses[0] < 2.5 && misses[1] > 20.0, "{misses:?}");
         trace.steady_miss_percent(uniform);
         assert!(trace.cache.row_bytes() < CAPACITY / 32, "{}", trace.cache.row_bytes());
+    }
+
+    #[test]
+    fn hot_rows_are_cached_within_a_few_rounds_whatever_came_before() {
+        const ROW_BYTES: u64 = 274;
+        for &capacity in sized(&[CAPACITY][..], &[CAPACITY, 8 * CAPACITY, 64 * CAPACITY][..]) {
+            let mut trace = Trace::with_capacity(capacity, 400, true);
+            // Each turn has other hot rows, which would fill a fifth of the cache.
+            for (turn, follows_export) in [false, true, false, false].into_iter().enumerate() {
+                if follows_export {
+                    for block in 0..trace.rows / ROWS_PER_BLOCK {
+                        trace.read_block(block);
+                    }
+                }
+                let mut hot: Vec<u64> = (0..capacity / 5 / ROW_BYTES).map(|_| trace.rng.u64(..trace.rows)).collect();
+                let misses = [(); 6].map(|()| {
+                    trace.rng.shuffle(&mut hot);
+                    hot.iter().filter(|number| trace.look_up(**number)).count()
+                });
+                assert!(misses[5] < hot.len() / 20, "{capacity} bytes, turn {turn}: {misses:?} of {}", hot.len());
+            }
+        }
     }
 
     #[test]
