@@ -88,7 +88,10 @@ impl Rt {
     pub(crate) async fn spare_memory(&self) -> SpareMemory {
         match &self.0 {
             Inner::Linux(core) => core.spare_memory().await,
-            Inner::Sim(process) => SpareMemory { bytes: process.spare_memory(), bound: MemoryBound::Machine },
+            Inner::Sim(process) => match process.container_spare_bytes() {
+                Some(bytes) => SpareMemory { bytes, bound: MemoryBound::Container },
+                None => SpareMemory { bytes: process.spare_memory(), bound: MemoryBound::Machine },
+            },
         }
     }
 

@@ -76,6 +76,8 @@ struct Shared {
     /// The number of readings of wall clocks that precede a pause, and the length of that pause.
     #[cfg(test)]
     clock_pause: Cell<Option<(u32, Duration)>>,
+    /// The spare memory of the container that all nodes share, if there is one.
+    container_spare_bytes: Cell<Option<i64>>,
     /// True if a process has ended and its tasks may not have been dropped yet.
     has_dead_tasks: Cell<bool>,
 }
@@ -136,6 +138,7 @@ impl World {
                 skews_ms: RefCell::default(),
                 #[cfg(test)]
                 clock_pause: Cell::new(None),
+                container_spare_bytes: Cell::new(None),
                 has_dead_tasks: Cell::new(false),
             }),
         }
@@ -333,6 +336,12 @@ impl World {
         self.shared.exec.has_stalls.set(false);
     }
 
+    /// Puts all nodes into a container that has this much memory beyond its reserve.
+    #[cfg(test)]
+    pub(crate) fn set_container_spare_bytes(&self, bytes: i64) {
+        self.shared.container_spare_bytes.set(Some(bytes));
+    }
+
     /// Enlarges the socket buffers to megabytes, like those of Linux on loopback.
     pub fn widen_sockets(&self) {
         self.resize_sockets(net::WIDE_SOCKET_BYTES);
@@ -447,6 +456,10 @@ impl Process {
     /// A simulated machine is short of memory in every eighth second.
     pub(super) fn spare_memory(&self) -> i64 {
         if self.now().since(Instant(0)).as_secs() % 8 == 7 { -1 << 30 } else { 1 << 30 }
+    }
+
+    pub(super) fn container_spare_bytes(&self) -> Option<i64> {
+        self.shared.container_spare_bytes.get()
     }
 
     pub(super) fn entropy(&self) -> u64 {

@@ -127,8 +127,9 @@ impl TableMemory {
     async fn follow_spare_memory(self: Rc<Self>) {
         loop {
             self.rt.sleep(MEASURE_INTERVAL).await;
-            // The result does not matter to a cache that is far from its base size.
-            if self.cache.bytes() > self.sizing.get().base / 4 {
+            // Outside a container, the result does not matter to a core that holds little memory.
+            let sizing = self.sizing.get();
+            if sizing.is_bound_by_container() || self.cache.bytes() + sizing.memtables > sizing.base / 4 {
                 self.measure_spare_memory().await;
             } else {
                 self.update_sizing(|_| {});

@@ -1,6 +1,7 @@
 //! Tests of how the caches of a node make room for everything else within its memory limit.
 
 use super::*;
+use crate::base::limits::CACHE_BYTES_MIN;
 use crate::store::CacheGrowth;
 
 const MIB: u64 = 1 << 20;
@@ -9,11 +10,16 @@ const VALUE_BYTES: usize = 100_000;
 
 /// Returns a node with a shard on each of two cores, and its first core.
 fn small_node() -> (TestNode, Rt) {
+    node_with_base_cache(config(2).cache_bytes)
+}
+
+fn node_with_base_cache(cache_bytes: u64) -> (TestNode, Rt) {
     let node = TestNode::new(1, 2, 2);
     node.world.widen_sockets();
-    let small = || {
+    let small = move || {
         let mut config = config(2);
         config.store.memtable_bytes = MIB;
+        config.cache_bytes = cache_bytes;
         config.cache_growth = CacheGrowth { bytes_max: u64::MAX, node_bytes: NODE_BYTES };
         config
     };
@@ -85,4 +91,19 @@ fn metrics_show_the_hits_and_the_memory_of_cached_rows() {
         assert_eq!(metric(&node, "cache_row_hits"), hits);
     }
     assert!(metric(&node, "cache_row_bytes") > 0);
+}
+
+#[test]
+fn a_container_that_uses_its_reserve_takes_the_base_caches_and_the_memtables() {
+    let (node, _) = node_with_base_cache(NODE_BYTES);
+    node.world.set_container_spare_bytes(1 << 30);
+    write_values(&node, 107);
+    node.world.run_for(Duration::from_secs(1));
+    let [cached, in_memtables] = ["memory_cache_bytes", "memtable_bytes"].map(|name| metric(&node, name));
+    assert!(cached > 2 * CACHE_BYTES_MIN && in_memtables > MIB / 2, "{cached}, {in_memtables}");
+    node.world.set_container_spare_bytes(-(NODE_BYTES as i64));
+    node.world.run_for(Duration::from_secs(1));
+    assert!(cached_after_an_iteration(&node) <= 2 * CACHE_BYTES_MIN);
+    node.world.run_for(Duration::from_secs(1));
+    assert!(metric(&node, "memtable_bytes") < MIB / 2);
 }

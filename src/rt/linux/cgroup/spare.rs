@@ -107,7 +107,8 @@ fn is_address_space_limited(limits: &str) -> bool {
 }
 
 /// Returns the spare memory of the machine or of one of the groups, whichever has less. A container has been granted
-/// its memory, so it leaves the machine no larger reserve than its own.
+/// its memory, so it leaves the machine no larger reserve than its own. A group whose reserve is being used counts as
+/// the bound even if the machine lacks more.
 fn least_spare(meminfo: &str, overcommits: bool, groups: &[GroupMemory]) -> Option<SpareMemory> {
     let bytes = |name| field(meminfo, name).map(|kib| kib << 10);
     let mut available = bytes("MemAvailable:")?;
@@ -116,10 +117,10 @@ fn least_spare(meminfo: &str, overcommits: bool, groups: &[GroupMemory]) -> Opti
     }
     let reserve =
         groups.iter().map(|group| group.reserve).fold(bytes("MemTotal:")? / MACHINE_RESERVE_DIVISOR, i64::min);
-    let machine = SpareMemory { bytes: available - reserve, bound: MemoryBound::Machine };
-    let of_group =
-        |group: &GroupMemory| SpareMemory { bytes: group.available - group.reserve, bound: MemoryBound::Container };
-    groups.iter().map(of_group).chain([machine]).min_by_key(|spare| spare.bytes)
+    let of_machine = available - reserve;
+    let of_groups = groups.iter().map(|group| group.available - group.reserve).min().unwrap_or(i64::MAX);
+    let bound = if of_groups <= of_machine.max(0) { MemoryBound::Container } else { MemoryBound::Machine };
+    Some(SpareMemory { bytes: of_machine.min(of_groups), bound })
 }
 
 /// Returns the first number of the line that begins with `name`.
@@ -152,6 +153,13 @@ mod tests {
             let meminfo = format!("MemTotal: {} kB\nMemAvailable: {} kB\n", 256 << 20, available << 20);
             assert_eq!(least_spare(&meminfo, true, &container), Some(SpareMemory { bytes: spare << 30, bound }));
         }
+    }
+
+    #[test]
+    fn a_full_machine_does_not_hide_a_full_container() {
+        let container = [GroupMemory { available: 1000, reserve: 1024 }];
+        let spare = least_spare("MemTotal: 1000 kB\nMemAvailable: 0 kB\n", true, &container);
+        assert_eq!(spare, Some(SpareMemory { bytes: -1024, bound: MemoryBound::Container }));
     }
 
     #[expect(clippy::disallowed_methods, reason = "the files of a made-up group")]

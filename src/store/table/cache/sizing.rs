@@ -60,8 +60,12 @@ impl Sizing {
         if self.growth.bytes_max == 0 {
             return self.base_left();
         }
-        let spare = self.spare.bytes.min(self.spare.bytes / SPARE_DIVISOR);
-        self.left().max(self.bytes_min()).min(self.allowance(spare)).min(self.growth.bytes_max)
+        self.left().max(self.bytes_min()).min(self.allowance(self.usable_spare())).min(self.growth.bytes_max)
+    }
+
+    /// Returns the spare memory that the node may take until the next measurement, or all that is lacking.
+    fn usable_spare(&self) -> i64 {
+        self.spare.bytes.min(self.spare.bytes / SPARE_DIVISOR)
     }
 
     /// Returns what everything else leaves of this core's part of the node's memory.
@@ -79,15 +83,22 @@ impl Sizing {
         CACHE_BYTES_MIN.min(self.base)
     }
 
-    /// Returns the size of the cache with this core's part of `spare` bytes, but at least its base size.
+    /// Returns the size of the cache with this core's part of `spare` bytes. Only a container takes it below its base
+    /// size, because the kernel kills a process as soon as a container is full.
     fn allowance(&self, spare: i64) -> u64 {
         let part = spare / self.node_shards.max(1) as i64 * self.shards as i64;
-        self.measured.saturating_add_signed(part).saturating_sub(self.memtables).max(self.base_left())
+        let least = if self.is_bound_by_container() { self.bytes_min() } else { self.base_left() };
+        self.measured.saturating_add_signed(part).saturating_sub(self.memtables).max(least)
     }
 
-    /// Returns true if the cache has nothing more to give, so that the node is about to exceed its limit.
+    pub(crate) fn is_bound_by_container(&self) -> bool {
+        self.spare.bound == MemoryBound::Container
+    }
+
+    /// Returns true if the cache has nothing more to give, so that the node or its container is about to be full.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.growth.bytes_max > 0 && self.left() <= self.bytes_min()
+        let is_container_full = self.is_bound_by_container() && self.allowance(self.usable_spare()) <= self.bytes_min();
+        self.growth.bytes_max > 0 && (self.left() <= self.bytes_min() || is_container_full)
     }
 
     pub(crate) fn shortage(&self) -> Option<Shortage> {
@@ -161,6 +172,21 @@ mod tests {
         let configured = Sizing { base: 2048 * MIB, own: 4096 * MIB, data: 300 * MIB, ..sizing() };
         assert_eq!(configured.decoded_capacity(), 256 * MIB);
         assert_eq!(Sizing::default().decoded_capacity(), 0);
+    }
+
+    #[test]
+    fn three_nodes_in_one_container_give_up_their_base_size() {
+        let spare = SpareMemory { bytes: 0, bound: MemoryBound::Container };
+        let mut node = Sizing { shards: 4, memtables: 20 * MIB, measured: 276 * MIB, spare, ..sizing() };
+        for (usable, expected) in [(300, 80), (50, 2), (960, 300)] {
+            for _ in 0..30 {
+                node.measured = node.capacity() + node.memtables;
+                node.spare.bytes = (usable * MIB) as i64 - 3 * node.measured as i64;
+                assert!(node.capacity() <= expected * MIB);
+            }
+            assert_eq!(node.capacity().div_ceil(MIB), expected);
+            assert_eq!(node.is_exhausted(), expected == 2);
+        }
     }
 
     #[test]
