@@ -205,6 +205,12 @@ impl Net {
         net!(self, bare net => net.unread(token)).unwrap_or(Unread::Nothing)
     }
 
+    /// Returns the time since the peer last took bytes from the socket's buffer, if that is known. This costs a system
+    /// call. It shows a slow reader's progress long before the socket is writable again, which can take megabytes.
+    pub(crate) fn time_since_delivery(&mut self, token: Token) -> Option<Duration> {
+        net!(self, bare net => net.time_since_delivery(token))
+    }
+
     /// Returns the number of bytes that the socket accepted, or `WouldBlock` if it is full. The next write must begin
     /// with the bytes that were not accepted.
     pub fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {

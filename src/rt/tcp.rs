@@ -126,15 +126,28 @@ pub(super) fn poll_input(socket: &TcpStream) -> io::Result<i16> {
 /// True if the peer has left several packets unanswered, and has acknowledged nothing for `timeout`.
 /// `TCP_USER_TIMEOUT` is not used, because it also ends a connection whose peer answers but does not read.
 pub(super) fn is_unacknowledged(socket: &TcpStream, timeout: Duration) -> bool {
+    let info = tcp_info(socket);
+    u32::from(info.tcpi_retransmits.max(info.tcpi_probes)) >= UNANSWERED_MIN
+        && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= timeout
+}
+
+/// Returns the time since the peer last took data, or `None` if the kernel does not tell. A peer that does not read is
+/// sent no data, and one that has vanished acknowledges none.
+pub(super) fn time_since_delivery(socket: &TcpStream) -> Option<Duration> {
+    let info = tcp_info(socket);
+    let ms = info.tcpi_last_data_sent.max(info.tcpi_last_ack_recv);
+    let is_filled_in = info.tcpi_snd_mss > 0;
+    is_filled_in.then(|| Duration::from_millis(ms.into()))
+}
+
+fn tcp_info(socket: &TcpStream) -> libc::tcp_info {
     let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the structure has only integers, which stay zero after an error. The kernel writes at most `len` bytes.
-    let info = unsafe {
+    unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
         libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len);
         info
-    };
-    u32::from(info.tcpi_retransmits.max(info.tcpi_probes)) >= UNANSWERED_MIN
-        && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= timeout
+    }
 }
 
 /// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the

@@ -291,6 +291,10 @@ impl Net {
         })
     }
 
+    pub(in crate::rt) fn time_since_delivery(&self, token: Token) -> Option<Duration> {
+        tcp::time_since_delivery(&self.connections.get(token.0)?.socket)
+    }
+
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
         let connection = self.connection(token)?;
         if connection.interest != READ_EDGE && connection.flags & READABLE == 0 {

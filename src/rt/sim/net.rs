@@ -103,6 +103,8 @@ pub(super) struct Endpoint {
     pub(super) peer_addr: SocketAddr,
     pub(super) connected: bool,
     pub(super) inbox: VecDeque<u8>,
+    /// When bytes were last read from `inbox`.
+    pub(super) read_at: Option<Instant>,
     /// The peer sends no more.
     pub(super) eof: bool,
     pub(super) error: Option<io::ErrorKind>,
@@ -427,6 +429,7 @@ impl Endpoint {
             peer_addr,
             connected,
             inbox: VecDeque::new(),
+            read_at: None,
             eof: false,
             error: None,
             shut: false,

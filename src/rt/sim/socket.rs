@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use super::exec::{Exec, Sleep};
 use super::net::{Endpoint, Host, Network, Packet, Pipe, node_of};
@@ -141,6 +142,7 @@ impl Net {
             let taken = end.inbox.len().min(buf.len());
             end.inbox.read_exact(&mut buf[..taken])?;
             if taken > 0 {
+                end.read_at = Some(self.process.now());
                 let peer = network.endpoints.get(&(token.0 ^ 1)).map(|peer| peer.host);
                 if let Some(peer) = peer.filter(|_| was_full) {
                     network.wake(peer);
@@ -163,6 +165,10 @@ impl Net {
                 _ => Unread::Bytes,
             })
         })
+    }
+
+    pub(in crate::rt) fn time_since_delivery(&self, token: Token) -> Option<Duration> {
+        self.with(|network, exec, _| Some(exec.now().since(network.endpoints.get(&(token.0 ^ 1))?.read_at?)))
     }
 
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {

@@ -502,8 +502,8 @@ impl Conn {
         Some(self.since + timeout)
     }
 
-    /// Handles an expired deadline: extends it if a body has made enough progress, and otherwise responds with 408 or
-    /// closes the connection.
+    /// Handles an expired deadline: extends it if the client has made enough progress, and otherwise responds with 408
+    /// or closes the connection.
     pub(crate) fn on_timeout(&mut self, context: &mut Context<'_>) -> ConnAction {
         if let (Stage::Idle, Some(limit)) = (self.stage, self.beyond) {
             context.encoder.counters.count(Metric::ConnectionsRefused);
@@ -514,6 +514,7 @@ impl Conn {
         }
         match self.stage {
             Stage::Working => ConnAction::Keep,
+            Stage::Output => self.on_output_timeout(context),
             Stage::Body | Stage::Linger if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN => {
                 self.since = context.now;
                 self.arrived_at_since = self.arrived();
@@ -521,7 +522,7 @@ impl Conn {
             }
             // No error is sent in these stages. Between requests, the client could take it for the response to its next
             // request.
-            Stage::Idle | Stage::Handshake | Stage::Output | Stage::Linger => ConnAction::Close,
+            Stage::Idle | Stage::Handshake | Stage::Linger => ConnAction::Close,
             Stage::Head | Stage::Body => {
                 let text = "the request did not arrive in time";
                 let reject = Reject::new(Status::RequestTimeout, text);
@@ -530,6 +531,21 @@ impl Conn {
                 self.advance(context)
             }
         }
+    }
+
+    /// Closes a connection whose socket has stayed full, unless its client has read from that socket meanwhile.
+    fn on_output_timeout(&mut self, context: &mut Context<'_>) -> ConnAction {
+        if let Some(elapsed) = context.net.time_since_delivery(self.responder.token) {
+            self.since = self.since.max(context.now.earlier_by(elapsed));
+        }
+        if self.deadline() > Some(context.now) {
+            return ConnAction::Keep;
+        }
+        let client = self.responder.client;
+        let seconds = context.now.since(self.since).as_secs();
+        let line = format!("closed a connection of {client}, which has read nothing of its answer for {seconds} s");
+        context.encoder.logger.warn_once_a_minute("unread answer", &line);
+        ConnAction::Close
     }
 }
 

@@ -13,8 +13,8 @@ use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 
-/// How long a connection that downloads a backup may make no progress. Socket buffers hold megabytes, so a node sees
-/// the progress of a slow reader only every few minutes. This is also the longest `-timeout` of a command.
+/// How long a connection that downloads a backup may make no progress. This is the longest `-timeout` of a command,
+/// which waits that long for the program that reads its output.
 pub(crate) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The state of the response to a backup request.

@@ -74,6 +74,31 @@ fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
         client.input.len()
     });
     assert!(received_bytes < value.len(), "cut in the middle, not after everything");
+    let log = node.log.borrow();
+    assert!(log.iter().any(|line| line.contains("has read nothing of its answer for 30 s")), "{log:?}");
+}
+
+#[test]
+fn a_client_that_reads_too_slowly_to_make_its_socket_writable_gets_everything() {
+    const ROWS: usize = 300;
+    let node = TestNode::new(3, 2, 2);
+    let value = "v".repeat(10_000);
+    node.assert_pipelined(&(0..ROWS).map(|n| (put(&format!("row{n}"), &value), "200 OK")).collect::<Vec<_>>());
+    for (target, end) in [("/scan", "\r\n0\r\n\r\n"), ("/watch?prefix=row", r#""state":"end""#)] {
+        let received = node.client(async |client: &mut Client| {
+            client.send(get(target).as_bytes()).await;
+            for _ in 0..20 {
+                client.rt.sleep(WRITE_TIMEOUT / 2).await;
+                let mut piece = [0; 1000];
+                let read = client.net.read(client.token, &mut piece).unwrap();
+                client.input.extend_from_slice(&piece[..read]);
+            }
+            String::from_utf8(client.receive_for(WRITE_TIMEOUT).await).unwrap()
+        });
+        assert_eq!(received.matches("\"row").count(), ROWS, "{target}");
+        assert_eq!(received.matches(end).count(), 1, "{target}");
+    }
+    assert!(node.stop(Duration::from_secs(3)));
 }
 
 #[test]
