@@ -20,11 +20,12 @@
 //!
 //! The manifest does not open table files, and does not serialise the decisions of its callers.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::task::{Poll, Waker};
 
 use super::error::{FileError, LoadError};
@@ -41,7 +42,7 @@ use super::format::{
 };
 use super::recovery::gaps::Gaps;
 use super::space::footprint::MANIFEST_BYTES;
-use super::space::reserve::is_out_of_space;
+use super::space::reserve::{is_file_system_full, is_out_of_space};
 use super::wal::log_writer::LogWriter;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::version::Version;
@@ -55,6 +56,9 @@ const PAGE: usize = DISK_PAGE_BYTES;
 const SHORT_PAGES: [usize; 2] = [32, 8];
 /// A manifest is at least this many times as long as its snapshot, so that rolling stays rare.
 const SNAPSHOT_SHARE: usize = 4;
+
+/// A callback that frees disk space or waits for some. It returns false if the manifest should give up.
+type SpaceHook = Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
 
 /// The manifest of one open shard.
 pub(crate) struct Manifest {
@@ -71,6 +75,8 @@ pub(crate) struct Manifest {
     /// The mutable state, which acts as a lock: it is taken out while an append is in progress.
     inner: Cell<Option<Inner>>,
     waiting: RefCell<Vec<Waker>>,
+    /// Called while a full file system leaves the outcome of an edit unknown.
+    pub(super) space_hook: OnceCell<SpaceHook>,
 }
 
 struct Inner {
@@ -155,6 +161,7 @@ impl RecoveredManifest {
             bytes_min: usize::try_from(bytes_min).expect("a manifest fits memory"),
             inner: Cell::new(Some(inner)),
             waiting: RefCell::default(),
+            space_hook: OnceCell::new(),
         }
     }
 }
@@ -226,11 +233,25 @@ impl Manifest {
             None => {}
         }
         if guard.inner.log.is_none() {
-            // A write has failed, so start a new file. If the disk still fails, writing that file reports the error.
-            self.roll(&mut guard.inner, edit, format, None).await.map_err(AppendError::Unknown)?;
+            self.roll_after_failure(&mut guard.inner, edit, format).await.map_err(AppendError::Unknown)?;
         }
         guard.inner.contents.apply(edit);
         guard.inner.contents.allow(format);
+        Ok(())
+    }
+
+    /// Commits an edit in a new file, after a write to the old one has failed. The old file may hold the edit, so a
+    /// lack of space cannot cancel it.
+    async fn roll_after_failure(&self, inner: &mut Inner, edit: &Edit, format: RowFormat) -> io::Result<()> {
+        while let Err(error) = self.roll(inner, edit, format, None).await {
+            let needs_space = inner.current.is_some() && is_file_system_full(&self.rt, &self.dir, &error);
+            let Some(space_hook) = self.space_hook.get().filter(|_| needs_space) else {
+                return Err(error);
+            };
+            if !space_hook().await {
+                return Err(error);
+            }
+        }
         Ok(())
     }
 
@@ -276,10 +297,7 @@ impl Manifest {
         if let Err(error) = self.rt.replace(&current, &line).await {
             // A full disk is normally detected before CURRENT changes. Check anyway, because the manifest that it names
             // must not be removed.
-            if error.kind() == io::ErrorKind::StorageFull
-                && old.is_some()
-                && self::current(&self.rt, &self.dir).await.ok() == Some(old)
-            {
+            if is_out_of_space(&error) && old.is_some() && self::current(&self.rt, &self.dir).await.ok() == Some(old) {
                 inner.current = old;
                 discard(&self.rt, &self.dir.join(name)).await;
             }
@@ -367,6 +385,7 @@ impl Manifest {
             offset: (at + PAGE) as u64,
             chain,
             sealed: true,
+            is_abandoned: false,
             spare: None,
         })
     }

@@ -265,9 +265,7 @@ impl Store {
                 io::ErrorKind::StorageFull => WriteFailure::Full,
                 _ => WriteFailure::Unknown,
             };
-            if why == WriteFailure::Full {
-                self.update_admission();
-            }
+            self.update_admission();
             for ticket in tickets {
                 self.shared.completions().push(Completion { ticket: *ticket, result: Err(why) });
             }
@@ -284,7 +282,7 @@ impl Store {
     /// stalled or rejected.
     pub(crate) fn update_admission(&self) {
         let admission = &self.admission;
-        let is_writable = self.is_writable.get();
+        let is_writable = self.is_writable.get() && !admission.is_manifest_blocked.get();
         let needs = admission.check_space(&self.state.borrow(), is_writable);
         if is_writable && (admission.space_state() > DiskSpace::Ample || self.refuses_puts()) {
             self.flush_to_release_wal();
@@ -317,7 +315,8 @@ impl Store {
     pub(crate) fn try_reclaim_space(&self) -> bool {
         self.update_admission();
         let flushes = !self.state.borrow().frozen.is_empty() || self.scheduler.has_running_jobs();
-        flushes && !self.scheduler.flush_is_blocked.get() && !self.closing.get()
+        let is_blocked = self.scheduler.flush_is_blocked.get() || self.admission.is_manifest_blocked.get();
+        flushes && !is_blocked && !self.closing.get()
     }
 
     /// Starts a flush so that old WAL segments can be released. When space is short this pays, because the WAL may be

@@ -174,6 +174,12 @@ impl Disk {
         self.with(|drive| drive.capacity_bytes = Some(bytes));
     }
 
+    /// From now on an overwrite needs free space too. One that fails for lack of it may still have reached the disk.
+    #[cfg(test)]
+    pub(crate) fn copy_on_write(&self) {
+        self.with(|drive| drive.copies_on_write = true);
+    }
+
     /// Every file as processes see it, with its length in bytes, sorted by path.
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
@@ -259,6 +265,7 @@ pub(super) struct Drive {
     faults: BTreeMap<u64, Fault>,
     fail_from: Option<(u64, Fault)>,
     pub(super) capacity_bytes: Option<u64>,
+    pub(super) copies_on_write: bool,
     ignored_syncs: Vec<(Op, String)>,
     /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,

@@ -257,6 +257,12 @@ impl File {
         let Some(pending_write) = in_flight.take_pending() else {
             unreachable!("a living process finds its write where it left it")
         };
+        if self.process.drive(|drive| drive.copies_on_write && drive.free_bytes() < len as u64) {
+            if end <= self.len.get() && self.process.shared.exec.with_rng(fastrand::Rng::bool) {
+                self.link.borrow_mut().write(pos, &pending_write.bytes);
+            }
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let fits = self.accepted_bytes(&pending_write, fault);
         let bytes = &pending_write.bytes[..fits];
         match self.mode {

@@ -14,10 +14,13 @@ use crate::store::format::{DAMAGED_SUFFIX, TMP_SUFFIX, blob_id, table_id};
 use crate::store::space::footprint::first_bytes;
 use crate::store::space::reserve::is_out_of_space;
 use crate::store::wal::chunked_replay::UnappliedWal;
+use crate::store::wal::queue::WriteStall;
 use crate::store::wal::replay::Resume;
 
 /// The interval between attempts to make the shard writable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between attempts to replace a manifest on a full file system. A shutdown waits for it.
+const MANIFEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Store {
     /// Applies the unapplied part of the WAL, and makes the shard writable now or as soon as the disk allows. A full or
@@ -130,7 +133,31 @@ impl Store {
             let store = store.upgrade().expect("the commit loop holds its store");
             Box::pin(async move { store.upgrade_row_format().await })
         }));
+        let store = Rc::downgrade(self);
+        self.manifest.space_hook.get_or_init(|| {
+            Box::new(move || {
+                let store = store.upgrade().expect("the writer of an edit holds its store");
+                Box::pin(async move { store.find_space_for_manifest().await })
+            })
+        });
         self.rt.spawn(Rc::clone(self).run_commit_loop());
+    }
+
+    /// Releases the reserve, or else rejects writes for a while, as after a start without space. Returns false if the
+    /// shard is closing.
+    async fn find_space_for_manifest(&self) -> bool {
+        if self.admission.reserve.release().await {
+            return true;
+        }
+        if self.wal.stall() != WriteStall::RejectAll {
+            let shard = self.options.shard;
+            (self.shared.log())(&format!("shard {shard}: no room for the manifest, so writes are refused; make room"));
+        }
+        self.admission.is_manifest_blocked.set(true);
+        self.update_admission();
+        self.rt.sleep(MANIFEST_RETRY_INTERVAL).await;
+        self.admission.is_manifest_blocked.set(false);
+        !self.closing.get()
     }
 
     async fn start_manifest_and_wal(&self, resume: &mut Resume) -> Result<(), FileError> {

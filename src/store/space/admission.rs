@@ -55,6 +55,8 @@ pub(crate) struct Admission {
     pub(in crate::store) compaction_pending_bytes: Cell<u64>,
     /// Whether the last attempt to make the shard writable found a read-only file system.
     pub(in crate::store) is_disk_read_only: Cell<bool>,
+    /// True while an edit of the manifest waits for disk space, so that no background job can finish.
+    pub(in crate::store) is_manifest_blocked: Cell<bool>,
     throttle: Cell<Throttle>,
     /// Held while writes are near a stall.
     urgency: Cell<Option<Urgency>>,
@@ -82,6 +84,7 @@ impl Admission {
             logged_space_state: Cell::default(),
             compaction_pending_bytes: Cell::default(),
             is_disk_read_only: Cell::default(),
+            is_manifest_blocked: Cell::default(),
             throttle: Cell::default(),
             last_space_check: Cell::default(),
         }

@@ -17,6 +17,11 @@ use crate::rt::Rt;
 use crate::rt::file::Mode;
 use crate::store::format::RESERVE;
 
+/// A file system can count as full with its size divided by this number free, but with at most `FULL_FREE_BYTES_MAX`.
+/// Other shards may have released their reserves and segments since a write has failed.
+const FULL_FREE_DIVISOR: u64 = 8;
+const FULL_FREE_BYTES_MAX: u64 = 1 << 30;
+
 /// The reserve of one shard.
 pub(crate) struct Reserve {
     rt: Rt,
@@ -142,4 +147,16 @@ impl Reserve {
 /// Returns true if an operation failed for lack of disk space or quota.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Returns true if a write in `dir` has failed because the file system itself is full, so that removing files helps. A
+/// full thin volume gives the same error, but its file system still reports free space.
+pub(crate) fn is_file_system_full(rt: &Rt, dir: &Path, error: &io::Error) -> bool {
+    match error.kind() {
+        io::ErrorKind::QuotaExceeded => true,
+        io::ErrorKind::StorageFull => rt
+            .space(dir)
+            .is_some_and(|space| space.free_bytes <= FULL_FREE_BYTES_MAX.min(space.total_bytes / FULL_FREE_DIVISOR)),
+        _ => false,
+    }
 }

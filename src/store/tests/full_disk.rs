@@ -13,6 +13,8 @@ use crate::store::WriteRejected;
 use crate::store::format::RESERVE;
 use crate::store::options::Options;
 
+mod copy_on_write;
+
 const DISK: u64 = 12 << 20;
 const VALUE: usize = 4000;
 

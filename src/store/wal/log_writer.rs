@@ -38,6 +38,8 @@ pub(crate) struct LogWriter {
     pub(crate) chain: Chain,
     /// True if no DATA group has been written since the last marker, or since the start.
     pub(crate) sealed: bool,
+    /// True if the log must continue in another file, because a write has failed.
+    pub(crate) is_abandoned: bool,
     pub(crate) spare: Option<SpareBuf>,
 }
 
@@ -83,22 +85,23 @@ impl LogWriter {
             offset: PAGE,
             chain: Chain::new(&header),
             sealed: true,
+            is_abandoned: false,
             spare: None,
         })
     }
 
     /// Whether a group with this body still fits.
     pub(crate) fn fits(&self, body_len: usize) -> bool {
-        self.offset + group_bytes(body_len) as u64 + 2 * PAGE <= self.bytes
+        !self.is_abandoned && self.offset + group_bytes(body_len) as u64 + 2 * PAGE <= self.bytes
     }
 
-    /// Number of the last DATA group.
+    /// Number of the last durable DATA group.
     pub(crate) fn seq(&self) -> u64 {
         self.chain.seq()
     }
 
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.sealed
+    pub(crate) fn needs_seal(&self) -> bool {
+        !self.sealed && !self.is_abandoned
     }
 
     /// Writes one DATA group, which must fit; returns its length on disk.
@@ -117,6 +120,7 @@ impl LogWriter {
 
     /// Pads and writes a group, and returns its length on disk. `encode` must set every byte of the head and the body.
     async fn write_group(&mut self, body_len: usize, encode: impl FnOnce(&mut Chain, &mut [u8])) -> io::Result<u64> {
+        assert!(!self.is_abandoned, "nothing is written after a failed write");
         let used = GROUP_HEAD_BYTES + body_len;
         let len = group_bytes(body_len);
         let mut buf = match self.spare.take().filter(|spare| spare.suits(len)) {
@@ -126,8 +130,10 @@ impl LogWriter {
             }
             None => self.file.alloc(len),
         };
-        encode(&mut self.chain, &mut buf[..len]);
+        let mut chain = self.chain.clone();
+        encode(&mut chain, &mut buf[..len]);
         let buf = self.file.write_prefix(buf, len, self.offset).await?;
+        self.chain = chain;
         self.spare = (len <= SPARE_BYTES_MAX).then_some(SpareBuf { buf, used });
         self.offset += len as u64;
         Ok(len as u64)

@@ -16,6 +16,8 @@
 //! - `durable` is called once per group, in order, and only after the group is on stable storage.
 //! - A write error poisons the WAL. Nothing is written after it, nothing is retried, and every waiting record is
 //!   reported as failed with an unknown outcome. The next recovery validates what is on disk (see `LogReader`).
+//! - The exception is a full file system, on which an overwrite fails if it needs a copy. Only that group fails, and
+//!   the WAL continues in a new segment as after a start (docs/decisions/0067-copy-on-write.md).
 //! - A segment is released only when all its groups are in durable tables.
 //!
 //! The store applies the records, in its `durable` callback. Reading the WAL is done in `wal::replay`, and segment
@@ -45,7 +47,7 @@ use self::segments::{ReadySegment, SegmentPool, SpareSegment};
 use super::WriteRejected;
 use super::format::Owner;
 use super::format::frame::Kind;
-use super::space::reserve::Reserve;
+use super::space::reserve::{Reserve, is_file_system_full};
 use super::space::throttle::RateLimiter;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -313,8 +315,8 @@ impl Wal {
     /// `ErrorKind::StorageFull`, it instead receives those of records that were certainly not written, because no
     /// segment could be prepared or the write stall is `WriteStall::RejectAll`; the WAL then continues.
     ///
-    /// After a write error, all waiting records fail and the error is returned. After [`Wal::close`], it returns `Ok`
-    /// when the queue is empty and the WAL is sealed.
+    /// After a write error other than a full file system, all waiting records fail and the error is returned. After
+    /// [`Wal::close`], it returns `Ok` when the queue is empty and the WAL is sealed.
     pub async fn run(
         self: Rc<Self>,
         mut durable: impl FnMut(Group<'_>),
@@ -352,7 +354,7 @@ impl Wal {
         let mut lone_groups = LONE_GROUPS;
         loop {
             self.wait_for_rate_limit().await;
-            match self.next_action(writer.is_sealed()).await {
+            match self.next_action(writer.needs_seal()).await {
                 CommitAction::Group(mut group) if !group.needs_hook || self.run_pre_write_hook().await => {
                     let began_at = self.rt.now();
                     let written = self.commit(&mut writer, &mut group, durable, failed).await;
@@ -369,10 +371,14 @@ impl Wal {
                     failed(&group.tickets, &error);
                     self.queue.borrow_mut().done(group);
                 }
-                CommitAction::Shrink(on_shrunk) => self.roll_to_base(&mut writer, on_shrunk).await?,
-                CommitAction::Idle => self.write_marker(&mut writer, Kind::Seal).await?,
-                CommitAction::Closed if writer.is_sealed() => return Ok(()),
-                CommitAction::Closed => return self.write_marker(&mut writer, Kind::Seal).await,
+                CommitAction::Shrink(on_shrunk) => {
+                    if self.roll_to_base(&mut writer).await? {
+                        on_shrunk(writer.seq());
+                    }
+                }
+                CommitAction::Idle => self.seal(&mut writer).await?,
+                CommitAction::Closed if writer.needs_seal() => return self.seal(&mut writer).await,
+                CommitAction::Closed => return Ok(()),
             }
         }
     }
@@ -387,8 +393,8 @@ impl Wal {
     }
 
     /// Waits for the next action. That is the front group, however small it is, if one may be taken.
-    async fn next_action(&self, sealed: bool) -> CommitAction {
-        let idle = async { if sealed { pending().await } else { self.rt.sleep(SEAL_AFTER).await } };
+    async fn next_action(&self, needs_seal: bool) -> CommitAction {
+        let idle = async { if needs_seal { self.rt.sleep(SEAL_AFTER).await } else { pending().await } };
         let mut idle = pin!(idle);
         poll_fn(|cx| {
             let mut queue = self.queue.borrow_mut();
@@ -428,16 +434,17 @@ impl Wal {
         failed: &mut impl FnMut(&[u64], &io::Error),
     ) -> io::Result<()> {
         if !writer.fits(group.body.len()) {
-            let ready = match self.next_segment(group.body.len()).await {
-                Ok(ready) => ready,
-                Err(error) => {
-                    let why = format!("no WAL segment could be made ready: {error}");
-                    failed(&group.tickets, &io::Error::new(io::ErrorKind::StorageFull, why));
-                    return Ok(());
-                }
+            let has_rolled = match self.next_segment(group.body.len()).await {
+                Ok(ready) => self.roll(writer, ready).await.inspect_err(|error| failed(&group.tickets, error))?,
+                Err(_) => false,
             };
-            let rolled = self.roll(writer, ready).await;
-            rolled.inspect_err(|error| failed(&group.tickets, error))?;
+            if !has_rolled {
+                failed(
+                    &group.tickets,
+                    &io::Error::new(io::ErrorKind::StorageFull, "no WAL segment could be made ready"),
+                );
+                return Ok(());
+            }
         }
         let started_at = self.rt.now();
         let early = bugs::is_active(Bug::AckBeforeSync);
@@ -461,9 +468,11 @@ impl Wal {
                 Ok(())
             }
             Err(error) => {
-                let error = poison(writer, &error);
-                failed(&group.tickets, &error);
-                Err(error)
+                let unknown = poison(writer, &error);
+                // The failure is reported last, because a new segment keeps a replay from applying the group.
+                let replaced = self.replace_segment(writer, &error).await;
+                failed(&group.tickets, &unknown);
+                replaced
             }
         }
     }
@@ -488,25 +497,64 @@ impl Wal {
 
     /// Continues the WAL in the segment `ready`. The new header is durable before the old segment gets its ROLL marker.
     /// A segment that ends with ROLL therefore has a successor, and a missing one is detected.
-    async fn roll(&self, writer: &mut LogWriter, ready: ReadySegment) -> io::Result<()> {
-        let next = LogWriter::start(&self.rt, self.owner, ready, writer.seq() + 1, writer.id)
-            .await
-            .map_err(|error| poison(writer, &error))?;
+    ///
+    /// Returns false if the file system has no space for the header.
+    async fn roll(&self, writer: &mut LogWriter, ready: ReadySegment) -> io::Result<bool> {
+        let path = ready.path.clone();
+        let prev_id = if writer.is_abandoned { 0 } else { writer.id };
+        let next = match LogWriter::start(&self.rt, self.owner, ready, writer.seq() + 1, prev_id).await {
+            Ok(next) => next,
+            Err(error) => {
+                // The header may be on disk, and would hide any further group of the old segment.
+                self.abandon(writer, &error).await?;
+                // A file that stays only costs space until the next open.
+                self.rt.remove(&path).await.ok();
+                return Ok(false);
+            }
+        };
         next.file.exit_if_removed();
         let mut old = std::mem::replace(writer, next);
-        self.write_marker(&mut old, Kind::Roll).await?;
+        if !old.is_abandoned
+            && let Err(error) = self.write_marker(&mut old, Kind::Roll).await
+        {
+            self.abandon(&mut old, &error).await?;
+        }
         self.update_stats(|stats| stats.syncs += 1);
         self.retained.borrow_mut().push_back(OldSegment {
             last_seq: old.seq(),
             path: old.path,
             bytes: old.bytes,
-            ours: true,
+            ours: !old.is_abandoned,
         });
+        Ok(true)
+    }
+
+    async fn seal(&self, writer: &mut LogWriter) -> io::Result<()> {
+        match self.write_marker(writer, Kind::Seal).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.replace_segment(writer, &error).await,
+        }
+    }
+
+    /// Abandons a segment after a failed write, and starts another. If there is no space, the next group tries again.
+    async fn replace_segment(&self, writer: &mut LogWriter, error: &io::Error) -> io::Result<()> {
+        self.abandon(writer, error).await?;
+        self.roll_to_base(writer).await?;
+        Ok(())
+    }
+
+    /// Ends the use of a segment, and frees space. An `error` other than a full file system poisons the WAL instead.
+    async fn abandon(&self, writer: &mut LogWriter, error: &io::Error) -> io::Result<()> {
+        if !is_file_system_full(&self.rt, &self.dir, error) {
+            return Err(poison(writer, error));
+        }
+        writer.is_abandoned = true;
+        self.pool.on_full_file_system(error).await;
         Ok(())
     }
 
     async fn write_marker(&self, writer: &mut LogWriter, kind: Kind) -> io::Result<()> {
-        writer.write_marker(kind).await.map_err(|error| poison(writer, &error))?;
+        writer.write_marker(kind).await?;
         self.update_stats(|stats| stats.syncs += 1);
         Ok(())
     }

@@ -265,6 +265,15 @@ impl SegmentPool {
         self.work_available.notify();
     }
 
+    /// Releases the reserve and enters low-space mode, because a write to a segment has found the file system full.
+    pub(crate) async fn on_full_file_system(&self, error: &io::Error) {
+        let dir = self.dir.display();
+        (self.log)(&format!("{dir}: the file system is full, so the log continues in a new segment: {error}"));
+        self.set_low_space(true);
+        self.reserve.release().await;
+        self.on_space_freed();
+    }
+
     /// Sets low-space mode, in which the pool creates small segments, and none before it is needed. On a full disk, a
     /// segment created in advance would take the space of the flush that frees the old segments, of which every start
     /// leaves one more.

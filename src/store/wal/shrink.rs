@@ -26,14 +26,13 @@ impl Wal {
         self.work.notify();
     }
 
-    /// Carries out [`Wal::shrink`]. An error is a failed write, which poisons the log.
-    pub(super) async fn roll_to_base(&self, writer: &mut LogWriter, on_shrunk: OnShrunk) -> io::Result<()> {
-        let Ok(ready) = self.pool.shrink().await else {
+    /// Removes the unused segments, and continues in one of the base size. Returns false if there is no space for it.
+    /// An error is a failed write, which poisons the log.
+    pub(super) async fn roll_to_base(&self, writer: &mut LogWriter) -> io::Result<bool> {
+        match self.pool.shrink().await {
+            Ok(ready) => self.roll(writer, ready).await,
             // The pool has logged the error and retries by itself.
-            return Ok(());
-        };
-        self.roll(writer, ready).await?;
-        on_shrunk(writer.seq());
-        Ok(())
+            Err(_) => Ok(false),
+        }
     }
 }
