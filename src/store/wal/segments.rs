@@ -98,6 +98,8 @@ struct PoolState {
     refusing: Option<io::ErrorKind>,
     /// True if disk space may have been freed since the last failure, which ends the retry delay.
     retry_now: bool,
+    /// True if disk space may have been freed since the creation of a segment last began.
+    has_freed_space: bool,
     /// True in low-space mode; see [`SegmentPool::set_low_space`].
     is_low_space: bool,
     closed: bool,
@@ -157,6 +159,7 @@ impl SegmentPool {
                 is_shrunk: false,
                 refusing: None,
                 retry_now: false,
+                has_freed_space: false,
                 is_low_space: false,
                 closed: false,
             }),
@@ -260,6 +263,7 @@ impl SegmentPool {
     /// refused.
     pub(crate) fn on_space_freed(&self) {
         let mut state = self.state.borrow_mut();
+        state.has_freed_space = true;
         state.retry_now = state.refusing.take().is_some();
         drop(state);
         self.work_available.notify();
@@ -371,12 +375,14 @@ impl SegmentPool {
     /// finally releases the reserve.
     async fn create_what_fits(&self, mut bytes: u64) -> io::Result<()> {
         loop {
+            self.state.borrow_mut().has_freed_space = false;
             let created = self.create(bytes).await;
             let least = self.state.borrow().least_bytes();
             match &created {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull && bytes > least => {
                     bytes = (bytes / 4).next_multiple_of(DISK_PAGE_BYTES as u64).max(least);
                 }
+                Err(error) if is_out_of_space(error) && self.state.borrow().has_freed_space => {}
                 Err(error) if is_out_of_space(error) && self.reserve.release().await => {}
                 _ => return created,
             }
