@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent))
 
+import deep
 import journal
 import large
 import mixed
@@ -62,6 +63,7 @@ PARTS = [
     Part(GROUPS["mixed"], mixed.run, is_slow=True),
     Part(GROUPS["large"], large.run, is_slow=True),
     Part(GROUPS["ycsb"], ycsb.run, is_slow=True),
+    Part(GROUPS["deep"], deep.run, is_slow=True),
 ]
 
 

@@ -16,6 +16,7 @@ JOBS_MIN = 100
 GROUPS = {
     "ycsb": ["ycsbload", "ycsba", "ycsbb", "ycsbc", "ycsbp99"],
     "cloud": ["clouduniform", "cloudycsb", "cloudactive", "cloudbackground"],
+    "deep": ["deepbytes", "deeprate"],
     "reads": ["get64", "get16x", "mget1", "scan", "get3", "defaultget"],
     "writes": ["put64", "put1", "batch", "put3", "if3", "txn3", "txn3one", "defaultput"],
     "queue": ["queue1", "queue3"],
@@ -46,6 +47,9 @@ SIZES = {
     "ycsb-seconds": (10, "ycsb: length of one turn, in place of -seconds"),
     "ycsb-write-mb": (900, "ycsb: A and B take turns until they have written this many MB, for several compactions"),
     "ycsb-max-seconds": (1800, "ycsb: A and B end early for a store that has had this much time"),
+    "deep-memtables": (1000, "deepbytes: the data, in memtables of 256 KB"),
+    "deep-mb": (1600, "deeprate: MB of values that each store is given, with memtables of 2 MB"),
+    "deep-seconds": (60, "deeprate: length of the PUTs after the load"),
     "cloud-seconds": (30, "cloud: length of one measurement, in place of -seconds"),
     "cloud-percent": (100, "cloud: scales data and fixed rates, for a smoke test"),
     "timeout": (60, "seconds after which a request has failed"),
@@ -76,6 +80,9 @@ class Settings:
     ycsb_seconds: int
     ycsb_write_mb: int
     ycsb_max_seconds: int
+    deep_memtables: int
+    deep_mb: int
+    deep_seconds: int
     cloud_seconds: int
     cloud_percent: int
     timeout: int

@@ -89,13 +89,15 @@ groups:
         annotations:
           summary: "the prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its max-size"
 
-      # At 20 such tables the writers of a shard wait, if MAX_L0_FILES is 4, its default.
+      # Writers are slowed from a backlog of 8, if MAX_L0_FILES is 4, its default. Older nodes report only level 0.
       - alert: KvstoreCompactionBehind
-        expr: kvstore_l0_files / kvstore_shards > 12
+        expr: >-
+          (kvstore_compaction_backlog or kvstore_l0_files) / kvstore_shards > 12
+          or rate(kvstore_throttled_seconds_total[5m]) / kvstore_shards > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} writes faster than it compacts; reads get slower, then writes"
+          summary: "{{ $labels.instance }} writes faster than it compacts; its writes are slowed"
 
       - alert: KvstoreIndexesOnDisk
         expr: kvstore_unpinned_index_bytes > 0

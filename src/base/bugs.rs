@@ -219,6 +219,10 @@ pub(crate) enum Bug {
     CachedRowHidesLateRow,
     /// A cached row that a compaction has dropped as expired is returned once the clock has gone back.
     CachedRowOutlivesExpiry,
+    /// A step of a merge leaves out the tables that reach beyond its end, so newer rows move below older ones.
+    StepPassesOlderRows,
+    /// The copy of the rest of a table purges tombstones as if the step's other inputs lost their later rows too.
+    RemainderPurgesEarly,
     /// The start of a cleanup leaves the shard's cached rows.
     CleanupKeepsCachedRows,
     /// A row is cached although a running cleanup may remove it.

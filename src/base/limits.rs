@@ -265,6 +265,8 @@ pub(crate) const SPARE_BYTES_MAX: usize = 1 << 20;
 /// The writers of a shard stall until a compaction when it has five times `MAX_L0_FILES` level-0 tables, but at least
 /// this many. Every read that is not served from memory must check each of these tables.
 pub const L0_FILES_WAIT_MIN: usize = 20;
+/// The most sorted runs of a shard. With this many, level 0 is merged into the newest one.
+pub(crate) const RUNS_MAX: usize = 30;
 /// The maximum bytes of hints that are queued for the WAL of a shard's hint store. Further hints only mark their slices
 /// as dirty.
 pub const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;

@@ -47,6 +47,8 @@ enum Limit {
     /// Simulated work takes no time, so only this makes background jobs pause.
     JobQuantum,
     Level0Stall,
+    /// Tables are small and merges take them in short steps, so that little data makes several runs.
+    MergeSteps,
     /// There is no cache or, at every second start, a tiny one that shrinks when the machine is short of memory.
     BlockCache,
     /// Indexes and filters are read in tiny partitions. At every second start, those of a few tables are pinned.
@@ -101,6 +103,8 @@ const OVERLOADING: [Limit; 7] = [
 
 /// The share of seeds that shrink [`Limit::MemtableAge`].
 const MEMTABLE_AGE_PERCENT: u8 = 80;
+/// The share of seeds that shrink [`Limit::MergeSteps`].
+const MERGE_STEPS_PERCENT: u8 = 30;
 /// The cache of [`Variation::row_caching_node`].
 const ROW_CACHING_BYTES: u64 = 256 << 10;
 
@@ -143,6 +147,9 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         variation.shrunk.push(Limit::MemtableAge);
         variation.row_caching_node = (plan.nodes > 1).then_some(1);
     }
+    if rng.u8(..100) < MERGE_STEPS_PERCENT {
+        variation.shrunk.push(Limit::MergeSteps);
+    }
     (plan, variation)
 }
 
@@ -155,7 +162,7 @@ fn subset<T>(rng: &mut fastrand::Rng, percents: [u8; 3], items: impl IntoIterato
 impl Variation {
     pub(super) fn for_large_data(history: Option<Retention>) -> Variation {
         Variation {
-            shrunk: vec![Limit::ExpiryIndex, Limit::MaintenanceIntervals],
+            shrunk: vec![Limit::ExpiryIndex, Limit::MaintenanceIntervals, Limit::MergeSteps],
             faults_added: vec![AddedFault::Compact],
             history,
             ..Variation::default()
@@ -164,7 +171,7 @@ impl Variation {
 
     pub(super) fn for_mirrors() -> Variation {
         Variation {
-            shrunk: vec![Limit::WatchTokens, Limit::MaintenanceIntervals],
+            shrunk: vec![Limit::WatchTokens, Limit::MaintenanceIntervals, Limit::MergeSteps],
             faults_added: vec![AddedFault::Compact],
             ..Variation::default()
         }
@@ -236,6 +243,10 @@ impl Limit {
                 tunables.prefetch_cached_bytes_min = 0;
             }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
+            Limit::MergeSteps => {
+                tunables.merge_step_tables = 1 + starts as usize % 2;
+                tunables.table_bytes_max = config.store.memtable_bytes / 8;
+            }
             Limit::BlockCache => {
                 config.cache_bytes = config.cache_bytes.min(u64::from(starts % 2) * (4 << 10));
                 let bytes_max = config.cache_bytes * u64::from(2 + starts % 5);

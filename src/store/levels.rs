@@ -2,10 +2,14 @@
 //!
 //! A reader clones the `Rc`, and may keep its snapshot for any length of time. Tables that a compaction has replaced
 //! are closed and unlinked when the last snapshot that contains them is dropped.
+//!
+//! The levels below level 0 are the sorted runs, newest first, and none is empty. The manifest gives each a *number*,
+//! which may be higher than its level here, so that a run can come or go without an edit of all older ones.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::format::edit::{LEVELS, TableMeta};
+use super::format::edit::TableMeta;
 use super::key_order::prefix;
 use super::table::Table;
 use crate::base::hash::KeyHash;
@@ -14,13 +18,15 @@ use crate::base::hash::KeyHash;
 pub(crate) struct Levels {
     levels: Vec<Vec<Rc<Table>>>,
     /// The key bounds of each table, in the same order as `levels`.
-    bounds: [Vec<Bounds>; LEVELS],
+    bounds: Vec<Vec<Bounds>>,
     /// The total number of entries in each level.
-    entries: [u64; LEVELS],
+    entries: Vec<u64>,
+    /// The number of each level in the manifest.
+    numbers: Vec<u8>,
 }
 
-/// At most one table for each level below level 0.
-type Lower<'a> = [Option<&'a Rc<Table>>; LEVELS - 1];
+/// A lookup probes the Bloom filters of this many runs together.
+const RUNS_PER_PROBE: usize = 4;
 
 /// The prefixes of the smallest and the largest key of a table. The bounds of a level are contiguous in memory, and
 /// nearly always decide a comparison without touching the table.
@@ -55,12 +61,13 @@ fn key_prefix(key: &[u8]) -> u128 {
 }
 
 impl Levels {
-    /// Sorts the tables, which may come in any order, into their levels.
+    /// Sorts the tables, which may come in any order, into levels by their numbers.
     pub(crate) fn new(tables: impl IntoIterator<Item = (u8, Rc<Table>)>) -> Levels {
-        let mut levels: Vec<Vec<Rc<Table>>> = (0..LEVELS).map(|_| Vec::new()).collect();
-        for (level, table) in tables {
-            levels[usize::from(level)].push(table);
+        let mut by_number = BTreeMap::from([(0, Vec::new())]);
+        for (number, table) in tables {
+            by_number.entry(number).or_default().push(table);
         }
+        let (numbers, mut levels): (Vec<u8>, Vec<Vec<Rc<Table>>>) = by_number.into_iter().unzip();
         for (level, tables) in levels.iter_mut().enumerate() {
             if level == 0 {
                 // Flushes run one after the other, so a larger id is a newer table.
@@ -73,8 +80,9 @@ impl Levels {
         }
         let entries = |table: &Rc<Table>| table.meta().entries;
         Levels {
-            bounds: std::array::from_fn(|level| levels[level].iter().map(Bounds::of).collect()),
-            entries: std::array::from_fn(|level| levels[level].iter().map(entries).sum()),
+            bounds: levels.iter().map(|tables| tables.iter().map(Bounds::of).collect()).collect(),
+            entries: levels.iter().map(|tables| tables.iter().map(entries).sum()).collect(),
+            numbers,
             levels,
         }
     }
@@ -91,42 +99,57 @@ impl Levels {
         tables.sum()
     }
 
-    /// Every table with its level.
+    /// Returns how many levels there are, including level 0.
+    pub(crate) fn depth(&self) -> usize {
+        self.levels.len()
+    }
+
+    /// Returns the number that each level has in the manifest.
+    pub(crate) fn numbers(&self) -> &[u8] {
+        &self.numbers
+    }
+
+    /// Every table with the number of its level.
     pub(crate) fn with_levels(&self) -> impl Iterator<Item = (u8, &Rc<Table>)> {
-        (0u8..).zip(&self.levels).flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
+        let levels = self.numbers.iter().zip(&self.levels);
+        levels.flat_map(|(number, tables)| tables.iter().map(move |table| (*number, table)))
     }
 
     /// Returns the tables whose key range contains `key`, newest first.
     pub(crate) fn overlapping<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
-        let (upper, lower) = self.overlapping_by_level(key);
-        upper.chain(lower.into_iter().flatten())
+        let key_start = key_prefix(key);
+        let lower = (1..self.depth()).filter_map(move |level| self.in_run(level, key_start, key));
+        self.in_level_0(key_start, key).chain(lower)
     }
 
     /// Returns the tables whose key range contains `key` and that no pinned Bloom filter rules out, newest first.
     pub(crate) fn candidates<'a>(&'a self, key: &'a [u8], hash: KeyHash) -> impl Iterator<Item = &'a Rc<Table>> {
-        let (upper, lower) = self.overlapping_by_level(key);
-        // Each filter probe is a CPU cache miss. All filters are probed before any result is used, so that the misses
-        // overlap.
-        let passes = lower.map(|table| table.is_some_and(|table| table.may_hold(hash)));
-        let lower = (0..lower.len()).filter_map(move |at| lower[at].filter(|_| passes[at]));
-        upper.filter(move |table| table.may_hold(hash)).chain(lower)
+        let key_start = key_prefix(key);
+        // Each filter probe is a CPU cache miss. Several filters are probed before any result is used, so that the
+        // misses overlap.
+        let lower = (1..self.depth()).step_by(RUNS_PER_PROBE).flat_map(move |first| {
+            let tables: [_; RUNS_PER_PROBE] = std::array::from_fn(|at| self.in_run(first + at, key_start, key));
+            let passes = tables.map(|table| table.is_some_and(|table| table.may_hold(hash)));
+            (0..RUNS_PER_PROBE).filter_map(move |at| tables[at].filter(|_| passes[at]))
+        });
+        self.in_level_0(key_start, key).filter(move |table| table.may_hold(hash)).chain(lower)
     }
 
-    /// Returns the tables whose key range contains `key`: those of level 0, and at most one of each deeper level.
+    /// Returns the tables of level 0 whose key range contains `key`.
     #[inline]
-    fn overlapping_by_level<'a>(&'a self, key: &'a [u8]) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
-        let key_start = key_prefix(key);
+    fn in_level_0<'a>(&'a self, key_start: u128, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
         let has = move |(table, bounds): &(&Rc<Table>, &Bounds)| {
             !bounds.starts_after(table, key_start, key) && !bounds.ends_before(table, key_start, key)
         };
-        let upper = self.levels[0].iter().zip(&self.bounds[0]).filter(has);
-        let lower = std::array::from_fn(|at| {
-            let level = at + 1;
-            let at = self.position(at + 1, key_start, key);
-            let table = self.levels[level].get(at)?;
-            (!self.bounds[level][at].starts_after(table, key_start, key)).then_some(table)
-        });
-        (upper.map(|(table, _)| table), lower)
+        self.levels[0].iter().zip(&self.bounds[0]).filter(has).map(|(table, _)| table)
+    }
+
+    /// Returns the table of a deeper level whose key range contains `key`.
+    #[inline]
+    fn in_run(&self, level: usize, key_start: u128, key: &[u8]) -> Option<&Rc<Table>> {
+        let at = self.position(level, key_start, key);
+        let table = self.level(level).get(at)?;
+        (!self.bounds[level][at].starts_after(table, key_start, key)).then_some(table)
     }
 
     /// Returns the tables of `level` that overlap the key range of `range`.
@@ -150,7 +173,7 @@ impl Levels {
 
     #[inline]
     fn position(&self, level: usize, key_start: u128, key: &[u8]) -> usize {
-        let bounds = &self.bounds[level];
+        let bounds = self.bounds.get(level).map_or(&[][..], Vec::as_slice);
         let at = bounds.partition_point(|bounds| bounds.last < key_start);
         if bounds.get(at).is_none_or(|bounds| bounds.last != key_start) {
             return at;
@@ -195,7 +218,7 @@ mod tests {
     /// Returns a tree in which each level has a random subset of `rows`, split into tables at random.
     async fn random_levels(rt: &Rt, rng: &mut Rng, rows: &Rows) -> Levels {
         let mut tables = Vec::new();
-        for level in 0..LEVELS as u8 {
+        for level in [0, 2, 3, 4, 6, 9, 10] {
             let some: Vec<_> = rows.clone().into_iter().filter(|_| rng.bool()).collect();
             for part in some.chunks(rng.usize(1..30)) {
                 let id = tables.len() as u64;
@@ -230,7 +253,7 @@ mod tests {
                 let candidates = overlapping.iter().copied().filter(|table| table.may_hold(hash));
                 assert_eq!(ids(levels.candidates(key, hash)), ids(candidates), "SEED={seed}");
                 assert_eq!(ids(levels.overlapping(key)), ids(overlapping.into_iter()), "SEED={seed}");
-                for level in 1..LEVELS {
+                for level in 1..levels.depth() {
                     let before = levels.level(level).iter().filter(|table| table.meta().largest < *key);
                     assert_eq!(levels.ending_before(level, key), before.count(), "SEED={seed}");
                 }

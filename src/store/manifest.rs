@@ -31,8 +31,8 @@ use std::task::{Poll, Waker};
 use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_TRANSACTIONS, Header, Kind, Log,
-    group_bytes,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_RUNS,
+    FORMAT_WITH_RUNS_AND_TRANSACTIONS, FORMAT_WITH_TRANSACTIONS, Header, Kind, Log, group_bytes,
 };
 use super::format::log_reader::{End, LogReader};
 use super::format::row_format::RowFormat;
@@ -212,7 +212,7 @@ impl Manifest {
         let mut body = Vec::new();
         edit.encode(sum, &mut body);
         match guard.inner.log.take() {
-            Some(mut log) if log.fits(body.len()) && !guard.inner.contents.needs_format_upgrade(edit, format) => {
+            Some(mut log) if log.fits(body.len()) && !guard.inner.contents.changes_format(edit, format) => {
                 let written = async {
                     log.write(&body).await?;
                     log.write_marker(Kind::Seal).await
@@ -461,11 +461,19 @@ impl Contents {
         Ok(sum)
     }
 
-    /// Returns true if the edit needs a newer manifest format than this state has.
-    fn needs_format_upgrade(&self, edit: &Edit, format: RowFormat) -> bool {
+    /// Returns true if the edit needs another manifest format than this state has.
+    fn changes_format(&self, edit: &Edit, format: RowFormat) -> bool {
         self.format() == FORMAT && edit.added.iter().any(|(level, _)| *level == GAPS)
             || self.promises.is_none() && edit.has_row_meta()
             || format > self.row_format()
+            || self.has_deep_levels_after(edit) != self.has_deep_levels_after(&Edit::default())
+    }
+
+    /// Returns true if `edit` leaves a table in a level that manifests before format 5 cannot list.
+    fn has_deep_levels_after(&self, edit: &Edit) -> bool {
+        let listed = self.tables.values().chain(&edit.added).filter(|(level, _)| *level > GAPS);
+        let removed = edit.removed.iter().filter(|(level, _)| *level > GAPS);
+        listed.count() > removed.count()
     }
 
     pub(crate) fn row_format(&self) -> RowFormat {
@@ -513,9 +521,11 @@ impl Contents {
     }
 
     /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps,
-    /// row metadata or transactions from opening the shard.
+    /// row metadata, transactions or many runs from opening the shard.
     fn format(&self) -> u16 {
-        if self.has_transactions {
+        if self.has_deep_levels_after(&Edit::default()) {
+            if self.has_transactions { FORMAT_WITH_RUNS_AND_TRANSACTIONS } else { FORMAT_WITH_RUNS }
+        } else if self.has_transactions {
             FORMAT_WITH_TRANSACTIONS
         } else if self.promises.is_some() {
             FORMAT_WITH_ROW_META
@@ -614,7 +624,7 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
     let (header, format) = match Header::decode_with_format(Log::Manifest, owner, file) {
         Ok(decoded) => decoded,
         Err(BadHeader::UnknownFormat(format)) => {
-            let why = format!("format {format} is unknown; this program reads formats 1 to 4");
+            let why = format!("format {format} is unknown; this program reads formats 1 to 6");
             return Err(FileError::from_newer_version(path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
@@ -630,7 +640,8 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
     if header.id != id || header.bytes != file.len() as u64 {
         return Err(corrupt(0, "the file's name or length does not match its header"));
     }
-    Ok(Contents { has_transactions: format == FORMAT_WITH_TRANSACTIONS, ..replay(path, file, header)? })
+    let has_transactions = matches!(format, FORMAT_WITH_TRANSACTIONS | FORMAT_WITH_RUNS_AND_TRANSACTIONS);
+    Ok(Contents { has_transactions, ..replay(path, file, header)? })
 }
 
 /// Replays the edits of one manifest.

@@ -1,9 +1,9 @@
 //! The storage engine of one shard: a log-structured merge tree (LSM tree) that one core owns.
 //!
 //! ```text
-//!  write ──▶ WAL group (durable) ──▶ memtable ──flush──▶ L0 ──compaction──▶ L1 … L4
+//!  write ──▶ WAL group (durable) ──▶ memtable ──flush──▶ L0 ──compaction──▶ sorted runs
 //!               │ ack after sync        │                 │                   │
-//!  read  ───────┴──────────────▶ memtable, frozen ones, L0 newest first, then one table per level
+//!  read  ───────┴──────────────▶ memtable, frozen ones, L0 newest first, then one table per run
 //! ```
 //!
 //! Invariants:
@@ -174,6 +174,8 @@ pub(crate) struct State {
 struct Counters {
     flushes: Cell<u64>,
     compactions: Cell<u64>,
+    flushed_bytes: Cell<u64>,
+    compacted_bytes: Cell<u64>,
     collections: Cell<u64>,
     unlink_failures: Cell<u64>,
 }

@@ -18,7 +18,6 @@ use std::rc::Rc;
 use self::blobs::PageBlobs;
 use super::boundary::{SkipTarget, start_of_keys};
 use super::error::FileError;
-use super::format::edit::LEVELS;
 use super::memtable::{MemtableCursor, REFILL_MAX};
 use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
@@ -314,11 +313,7 @@ impl Store {
         let state = self.state.borrow();
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
-        let tables = (0..LEVELS).map(|level| match level {
-            0 => state.levels.level(0).len(),
-            _ => usize::from(!state.levels.level(level).is_empty()),
-        });
-        let count = state.memtables().count() + tables.sum::<usize>();
+        let count = state.memtables().count() + state.levels.level(0).len() + state.levels.depth() - 1;
         let refill = (rows_max / count + 1).clamp(REFILL_MIN, REFILL_MAX);
         let cache = match request.buffers {
             Some(buffers) => {
@@ -340,12 +335,10 @@ impl Store {
             let cursor = table.cursor(cache.clone()).with_direction(direction);
             Source::Table(cursor.with_expected_rows(rows))
         }));
-        for level in 1..LEVELS {
-            if !state.levels.level(level).is_empty() {
-                let rows = state.levels.expected_rows(rows_max, state.levels.entries(level));
-                let cursor = LevelCursor::for_scan(&state.levels, level, bounds, rows, cache.clone());
-                sources.push(Source::Level(cursor));
-            }
+        for level in 1..state.levels.depth() {
+            let rows = state.levels.expected_rows(rows_max, state.levels.entries(level));
+            let cursor = LevelCursor::for_scan(&state.levels, level, bounds, rows, cache.clone());
+            sources.push(Source::Level(cursor));
         }
         sources
     }

@@ -248,7 +248,7 @@ impl Store {
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
         if !state.active.borrow().is_empty() {
-            self.admission.update_throttle(|throttle| throttle.record_memtable(filled));
+            self.admission.update_throttle(|throttle| throttle.record_memtable(filled, state.active.borrow().bytes()));
         }
         state.freeze();
         drop(state);
@@ -299,7 +299,7 @@ impl Store {
             reclaimable > 0
                 || self.history.can_free_space()
                 || awaits_survey()
-                || scheduler::next_compaction(self, &state).is_some()
+                || scheduler::has_short_compaction(self, &state)
         };
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
         self.wal.set_stall(if is_writable {
@@ -307,8 +307,7 @@ impl Store {
         } else {
             WriteStall::RejectAll
         });
-        self.wal.set_rate(admission.write_rate(&state, &self.scheduler));
-        admission.update_urgency(&state);
+        admission.throttle_writes(&state, &self.scheduler);
     }
 
     /// Flushes what can be flushed, and returns true if space for the WAL can be expected soon.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{
     CONNECTIONS_PER_CORE_MAX, FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN,
     MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX, PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX,
-    ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX,
-    WATCH_HEARTBEAT_CHANGES,
+    ROWS_PER_APPLY_STEP, RUNS_MAX, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM,
+    TRANSACTION_KEYS_IN_FLIGHT_MAX, WATCH_HEARTBEAT_CHANGES,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -53,6 +53,11 @@ pub(crate) struct Tunables {
     /// The size of the cached blocks from which prefetching them pays.
     pub prefetch_cached_bytes_min: u64,
     pub l0_files_wait_min: usize,
+    /// The number of tables that one step of a merge aims at. Each step also copies about half a table of each run.
+    pub merge_step_tables: usize,
+    pub runs_max: usize,
+    /// Compactions end a table at this size even if a memtable is larger.
+    pub table_bytes_max: u64,
     pub feed_bytes_per_core_max: usize,
     /// A watch stream gets a token after this many writes.
     pub changes_per_watch_token: u64,
@@ -88,6 +93,9 @@ impl Default for Tunables {
             prefetch_entries_min: 16 << 10,
             prefetch_cached_bytes_min: 4 << 20,
             l0_files_wait_min: L0_FILES_WAIT_MIN,
+            merge_step_tables: 24,
+            runs_max: RUNS_MAX,
+            table_bytes_max: u64::MAX,
             feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
             changes_per_watch_token: WATCH_HEARTBEAT_CHANGES,
             hint_bytes_per_member_max: HINT_BYTES_PER_MEMBER_MAX,

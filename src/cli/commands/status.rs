@@ -421,6 +421,9 @@ impl NodeReport {
         }
         problems.extend(self.cache_shortage());
         problems.extend(self.disk_saturation());
+        if self.count("shards_throttled") > Some(0) {
+            problems.push("compaction limits the rate of writes: more cores or a faster disk would help".to_owned());
+        }
         if let Some(seconds @ 1..) = self.count("history_grace_seconds") {
             let left = show_duration(Duration::from_secs(seconds));
             let size = show_bytes(self.count("history_bytes").unwrap_or(0));

@@ -19,6 +19,8 @@ const LAG_SHARE_MAX: f64 = 0.02;
 const DISK_WAIT_HIGH: f64 = 1.0;
 /// Flushes and compactions that are held back for this share of the time may have stalled writes.
 const BACKGROUND_WAIT_HIGH: f64 = 0.25;
+/// Compaction is the limit if it has throttled writes for this share of the time.
+const THROTTLED_HIGH: f64 = 0.25;
 /// With this many requests in flight per core, a lack of connections no longer explains idle cores.
 const IN_FLIGHT_AMPLE: f64 = 64.0;
 
@@ -46,6 +48,7 @@ pub(super) struct ClientLoad {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Limit<'a> {
     Rate,
+    Compaction { host: &'a str, share: f64, waits_for_disk: bool },
     Disk { host: &'a str, by_reads: bool },
     CpuWait { host: &'a str, share: f64 },
     FullCore { host: &'a str, share: f64 },
@@ -77,6 +80,10 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     let has_fallen_behind = client.longest_lag > LAG_MAX;
     if !has_failures && ends_on_schedule && !has_fallen_behind {
         return Limit::Rate;
+    }
+    if let Some(node) = nodes.iter().find(|node| node.throttled >= THROTTLED_HIGH) {
+        let waits_for_disk = node.is_disk_saturated || node.background_disk_wait >= BACKGROUND_WAIT_HIGH;
+        return Limit::Compaction { host: &node.host, share: node.throttled, waits_for_disk };
     }
     // A slow disk makes a node refuse writes, so it can explain failures.
     if let Some(node) = nodes.iter().find(|node| node.is_disk_saturated || node.disk_wait >= DISK_WAIT_HIGH) {
@@ -131,6 +138,7 @@ impl Limit<'_> {
     pub(super) fn name(self) -> &'static str {
         match self {
             Limit::Rate => "rate",
+            Limit::Compaction { .. } => "compaction",
             Limit::Disk { .. } => "disk",
             Limit::CpuWait { .. } | Limit::FullCore { .. } => "cpu",
             Limit::Client { .. } => "client",
@@ -144,6 +152,10 @@ impl fmt::Display for Limit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Limit::Rate => f.write_str("the chosen rate: the nodes kept up with it"),
+            Limit::Compaction { host, share, waits_for_disk } => {
+                let cause = if *waits_for_disk { ", and waited for the disk" } else { "" };
+                write!(f, "compaction: it slowed the writes of {host} {:.0} % of the time{cause}", share * 100.0)
+            }
             Limit::Disk { host, by_reads: false } => write!(f, "the disk: requests waited for that of {host}"),
             Limit::Disk { host, by_reads: true } => {
                 write!(f, "the disk: cache misses waited for that of {host}, so more memory would help")

@@ -73,6 +73,8 @@ pub(super) struct NodeLoad {
     pub(super) disk_wait: f64,
     /// The same for flushes and compactions.
     pub(super) background_disk_wait: f64,
+    /// The time for which compaction limited the rate of writes, as the mean over the shards.
+    pub(super) throttled: f64,
     /// What the node itself says about its disk at the end.
     pub(super) is_disk_saturated: bool,
     pub(super) is_disk_saturated_by_reads: bool,
@@ -135,6 +137,7 @@ impl NodeLoad {
         let log_wait = sum("kvstore_disk_wait_seconds_total{class=\"log\"}");
         let read_wait = sum("kvstore_disk_wait_seconds_total{class=\"read\"}");
         let cores = last.series.get("kvstore_cores").copied().unwrap_or(1.0);
+        let shards = last.series.get("kvstore_shards").copied().unwrap_or(1.0);
         Ok(NodeLoad {
             host: host.to_owned(),
             cores,
@@ -147,6 +150,7 @@ impl NodeLoad {
             disk_operations: sum("kvstore_disk_operations_total{"),
             disk_wait: log_wait.unwrap_or(0.0) + read_wait.unwrap_or(0.0),
             background_disk_wait: sum("kvstore_disk_wait_seconds_total{class=\"background\"}").unwrap_or(0.0),
+            throttled: (sum("kvstore_throttled_seconds_total").unwrap_or(0.0) / shards).min(1.0),
             is_disk_saturated: is_set("kvstore_disk_saturated"),
             is_disk_saturated_by_reads: is_set("kvstore_disk_saturated_by_reads"),
         })

@@ -45,6 +45,13 @@ const FULL_CORE: Limit<'_> = Limit::FullCore { host: "b", share: 0.95 };
 const DISK: Limit<'_> = Limit::Disk { host: "b", by_reads: false };
 
 #[test]
+fn compaction_is_the_limit_if_it_throttles_writes_for_long() {
+    let compaction = Limit::Compaction { host: "b", share: 0.6, waits_for_disk: false };
+    check_limit(CLIENT, |node| (node.throttled, node.core_busy) = (0.6, Some(0.95)), compaction);
+    check_limit(CLIENT, |node| (node.throttled, node.core_busy) = (0.1, Some(0.95)), FULL_CORE);
+}
+
+#[test]
 fn the_limit_is_what_was_full() {
     let behind = |ms| ClientLoad { lag: Some(Duration::from_millis(ms)), ..CLIENT };
     let busy = ClientLoad { busy: 0.97, ..CLIENT };

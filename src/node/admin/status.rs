@@ -147,7 +147,7 @@ pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> V
 }
 
 /// The metrics that a status report has under their own names.
-const REPORTED_METRICS: [Metric; 25] = [
+const REPORTED_METRICS: [Metric; 27] = [
     Metric::Mgets,
     Metric::MgetKeys,
     Metric::Errors,
@@ -162,6 +162,8 @@ const REPORTED_METRICS: [Metric; 25] = [
     Metric::MovingBytes,
     Metric::CleaningBytes,
     Metric::L0Files,
+    Metric::CompactionBacklog,
+    Metric::ShardsThrottled,
     Metric::Gaps,
     Metric::ShardsClosed,
     Metric::PrefixRulesHash,

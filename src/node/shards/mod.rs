@@ -56,6 +56,7 @@ use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::rt::net::Token;
 use crate::rt::usage::MemoryBound;
+use crate::store::compaction::stats::CompactionStats;
 use crate::store::completions::Completion;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -482,7 +483,7 @@ impl Shards {
     pub(crate) fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
-            snapshot.add_shard(&store.stats(), store.blob_stats());
+            snapshot.add_shard(&store.stats(), store.blob_stats(), CompactionStats::of(store));
             snapshot.stored_rows += store.stored_rows();
             let history = store.history.stats(store, self.now_ms());
             snapshot.add(Metric::HistoryBytes, history.bytes);

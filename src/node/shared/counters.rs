@@ -22,6 +22,7 @@ use crate::base::time::Instant;
 use crate::cluster::latency::LatencyReport;
 use crate::store::Stats;
 use crate::store::blob::live::BlobStats;
+use crate::store::compaction::stats::CompactionStats;
 use crate::store::space::disk_space::DiskSpace;
 
 /// One in this many reads of a core is timed, from the first.
@@ -245,7 +246,13 @@ impl Snapshot {
     }
 
     /// Adds what one shard reports about itself.
-    pub(crate) fn add_shard(&mut self, stats: &Stats, blobs: BlobStats) {
+    pub(crate) fn add_shard(&mut self, stats: &Stats, blobs: BlobStats, compaction: CompactionStats) {
+        self.add(Metric::FlushedBytes, compaction.flushed_bytes);
+        self.add(Metric::CompactedBytes, compaction.compacted_bytes);
+        self.add(Metric::CompactionBacklog, compaction.backlog);
+        self.add(Metric::SortedRuns, compaction.runs);
+        self.add(Metric::ShardsThrottled, u64::from(compaction.is_throttled));
+        self.add(Metric::ThrottledTime, compaction.throttled_time.as_micros() as u64);
         self.add(Metric::Compactions, stats.compactions);
         self.add(Metric::Flushes, stats.flushes);
         self.add(Metric::WalSyncs, stats.wal.syncs);

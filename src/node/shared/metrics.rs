@@ -164,6 +164,22 @@ metrics! {
     "kvstore_compactions_total": "Merges of tables." {
         Compactions = 6, "compactions";
     }
+    "kvstore_table_written_bytes_total": "Length of the tables that have been written, without their blob files." {
+        FlushedBytes = 103, "flushed_bytes", work = "flush";
+        CompactedBytes = 104, "compacted_bytes", work = "compaction";
+    }
+    "kvstore_compaction_backlog": "Tables of level 0 of all shards, and the equivalent of the merges that lag." {
+        CompactionBacklog = 105, "compaction_backlog";
+    }
+    "kvstore_sorted_runs": "Sorted runs below level 0, of all shards." {
+        SortedRuns = 106, "sorted_runs";
+    }
+    "kvstore_shards_throttled": "Shards whose backlog of compaction limits the rate of writes." {
+        ShardsThrottled = 107, "shards_throttled";
+    }
+    "kvstore_throttled_seconds_total": "Time for which compaction has limited the rate of writes, summed over shards." {
+        ThrottledTime = 108, "throttled_us";
+    }
     "kvstore_l0_files": "Tables of level 0, of all shards." {
         L0Files = 9, "l0_files";
     }

@@ -228,6 +228,7 @@ fn run_fill_and_empty(seed: u64) -> Result<Report, Violation> {
     let mut plan = Plan::draw(seed);
     // Tables so large that the list of them is small beside them, as it is on a real disk.
     plan.options.memtable_bytes = 64 << 10;
+    plan.tunables.table_bytes_max = u64::MAX;
     // It would read all the time while the others wait.
     plan.reader = false;
     scenario::fill_and_empty_disk(&plan, (5 << 20) + 4096 * (seed * 7 % 200))

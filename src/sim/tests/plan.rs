@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::base::limits::tunables::Tunables;
 use crate::rt::sim::disk::Op;
 use crate::store::options::Options;
 
@@ -37,6 +38,7 @@ pub(crate) struct Plan {
     /// An injected bug: a sync that the disk only pretends to make, selected by its kind and a part of its path.
     pub(crate) lie: Option<(Op, &'static str)>,
     pub(crate) options: Options,
+    pub(crate) tunables: Tunables,
 }
 
 impl Plan {
@@ -67,6 +69,10 @@ impl Plan {
             cache_bytes: [0, 8 << 10, 1 << 20][rng.usize(..3)],
             blob_threshold: [None, None, Some(10), None, Some(200)][(seed % 5) as usize],
             lie: None,
+            tunables: match seed % 3 {
+                1 => Tunables { merge_step_tables: 2, table_bytes_max: 500, ..Tunables::default() },
+                _ => Tunables::default(),
+            },
             options: Options {
                 dir: PathBuf::from("/data"),
                 shard: 3,

@@ -79,7 +79,7 @@ impl Session {
         model: &Rc<RefCell<Model>>,
         run_number: u64,
     ) -> Result<Session, SessionError> {
-        let shared = Shared::new(rt, plan.cache_bytes, Rc::new(|_: &str| {}));
+        let shared = Shared::with_tunables(rt, plan.cache_bytes, Rc::new(|_: &str| {}), plan.tunables);
         shared.divide_disk(1);
         shared.separate_values(plan.blob_threshold);
         let opened = Store::open(rt, plan.options.clone(), &shared).await;

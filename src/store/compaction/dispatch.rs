@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::flush::flush_oldest;
 use super::gc::Collector;
 use super::job::{Job, JobError, Work};
+use super::numbering::renumber;
 use super::pace::Pace;
 use super::picker::Compaction;
 use super::run::{Compactor, Superseded};
@@ -28,7 +29,9 @@ pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Resu
         Err(JobError::Manifest(_)) => {}
         Err(_) => job.new_tables.discard().await,
     }
+    let written = job.new_tables.table_bytes.get();
     if matches!(work, Work::Flush) {
+        store.counters.flushed_bytes.update(|bytes| bytes + written);
         // A flush reads only the table that it has just written, so corruption means that the disk is at fault.
         let full = match &result {
             // `ResourceBusy` means too many open files, which freeing disk space would not help.
@@ -36,6 +39,9 @@ pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Resu
             result => matches!(result, Err(JobError::Damaged(_))),
         };
         store.scheduler.flush_is_blocked.set(full);
+    } else if !matches!(work, Work::ReleaseLog(_)) {
+        store.counters.compacted_bytes.update(|bytes| bytes + written);
+        store.scheduler.has_just_merged.set(matches!(work, Work::Merge(_)));
     }
     store.unlink_later();
     store.scheduler.job_ended();
@@ -62,6 +68,8 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
             store.scheduler.is_turn_of_compaction.set(false);
             store.reclaimer.survey(job).await
         }
+        Work::Merge(plan) => merge(job, plan).await,
+        Work::Renumber(numbers) => renumber(store, numbers).await,
         Work::Compact(plan) => compact(job, plan, Superseded::Keep).await,
         Work::Reclaim(plan) => compact(job, plan, Superseded::Drop).await,
         Work::ExamineBlobs(table) => store.manual_compaction.examine_blobs(job, *table).await,
@@ -73,20 +81,28 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
     }
 }
 
-/// Runs a compaction, and measures it for the throttle.
-async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<(), JobError> {
+/// Runs the compaction of a [`Work::Merge`], and measures it for the throttle.
+async fn merge(job: &Job<'_>, plan: &Compaction) -> Result<(), JobError> {
     let store = job.store;
-    store.scheduler.is_turn_of_compaction.set(false);
-    if plan.from == 0 {
-        store.admission.update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
+    let mut input_bytes = 0;
+    for (_, table) in store.levels().with_levels() {
+        if plan.upper.contains(&table.meta().id) || plan.lower.contains(&table.meta().id) {
+            input_bytes += table.meta_with_blobs().bytes + table.saved_bytes(store.options.keys_per_block_max);
+        }
     }
+    store.admission.update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
+    let done = compact(job, plan, Superseded::Keep).await;
+    let more = store.levels().level(0).len() >= store.options.l0_files_max || store.is_compaction_behind();
+    store.admission.update_throttle(|throttle| match done {
+        Ok(()) => throttle.compaction_finished(store.rt.now(), input_bytes, more),
+        Err(_) => throttle.compaction_failed(),
+    });
+    done
+}
+
+async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<(), JobError> {
+    job.store.scheduler.is_turn_of_compaction.set(false);
     let done = Compactor::new(job, plan, superseded).run().await;
-    store.admission.compaction_pending_bytes.set(0);
-    if plan.from == 0 && done.is_ok() {
-        let more = store.levels().level(0).len() >= store.options.l0_files_max;
-        store
-            .admission
-            .update_throttle(|throttle| throttle.compaction_finished(store.rt.now(), plan.upper.len(), more));
-    }
+    job.store.admission.compaction_pending_bytes.set(0);
     done
 }

@@ -6,7 +6,7 @@
 //!
 //! The copies are installed in steps of about one table's size, including the moved values, so the job needs little
 //! more space than those values. An interruption leaves a valid tree, in which the old files have more garbage than
-//! before. A collection may rewrite every table of the shard, so it pauses after a step if level 0 needs a compaction.
+//! before. A collection may rewrite every table of the shard, so it pauses after a step if compaction is behind.
 //!
 //! Level 0 is ordered by table id, so its tables cannot be replaced by copies. Their files have no garbage yet.
 
@@ -17,7 +17,7 @@ use super::job::{Job, JobError};
 use crate::base::record::Row;
 use crate::store::blob::separator::Separator;
 use crate::store::format::blob::with_value;
-use crate::store::format::edit::{Edit, TableMeta};
+use crate::store::format::edit::TableMeta;
 use crate::store::table::Table;
 use crate::store::table::blobs::{Blob, BlobReader};
 use crate::store::table::cursor::CacheUse;
@@ -26,8 +26,8 @@ use crate::store::{State, Store};
 /// The copies that have been written but not installed.
 #[derive(Default)]
 struct Step {
-    /// The level and the id of each original.
-    removed: Vec<(u8, u64)>,
+    /// The ids of the originals.
+    removed: Vec<u64>,
     added: Vec<(u8, TableMeta)>,
     /// The length of the copies and of the moved values.
     bytes: u64,
@@ -97,7 +97,7 @@ impl<'a> Collector<'a> {
         for (level, table) in inputs {
             if step.bytes >= self.store.table_bytes_target() {
                 self.install_copies(std::mem::take(&mut step)).await?;
-                if self.store.is_level_0_long() {
+                if self.store.is_compaction_behind() {
                     self.store.scheduler.paused_collection.replace(self.plan.files.clone());
                     return Ok(());
                 }
@@ -107,7 +107,7 @@ impl<'a> Collector<'a> {
             let copy = copy.await?;
             step.bytes += copy.as_ref().map_or(0, |meta| meta.bytes) + self.plan.bytes_in(&table);
             step.added.extend(copy.map(|meta| (level, meta)));
-            step.removed.push((level, table.meta().id));
+            step.removed.push(table.meta().id);
         }
         if !step.removed.is_empty() {
             self.install_copies(step).await?;
@@ -182,11 +182,7 @@ impl<'a> Collector<'a> {
         for (level, meta) in &step.added {
             tables.push((*level, self.job.new_tables.open(meta.clone()).await?));
         }
-        let removed: Vec<u64> = step.removed.iter().map(|(_, id)| *id).collect();
-        let edit = Edit { added: step.added, removed: step.removed, ..self.store.empty_edit() };
-        self.store.commit_edit(edit).await?;
-        self.store.install_tables(&removed, tables, |_| {});
-        Ok(())
+        self.store.replace_tables(&step.removed, tables).await
     }
 }
 

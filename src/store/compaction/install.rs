@@ -29,13 +29,13 @@ impl Store {
 
     /// Target size of one table.
     pub(crate) fn table_bytes_target(&self) -> u64 {
-        disk_space::table_bytes(&self.options)
+        disk_space::table_bytes(&self.options).min(self.shared.tunables.table_bytes_max)
     }
 
-    /// Returns true if level 0 has so many tables that writes are throttled. A long job of the compaction lane must
-    /// then make way for a compaction, or writes would stall until the job ends.
-    pub(crate) fn is_level_0_long(&self) -> bool {
-        self.levels().level(0).len() >= self.admission.l0_throttle_threshold()
+    /// Returns true if compaction is so far behind that writes are throttled. Other jobs of its lane must then make
+    /// way, or writes would stall until they end.
+    pub(crate) fn is_compaction_behind(&self) -> bool {
+        self.admission.backlog(&self.levels()) >= self.admission.throttle_threshold()
     }
 
     /// Returns a manifest edit that changes no table, but records the next file id and the highest sealed version.
@@ -63,6 +63,21 @@ impl Store {
             AppendError::Unwritten(error) => JobError::Disk(error),
             AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
         })
+    }
+
+    /// Replaces tables, first in the manifest and then for readers. Each added one comes with the number of its level.
+    pub(super) async fn replace_tables(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Result<(), JobError> {
+        let mut edit = self.empty_edit();
+        edit.added.extend(added.iter().map(|(number, table)| (*number, table.meta().clone())));
+        for (number, table) in self.levels().with_levels() {
+            if removed.contains(&table.meta().id) {
+                edit.removed.push((number, table.meta().id));
+            }
+        }
+        assert_eq!(edit.removed.len(), removed.len(), "only the compaction lane removes tables");
+        self.commit_edit(edit).await?;
+        self.install_tables(removed, added, |_| {});
+        Ok(())
     }
 
     /// Replaces the set of tables that readers see. `also` runs in the same atomic step, so no reader sees half a

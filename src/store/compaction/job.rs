@@ -71,12 +71,17 @@ pub(crate) enum Work {
     Flush,
     /// Release the WAL segments up to this group.
     ReleaseLog(u64),
+    /// A compaction of level 0 or a step of a merge of runs, which the sizes of the levels call for.
+    Merge(Compaction),
+    /// A compaction that is to free space.
     Compact(Compaction),
+    /// Give the runs these numbers in the manifest.
+    Renumber(Vec<u8>),
     /// Find the blob files of this table that a manual compaction must convert.
     ExamineBlobs(u64),
     /// A compaction that also drops the rows which other tables supersede.
     Reclaim(Compaction),
-    /// A step of a manual compaction, which covers its level up to a key.
+    /// A step of a manual compaction, which covers the oldest run up to a key.
     Manual {
         plan: Compaction,
         upto: Vec<u8>,

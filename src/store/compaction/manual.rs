@@ -1,10 +1,11 @@
 //! A compaction that the operator has asked for, which frees all the space that can be freed.
 //!
-//! It flushes the memtable, merges each level into the next, rewrites the tables of the last level that may have
+//! It flushes the memtable, merges all runs into the oldest, rewrites those tables of that run that may have
 //! something to drop, and collects every blob file with garbage. These are ordinary jobs, which run when no other
 //! compaction is due. Each phase has a fixed end, so it finishes although writes continue. Its state is not persisted.
 //!
-//! It also converts the files that an earlier start has written under another setting of `COMPRESSION`.
+//! It also converts the files that an earlier start has written under another setting of `COMPRESSION`, and
+//! renumbers the runs so that the manifest needs no newer format for them.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,9 +16,12 @@ use super::conversion::blob_files_to_convert;
 use super::gc::full_collection;
 use super::gc_picker::FileUsage;
 use super::job::{Job, JobError, Work};
-use super::picker::{self, Compaction, PickerPolicy};
+use super::numbering;
+use super::picker::step::{self, Runs};
+use super::picker::{self, PickerPolicy};
+use crate::base::version::Version;
 use crate::store::format::compress::Compression;
-use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::format::edit::TableMeta;
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
@@ -71,9 +75,10 @@ enum Phase {
     /// The WAL groups up to this one are being flushed.
     Flush(Option<u64>),
     Level0,
-    /// The tables of a deeper level that have keys above `after` and up to `last` are compacted in key order.
-    Level {
-        level: usize,
+    /// The runs that have rows up to this version are merged into the oldest.
+    Merge(Version),
+    /// The tables of the oldest run that have keys above `after` and up to `last` are rewritten in key order.
+    OldestRun {
         after: Option<Vec<u8>>,
         last: Vec<u8>,
     },
@@ -142,10 +147,10 @@ impl ManualCompaction {
         }
     }
 
-    /// Records that the job of a [`Work::Manual`] has compacted its level up to `key`.
+    /// Records that the job of a [`Work::Manual`] has compacted the oldest run up to `key`.
     pub(super) fn on_compacted(&self, key: &[u8]) {
         if let Some(run) = &mut *self.run.borrow_mut()
-            && let Phase::Level { after, .. } = &mut run.phase
+            && let Phase::OldestRun { after, .. } = &mut run.phase
         {
             *after = Some(key.to_vec());
         }
@@ -193,24 +198,28 @@ impl ManualCompaction {
 impl Run {
     fn next_work(&mut self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
         let levels = state.levels.metas();
+        let oldest = levels.len() - 1;
         loop {
-            let (level, work) = match self.phase {
+            self.phase = match self.phase {
                 Phase::Flush(_) | Phase::Level0 => {
-                    let is_due = levels[0].iter().any(|meta| meta.id < self.first_new_id);
-                    let plan = picker::oldest_of_level_0(&levels, policy).filter(|_| is_due);
-                    (0, plan.map(Work::Compact))
+                    if levels[0].iter().any(|meta| meta.id < self.first_new_id) {
+                        return picker::oldest_of_level_0(&levels, policy).map(Work::Compact);
+                    }
+                    Phase::Merge(levels[1..].iter().flatten().map(|meta| meta.max_version).max().unwrap_or_default())
                 }
-                Phase::Level { level, .. } => {
-                    let mut ahead = state.levels.level(level).iter().filter(|table| self.is_ahead(level, table.meta()));
-                    let work = ahead.find_map(|table| {
-                        Some(Work::Manual {
-                            plan: self
-                                .compaction_of(&levels, level, table.meta(), policy)
-                                .or_else(|| conversion_of(store, level, table))?,
-                            upto: table.meta().largest.clone(),
-                        })
-                    });
-                    (level, work)
+                Phase::Merge(version) => {
+                    let is_due = |level: &usize| levels[*level].iter().any(|meta| meta.min_version <= version);
+                    if let Some(newest) = (1..oldest).find(is_due) {
+                        return Some(Work::Compact(step::next(&levels, Runs { newest, oldest }, policy)));
+                    }
+                    let last = levels[oldest].last().map(|meta| meta.largest.clone());
+                    Phase::OldestRun { after: None, last: last.unwrap_or_default() }
+                }
+                Phase::OldestRun { .. } => {
+                    if let Some(work) = self.next_rewrite(store, state, policy) {
+                        return Some(work);
+                    }
+                    Phase::ExamineBlobs { next: 0, end: store.next_table_id.get() }
                 }
                 Phase::ExamineBlobs { next, end } => {
                     let tables = state.levels.with_levels().filter(|(_, table)| has_earlier_blobs(store, table));
@@ -218,48 +227,40 @@ impl Run {
                     if let Some(id) = ids.filter(|id| (next..end).contains(id)).min() {
                         return Some(Work::ExamineBlobs(id));
                     }
-                    self.phase = Phase::Blobs(end);
-                    continue;
+                    Phase::Blobs(end)
                 }
                 Phase::Blobs(below) => {
-                    return full_collection(store, state, |file| file.id < below && self.collects(file))
-                        .map(Work::Collect);
+                    return match full_collection(store, state, |file| file.id < below && self.collects(file)) {
+                        Some(collection) => Some(Work::Collect(collection)),
+                        None => numbering::for_oldest_format(&state.levels).map(Work::Renumber),
+                    };
                 }
             };
-            if work.is_some() {
-                return work;
+        }
+    }
+
+    /// Returns the rewrite of the next table of the oldest run that may have something to drop, or is to be converted.
+    fn next_rewrite(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
+        let oldest = (1..state.levels.depth()).next_back()?;
+        for table in state.levels.level(oldest) {
+            let meta = table.meta();
+            let may_purge = meta.tombstones > 0 && meta.min_version < policy.purge_before;
+            let may_expire = meta.thins_ms.is_some() && meta.id < self.first_new_id;
+            if self.is_ahead(meta) && (may_purge || may_expire || needs_conversion(store, table)) {
+                return Some(Work::Manual { plan: picker::in_place(oldest, meta), upto: meta.largest.clone() });
             }
-            let next = (level + 1..LEVELS).find_map(|level| {
-                Some(Phase::Level { level, after: None, last: levels[level].last()?.largest.clone() })
-            });
-            self.phase = next.unwrap_or(Phase::ExamineBlobs { next: 0, end: store.next_table_id.get() });
         }
+        None
     }
 
-    /// Returns the compaction of a table below level 0, unless it could drop nothing.
-    fn compaction_of(
-        &self,
-        levels: &[Vec<&TableMeta>],
-        level: usize,
-        table: &TableMeta,
-        policy: &PickerPolicy,
-    ) -> Option<Compaction> {
-        if levels[level + 1..].iter().any(|below| !below.is_empty()) {
-            return Some(picker::into_next_level(levels, level, table));
-        }
-        let may_purge = table.tombstones > 0 && table.min_version < policy.purge_before;
-        let may_expire = table.thins_ms.is_some() && table.id < self.first_new_id;
-        (may_purge || may_expire).then(|| picker::in_place(level, table))
-    }
-
-    /// Returns true if the compaction has yet to reach a table of level `at`.
-    fn is_ahead(&self, at: usize, table: &TableMeta) -> bool {
+    /// Returns true if the compaction has yet to reach a table.
+    fn is_ahead(&self, table: &TableMeta) -> bool {
         match &self.phase {
             Phase::Flush(_) | Phase::Level0 => true,
-            Phase::Level { level, after, last } if *level == at => {
+            Phase::Merge(_) => table.id < self.first_new_id,
+            Phase::OldestRun { after, last } => {
                 after.as_ref().is_none_or(|key| *key < table.largest && key < last) && table.smallest <= *last
             }
-            Phase::Level { level, .. } => *level < at,
             Phase::ExamineBlobs { .. } | Phase::Blobs(_) => false,
         }
     }
@@ -270,18 +271,17 @@ impl Run {
 
     fn remaining_bytes(&self, state: &State) -> u64 {
         let tables = state.levels.with_levels();
-        let tables = tables.filter(|(level, table)| self.is_ahead((*level).into(), table.meta()));
+        let tables = tables.filter(|(_, table)| self.is_ahead(table.meta()));
         let files = state.blobs.usage().filter(|file| self.collects(file));
         tables.map(|(_, table)| table.meta().bytes).chain(files.map(|file| file.live_bytes)).sum()
     }
 }
 
-/// Returns the rewrite of a table from an earlier start, unless it is compressed as the setting says.
-fn conversion_of(store: &Store, level: usize, table: &Table) -> Option<Compaction> {
+/// Returns true if a table is from an earlier start, and is not compressed as the setting says.
+fn needs_conversion(store: &Store, table: &Table) -> bool {
     let is_earlier = table.meta().id < store.manual_compaction.first_id_of_boot;
     let compresses = store.shared.compression() != Compression::Off;
-    let is_due = is_earlier && table.footer().compressed != compresses && !lacks_space_to_expand(store, table);
-    is_due.then(|| picker::in_place(level, table.meta()))
+    is_earlier && table.footer().compressed != compresses && !lacks_space_to_expand(store, table)
 }
 
 /// Returns true if a table should no longer be compressed, but converting it could fill the disk.

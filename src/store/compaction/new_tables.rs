@@ -14,7 +14,7 @@ use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;
-use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::format::edit::TableMeta;
 use crate::store::format::{TMP_SUFFIX, table_name};
 use crate::store::table::Table;
 use crate::store::table::cache::output::OutputCache;
@@ -29,6 +29,8 @@ pub(crate) struct NewTables<'a> {
     ids: RefCell<Vec<u64>>,
     blob_ids: RefCell<Vec<u64>>,
     finishing: Rc<Finishing>,
+    /// The length of the tables that have been written and opened.
+    pub table_bytes: Cell<u64>,
     /// `None` if only requests fill the cache.
     pub cache: Option<Rc<OutputCache>>,
 }
@@ -44,7 +46,14 @@ struct Finishing {
 impl<'a> NewTables<'a> {
     pub(super) fn new(store: &'a Store) -> NewTables<'a> {
         let cache = store.shared.table_memory.output_cache(store.options.shard).map(Rc::new);
-        NewTables { store, cache, ids: RefCell::default(), blob_ids: RefCell::default(), finishing: Rc::default() }
+        NewTables {
+            store,
+            cache,
+            ids: RefCell::default(),
+            blob_ids: RefCell::default(),
+            finishing: Rc::default(),
+            table_bytes: Cell::new(0),
+        }
     }
 
     /// Waits until none of the job's files is being written or renamed.
@@ -87,17 +96,17 @@ impl<'a> NewTables<'a> {
         id
     }
 
-    /// Starts a table file under its temporary name.
-    pub(crate) async fn create(&self, level: usize) -> Result<TableWriter, JobError> {
+    /// Starts a table file under its temporary name, for the level with this number.
+    pub(crate) async fn create(&self, number: usize) -> Result<TableWriter, JobError> {
         let id = self.store.next_table_id.get();
         self.ids.borrow_mut().push(id);
         self.store.next_table_id.set(id + 1);
-        let bloom = if level == 0 { self.store.options.bloom_l0 } else { self.store.options.bloom_l1 };
+        let bloom = if number == 0 { self.store.options.bloom_l0 } else { self.store.options.bloom_l1 };
         let bloom = BloomSize::new(bloom);
         let levels = self.store.levels();
-        let is_last = (level + 1..LEVELS).all(|below| levels.level(below).is_empty());
+        let is_last = levels.numbers().iter().all(|other| usize::from(*other) <= number);
         // Writers wait for flushes, which compression speeds up only on a slow disk.
-        let compresses = level > 0 || self.store.rt.disk().is_slow();
+        let compresses = number > 0 || self.store.rt.disk().is_slow();
         let policy = TablePolicy {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
@@ -130,6 +139,7 @@ impl<'a> NewTables<'a> {
             .await
             .map_err(|failed| failed.error)?;
         self.store.shared.table_memory.admit(&table);
+        self.table_bytes.update(|bytes| bytes + table.meta().bytes);
         table.open_blob_files().await?;
         Ok(table)
     }

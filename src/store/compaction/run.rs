@@ -17,32 +17,30 @@
 //! ```
 //!
 //! Until the end, readers search the upper tables first. A tombstone is therefore also kept if one of them has an older
-//! version of its key. An interruption between two steps leaves a valid tree, and a later compaction does the rest.
+//! version of its key. An interruption in between leaves a valid tree, and a later compaction does the rest.
 
 use std::collections::VecDeque;
-use std::io;
 use std::rc::Rc;
 
-use super::in_flight::InFlight;
 use super::job::{Job, JobError};
+use super::numbering::number_new_run;
+use super::outputs::Outputs;
 use super::picker::Compaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::record::{Entry, OwnedEntry, Row};
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
 use crate::store::Store;
-use crate::store::blob::separator::Separator;
 use crate::store::feed::purge_delay::PurgeDelay;
-use crate::store::format::edit::{Edit, LEVELS, TableMeta};
+use crate::store::format::edit::TableMeta;
 use crate::store::history::archive::{Archive, Newest};
 use crate::store::history::displaced::Successor;
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
-use crate::store::table::Table;
 use crate::store::table::cursor::CacheUse;
 use crate::store::table::newer_rows::NewerRows;
-use crate::store::table::writer::TableWriter;
+use crate::store::table::{Table, successor_key};
 
 /// What a compaction does with a row whose successor is in a table outside its inputs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,85 +58,122 @@ pub(super) struct Compactor<'a> {
     superseded: Superseded,
 }
 
+/// Tables that are ready to be installed, each with the number of its level.
+type Written = Vec<(u8, Rc<Table>)>;
+
+/// The rows of a compaction that go to one level: those that are merged, or the remainder of one upper table.
+#[derive(Clone, Copy)]
+struct Part<'a> {
+    upper: &'a [u64],
+    lower: &'a [u64],
+    first_key: &'a [u8],
+    last_key: Option<&'a [u8]>,
+    /// The number of the level of the output.
+    number: u8,
+}
+
+impl Part<'_> {
+    fn reads(&self, id: u64) -> bool {
+        self.upper.contains(&id) || self.lower.contains(&id)
+    }
+}
+
 impl<'a> Compactor<'a> {
     pub(super) fn new(job: &'a Job<'a>, plan: &'a Compaction, superseded: Superseded) -> Compactor<'a> {
         let store = job.store;
         Compactor { store, job, plan, superseded }
     }
 
-    /// Runs the compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
-    /// were installed.
+    /// Runs the compaction to completion. After a failure the tree has the same tables, except for output that was
+    /// installed incrementally.
     pub(super) async fn run(&self) -> Result<(), JobError> {
+        let Compaction { upper, lower, last_key, .. } = self.plan;
+        let number = match self.plan.to {
+            Some(level) => self.store.levels().numbers()[level],
+            None => number_new_run(self.store).await?,
+        };
+        let mut added = Vec::new();
         if self.plan.is_trivial_move {
-            let tables = self.tables_of(&self.plan.upper);
-            self.replace_tables(&self.plan.upper, &[], tables).await?;
+            added.extend(self.tables_of(upper).into_iter().map(|table| (number, table)));
         } else {
-            self.merge_tables().await?;
+            let may_not_fit = self.claim_output_space();
+            self.inherit_cache();
+            // The remainders are written first, because the picker recognises an unfinished merge by its newer output.
+            added = self.copy_remainders().await?;
+            let part = Part { upper, lower, first_key: b"", last_key: last_key.as_deref(), number };
+            added.extend(self.write(part, may_not_fit).await?);
         }
+        let mut removed = upper.clone();
+        removed.extend(self.tables_of(lower).iter().map(|table| table.meta().id));
+        self.store.replace_tables(&removed, added).await?;
         self.store.counters.compactions.update(|count| count + 1);
         Ok(())
     }
 
-    /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
-    async fn replace_tables(&self, upper: &[u64], lower: &[u64], added: Vec<Rc<Table>>) -> Result<(), JobError> {
-        let to = u8::try_from(self.plan.to).expect("a tree has five levels");
-        let from = u8::try_from(self.plan.from).expect("a tree has five levels");
-        let removed = upper.iter().map(|id| (from, *id));
-        let edit = Edit {
-            added: added.iter().map(|table| (to, table.meta().clone())).collect(),
-            removed: removed.chain(lower.iter().map(|id| (to, *id))).collect(),
-            ..self.store.empty_edit()
+    /// Copies the rows after the plan's last key to new tables, each in the level from which it comes.
+    async fn copy_remainders(&self) -> Result<Written, JobError> {
+        let mut copies = Vec::new();
+        let Some(last_key) = &self.plan.last_key else {
+            return Ok(copies);
         };
-        self.store.commit_edit(edit).await?;
-        let removed: Vec<u64> = upper.iter().chain(lower).copied().collect();
-        let added = added.into_iter().map(|table| (to, table)).collect();
-        self.store.install_tables(&removed, added, |_| {});
-        Ok(())
+        let first_key = successor_key(last_key);
+        let levels = self.store.levels();
+        for (number, table) in levels.with_levels() {
+            let meta = table.meta();
+            if self.plan.upper.contains(&meta.id) && meta.largest > *last_key {
+                assert!(number > 0, "level 0 is ordered by table id, so it cannot take a copy");
+                let part = Part { upper: &[meta.id], lower: &[], first_key: &first_key, last_key: None, number };
+                copies.extend(self.write(part, false).await?);
+            }
+        }
+        Ok(copies)
     }
 
-    /// Returns the tables with these ids, in the order of their level.
+    /// Returns the tables with these ids that are still in the tree, in the order of their level.
     fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
         let levels = self.store.levels();
         let chosen = levels.with_levels().map(|(_, table)| table);
         chosen.filter(|table| ids.contains(&table.meta().id)).cloned().collect()
     }
 
-    async fn merge_tables(&self) -> Result<(), JobError> {
-        let mut outputs = Outputs::new(self.job, self.plan.to);
+    /// Writes the rows of `part`, and returns the tables that it has not installed incrementally.
+    async fn write(&self, part: Part<'_>, may_not_fit: bool) -> Result<Written, JobError> {
+        let mut outputs = Outputs::new(self.job, part.number);
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         let purge_before = self.store.purge_before();
         let mut purge_delay = PurgeDelay::new(self.store);
         let expired_ms = self.store.expired_ms();
-        let mut lower = LowerInputs::new(&self.tables_of(&self.plan.lower));
-        // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
-        let mut may_install_steps = true;
-        let may_not_fit = self.claim_output_space();
-        let mut merge = Merge::seek(self.inputs(), b"").await?;
+        let mut lower = LowerInputs::new(&self.tables_of(part.lower));
+        // Output is installed early only while no tombstone has been purged that hides a row in the upper tables.
+        let mut may_install = true;
+        let sources = self.sources(part);
+        let upper_sources = sources.len() - 1;
+        let mut merge = Merge::seek(sources, part.first_key).await?;
         let mut steps = 0u32;
         let mut newer_rows = NewerRows::default();
         let mut archive = Archive::new(self.store);
-        while let Some((key, stored)) = merge.head() {
+        while let Some((key, stored)) = merge.head().filter(|(key, _)| part.last_key.is_none_or(|last| *key <= last)) {
             let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
             // Installing the output so far frees the lower tables that the merge has passed.
-            if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {
+            if may_install && is_low_on_space && outputs.is_worth_installing() && lower.is_between(key) {
                 let tables = outputs.take().await?;
                 archive.finish().await.map_err(JobError::Disk)?;
-                self.replace_tables(&[], &lower.take_passed(key), tables).await?;
+                self.store.replace_tables(&lower.take_passed(key), tables).await?;
                 self.store.unlink_obsolete().await;
             }
             // An expired value leaves a tombstone, because an older value may lie in another table or replica.
             let expired = self.tombstone_if_expired(stored.entry, expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
-            let purges = self.may_purge(key, &entry, purge_before) && !purge_delay.keeps(&entry)
+            let purges = self.may_purge(part, key, &entry, purge_before) && !purge_delay.keeps(&entry)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
             if purges || expired.is_some() {
                 self.store.history.note_expiry(entry);
             }
-            // The upper tables stay until the end, so a step would uncover their older rows. If space is low, the
-            // tombstone is kept instead.
-            let needed = purges && merge.has_older_in(self.plan.upper.len());
+            // The upper tables stay until the end, so installing early would uncover their older rows. If space is low,
+            // the tombstone is kept instead.
+            let needed = purges && merge.has_older_in(upper_sources);
             let newest = if purges && !(needed && is_low_on_space) {
-                may_install_steps &= !needed;
+                may_install &= !needed;
                 self.store.repair_state_mut().on_purge(&entry);
                 Some(Newest::Purged(entry))
             } else if is_cleaned_up(key) {
@@ -169,7 +204,7 @@ impl<'a> Compactor<'a> {
         drop(merge);
         let tables = outputs.take().await?;
         archive.finish().await.map_err(JobError::Disk)?;
-        self.replace_tables(&self.plan.upper, &lower.take_all(), tables).await
+        Ok(tables)
     }
 
     /// Returns the tombstone that replaces a value which has expired by `expired_ms`, and invalidates its cached row.
@@ -192,22 +227,34 @@ impl<'a> Compactor<'a> {
         may_not_fit
     }
 
-    /// Returns the sources of the merge, and grants the output their room in the cache.
-    fn inputs(&self) -> Vec<Source> {
-        let mut cache = CacheUse::Bypass;
+    /// Grants the output the room that the inputs have in the cache.
+    fn inherit_cache(&self) {
         if let Some(output) = &self.job.new_tables.cache {
-            cache = CacheUse::Peek(Rc::clone(self.store.shared.cache()));
             for id in self.plan.upper.iter().chain(&self.plan.lower) {
                 output.inherit_from(*id);
             }
         }
+    }
+
+    /// Returns the sources of a merge, newest first. The last one has the lower tables.
+    fn sources(&self, part: Part<'_>) -> Vec<Source> {
+        let cache = match self.job.new_tables.cache {
+            Some(_) => CacheUse::Peek(Rc::clone(self.store.shared.cache())),
+            None => CacheUse::Bypass,
+        };
         let levels = self.store.levels();
-        let upper = levels.level(self.plan.from).iter().filter(|table| self.plan.upper.contains(&table.meta().id));
-        let mut sources: Vec<Source> =
-            upper.map(|table| Source::Table(table.cursor(cache.clone()).with_expected_rows(usize::MAX))).collect();
-        let lower = levels.level(self.plan.to).iter().filter(|table| self.plan.lower.contains(&table.meta().id));
-        sources.push(Source::Level(LevelCursor::new(lower.cloned().collect(), cache)));
-        sources
+        let mut runs = Vec::new();
+        for level in 0..levels.depth() {
+            let tables = levels.level(level).iter().filter(|table| part.upper.contains(&table.meta().id)).cloned();
+            if level == 0 {
+                runs.extend(tables.map(|table| vec![table]));
+            } else {
+                runs.push(tables.collect());
+            }
+        }
+        runs.retain(|tables| !tables.is_empty());
+        runs.push(self.tables_of(part.lower));
+        runs.into_iter().map(|tables| Source::Level(LevelCursor::new(tables, cache.clone()))).collect()
     }
 
     fn is_input(&self, id: u64) -> bool {
@@ -231,7 +278,7 @@ impl<'a> Compactor<'a> {
     }
 
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
-    fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
+    fn may_purge(&self, part: Part<'_>, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
         if !entry.is_purgeable() || entry.version >= purge_before {
             return false;
         }
@@ -243,136 +290,10 @@ impl<'a> Compactor<'a> {
         });
         let in_tables = state.levels.overlapping(key).any(|table| {
             let meta = table.meta();
-            !self.is_input(meta.id) && meta.min_version < entry.version
+            let is_merged = part.reads(meta.id) || bugs::is_active(Bug::RemainderPurgesEarly) && self.is_input(meta.id);
+            !is_merged && meta.min_version < entry.version
         });
         !in_memory && !in_tables && !state.gaps.may_hold_older(key, entry.version)
-    }
-}
-
-/// The tables of the first level below `level` that has any.
-fn tables_below(store: &Store, level: usize) -> Vec<Rc<Table>> {
-    let levels = store.levels();
-    let mut below = (level + 1..LEVELS).map(|level| levels.level(level));
-    let below = below.find(|tables| !tables.is_empty());
-    below.unwrap_or_default().to_vec()
-}
-
-/// An output table ends when it overlaps this many times its target size in the level below. Otherwise a few tombstones
-/// spread over a wide key range would make a small table whose compaction rewrites a whole level at once.
-const OVERLAP_MAX: u64 = 25;
-/// Once an output table has reached its target size divided by this number, it ends where a table of the level below
-/// ends. Its own compaction then does not rewrite a table there for only a few keys at its edge.
-const ALIGN_SIZE_DIVISOR: u64 = 3;
-
-/// The output tables of a compaction, which are written one after the other.
-struct Outputs<'a> {
-    job: &'a Job<'a>,
-    level: usize,
-    writer: Option<TableWriter>,
-    separator: Separator<'a>,
-    /// True if large values are to move to blob files.
-    separates: bool,
-    done: Vec<TableMeta>,
-    /// The previous table, which is being finished while the merge continues.
-    finishing: Option<InFlight<io::Result<TableMeta>>>,
-    /// The tables of the level below, in key order.
-    below: Vec<Rc<Table>>,
-    /// The number of tables in `below` that end before the current key.
-    passed: usize,
-    /// The size of the tables in `below` that the current output table overlaps.
-    overlap_bytes: u64,
-}
-
-impl<'a> Outputs<'a> {
-    fn new(job: &'a Job<'a>, level: usize) -> Outputs<'a> {
-        Outputs {
-            job,
-            level,
-            writer: None,
-            separator: Separator::new(job),
-            separates: job.store.blob_stats().files > 0,
-            done: Vec::new(),
-            finishing: None,
-            below: tables_below(job.store, level),
-            passed: 0,
-            overlap_bytes: 0,
-        }
-    }
-
-    async fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool, is_reference: bool) -> Result<(), JobError> {
-        let target = self.job.store.table_bytes_target();
-        let passed_before = self.passed;
-        while let Some(table) = self.below.get(self.passed)
-            && table.meta().largest.as_slice() < key
-        {
-            self.overlap_bytes += table.meta_with_blobs().bytes;
-            self.passed += 1;
-        }
-        let is_aligned = self.passed > passed_before;
-        let enough = if is_aligned { target / ALIGN_SIZE_DIVISOR } else { target };
-        let should_cut = |writer: &TableWriter| writer.bytes() >= enough || self.overlap_bytes > OVERLAP_MAX * target;
-        if self.writer.as_ref().is_some_and(should_cut) {
-            self.cut().await?;
-        }
-        if self.writer.is_none() {
-            self.overlap_bytes = 0;
-            self.writer = Some(self.job.new_tables.create(self.level).await?);
-        }
-        let writer = self.writer.as_mut().expect("a writer was just created");
-        if is_reference {
-            writer.add_reference(key, entry, late);
-        } else if self.separates && self.separator.takes(&entry) {
-            let written = self.separator.add(writer, Row { key, entry }, late).await;
-            self.job.on_output_written(written.map_err(JobError::Disk)?)?;
-        } else {
-            writer.add(key, entry, late);
-        }
-        if writer.is_full() {
-            let written = writer.drain().await.map_err(JobError::Disk)?;
-            self.job.on_output_written(written)?;
-        }
-        Ok(())
-    }
-
-    /// Records that requests have lately used the row that was added last.
-    fn mark_hot(&mut self) {
-        self.writer.as_mut().expect("a row has been added").mark_hot();
-    }
-
-    /// Returns true if an incremental step now would leave tables of at least half the target size, on average.
-    fn is_worth_a_step(&self) -> bool {
-        let half = self.job.store.table_bytes_target() / 2;
-        let written = self.writer.as_ref().map_or(0, TableWriter::bytes);
-        written >= half || self.finishing.is_some() || !self.done.is_empty()
-    }
-
-    /// Starts to finish the current table, after waiting for the previous one.
-    async fn cut(&mut self) -> Result<(), JobError> {
-        if let Some(writer) = self.writer.take() {
-            self.await_finishing().await?;
-            self.finishing = Some(self.job.new_tables.finish(writer));
-        }
-        Ok(())
-    }
-
-    /// Waits for the table that is being finished.
-    async fn await_finishing(&mut self) -> Result<(), JobError> {
-        if let Some(finishing) = self.finishing.take() {
-            self.done.push(finishing.join().await.map_err(JobError::Disk)?);
-        }
-        Ok(())
-    }
-
-    /// Finishes and opens the tables that have been written since the last call.
-    async fn take(&mut self) -> Result<Vec<Rc<Table>>, JobError> {
-        self.separator.finish().await.map_err(JobError::Disk)?;
-        self.cut().await?;
-        self.await_finishing().await?;
-        let mut tables = Vec::new();
-        for meta in self.done.drain(..) {
-            tables.push(self.job.new_tables.open(meta).await?);
-        }
-        Ok(tables)
     }
 }
 
@@ -399,9 +320,5 @@ impl LowerInputs {
     fn take_passed(&mut self, key: &[u8]) -> Vec<u64> {
         let passed = self.passed(key);
         self.0.drain(..passed).map(|table| table.id).collect()
-    }
-
-    fn take_all(&mut self) -> Vec<u64> {
-        self.0.drain(..).map(|table| table.id).collect()
     }
 }

@@ -15,7 +15,7 @@ use super::backoff::Backoff;
 use super::gc::next_collection;
 use super::job::{Lane, Work};
 use super::picker;
-use super::picker::{Compaction, PickerPolicy};
+use super::picker::{Compaction, PickerPolicy, garbage, tiers};
 use super::tombstone_flush::IdleDetector;
 use crate::base::notify::Notify;
 use crate::base::time::Instant;
@@ -41,6 +41,8 @@ pub(crate) struct Scheduler {
     pub(super) paused_collection: RefCell<Vec<u64>>,
     /// True if no compaction has started since the last garbage collection.
     pub(super) is_turn_of_compaction: Cell<bool>,
+    /// True if the last job of the compaction lane was a [`Work::Merge`].
+    pub(super) has_just_merged: Cell<bool>,
     /// The ids of the tables that are to be verified, with their blobs.
     pub(in crate::store) verification_due: RefCell<BTreeSet<u64>>,
     /// The start of the current interval of verification.
@@ -68,17 +70,9 @@ impl Scheduler {
         if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
             return Some((f64::INFINITY, Work::Scrub(table.meta().id)));
         }
-        let policy = picker_policy(store, &state);
-        let cleanup = store.cleanup.next_job(store, &state, &policy);
-        let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
-        let compaction = compaction.map(|(score, job)| (score, Work::Compact(job))).or_else(|| {
-            let reclaim = store.reclaimer.next_work(store, &state, &policy);
-            let manual = || store.manual_compaction.next_work(store, &state, &policy);
-            Some((0.0, reclaim.or_else(manual)?))
-        });
         // Compactions go first, because they may free whole blob files without moving a value. Urgent
         // collections alternate with them.
-        match (compaction, next_collection(store, &state)) {
+        match (self.next_compaction(store, &state), next_collection(store, &state)) {
             (compaction, Some(job)) if job.is_urgent && self.is_compaction_working() => {
                 let score = compaction.as_ref().map_or(1.0, |(score, _)| score.max(1.0));
                 match compaction.filter(|_| self.is_turn_of_compaction.get()) {
@@ -94,10 +88,34 @@ impl Scheduler {
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {
                 let table = self.verification_due.borrow().first().copied();
-                let verification = table.filter(|_| !store.is_level_0_long()).map(Work::Verify);
+                let verification = table.filter(|_| !store.is_compaction_behind()).map(Work::Verify);
                 Some((0.0, next_to_drain(store, &state).map(Work::Compact).or(verification)?))
             }
         }
+    }
+
+    /// Returns the next compaction or survey, with its urgency.
+    ///
+    /// Merges go first. But while writers are not throttled, the steps of a long one take turns with the jobs that free
+    /// space, and with the jobs of the core's other shards.
+    pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(f64, Work)> {
+        let policy = picker_policy(store, state);
+        let levels = state.levels.metas();
+        let cleanup = store.cleanup.next_job(store, state, &policy);
+        let to_free_space = || match garbage::pick(&levels, &policy).or(cleanup) {
+            Some(plan) => Some(Work::Compact(plan)),
+            None => store.reclaimer.next_work(store, state, &policy),
+        };
+        let Some(due) = tiers::pick(&levels, &policy) else {
+            return Some((0.0, to_free_space().or_else(|| store.manual_compaction.next_work(store, state, &policy))?));
+        };
+        let urgency = store.admission.backlog(&state.levels) as f64 / policy.l0_files_max.max(1) as f64;
+        if !due.is_long || store.is_compaction_behind() {
+            return Some((urgency.max(1.0), Work::Merge(due.plan)));
+        }
+        let gives_way = self.has_just_merged.get() || store.admission.space_state() == DiskSpace::Full;
+        let other_work = if gives_way { to_free_space() } else { None };
+        Some((if urgency < 1.0 { 0.0 } else { urgency }, other_work.unwrap_or(Work::Merge(due.plan))))
     }
 
     /// Chooses a table with blobs for verification, if one is due. The choice is random, so that restarts do not keep
@@ -194,16 +212,23 @@ pub(crate) fn freeze_if_cold(store: &Store) {
     }
 }
 
-/// Returns the compaction that the picker would choose now, with its urgency.
-pub(crate) fn next_compaction(store: &Store, state: &State) -> Option<(f64, Compaction)> {
-    picker::pick(&state.levels.metas(), &picker_policy(store, state))
+/// Returns true if a compaction is due for which writers can wait. A long merge takes too long for that.
+pub(crate) fn has_short_compaction(store: &Store, state: &State) -> bool {
+    let policy = picker_policy(store, state);
+    let levels = state.levels.metas();
+    tiers::pick(&levels, &policy).is_some_and(|due| !due.is_long) || garbage::pick(&levels, &policy).is_some()
 }
 
 /// Returns true if a job is due that frees space in blob files. That is a garbage collection or, if most of the data is
 /// in blob files, a compaction, which finds the values that have been overwritten.
 pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
     let tables = state.levels.with_levels().map(|(_, table)| table);
-    blob_factor(tables) > 1 && next_compaction(store, state).is_some() || next_collection(store, state).is_some()
+    let has_compaction = || {
+        let policy = picker_policy(store, state);
+        let levels = state.levels.metas();
+        tiers::pick(&levels, &policy).is_some() || garbage::pick(&levels, &policy).is_some()
+    };
+    blob_factor(tables) > 1 && has_compaction() || next_collection(store, state).is_some()
 }
 
 /// Returns how many times larger these tables are with their blobs than without them, rounded down.
@@ -225,9 +250,11 @@ fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
 fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().min_version());
     let is_full = store.admission.space_state() == DiskSpace::Full;
-    let saved_bytes = |table: &Rc<Table>| table.saved_bytes(store.options.keys_per_block_max);
+    let upper_levels = (0..state.levels.depth().max(2) - 1).map(|level| state.levels.level(level));
+    let blob_factors = upper_levels.filter(|tables| !tables.is_empty()).map(|tables| blob_factor(tables.iter()));
     PickerPolicy {
-        saved_bytes: std::array::from_fn(|level| state.levels.level(level).iter().map(saved_bytes).sum()),
+        step_tables: store.shared.tunables.merge_step_tables,
+        runs_max: store.shared.tunables.runs_max,
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
         delayed_tables: store.feed.delayed_tables(store),
@@ -240,8 +267,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         l0_files_max: if is_full { 1 } else { store.options.l0_files_max },
         expired_ms: store.expired_ms(),
         // The picker counts tables with their blobs, but a compaction needs no space for those.
-        upper_bytes_max: (store.admission.spare_bytes(state) / 2)
-            .saturating_mul(blob_factor(state.levels.level(0).iter())),
+        upper_bytes_max: (store.admission.spare_bytes(state) / 2).saturating_mul(blob_factors.min().unwrap_or(1)),
         base_bytes: store.options.memtable_bytes.saturating_mul(store.options.l0_files_max.max(1) as u64),
     }
 }
@@ -252,5 +278,5 @@ fn is_flush_worthwhile(store: &Store, state: &State, active: &Memtable) -> bool 
         return false;
     };
     let frees_log = store.wal.retained_bytes() > 0 && 2 * table.tombstones >= table.entries;
-    frees_log || picker::is_worth_flushing(&state.levels.metas(), &table, &picker_policy(store, state))
+    frees_log || garbage::is_worth_flushing(&state.levels.metas(), &table, &picker_policy(store, state))
 }

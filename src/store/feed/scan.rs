@@ -14,7 +14,6 @@ use crate::base::record::Entry;
 use crate::store::Store;
 use crate::store::compaction::pace::Pace;
 use crate::store::error::FileError;
-use crate::store::format::edit::LEVELS;
 use crate::store::memtable::MemtableCursor;
 use crate::store::merge::{Merge, Source};
 use crate::store::table::cursor::CacheUse;
@@ -153,7 +152,7 @@ fn sources(store: &Store, from: &[u8], last: &[u8], since_ms: u64) -> (Vec<Sourc
         has_rows && *meta.largest >= *from && *meta.smallest <= *last
     };
     let first_of = |level| state.levels.level(level).iter().find(is_needed);
-    let sorted: Vec<_> = (1..LEVELS).filter_map(first_of).collect();
+    let sorted: Vec<_> = (1..state.levels.depth()).filter_map(first_of).collect();
     let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
     let to = largest_keys.fold(last, Ord::min).into();
     let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);

@@ -10,7 +10,7 @@
 //!   4 NEXT_FILE_ID id varint
 //!   5 SEALED_MAX   hlc u64, origin u32
 //!   7 STATE_SUM    u64
-//!   8 PROMISES     (version, key_len varint, key)*          only in manifests of formats 3 and 4
+//!   8 PROMISES     (version, key_len varint, key)*          only in manifests from format 3 on
 //! table = id varint, bytes varint, props
 //! props = entries varint, tombstones varint, min hlc u64, min origin u32, max hlc u64, max origin u32,
 //!         smallest_len varint, smallest, largest_len varint, largest, [thins_ms varint: only with row metadata]
@@ -19,7 +19,9 @@
 //!   03 02 ac 02   04 01 01   05 0c 00.. (12 zero bytes)   07 08 00.. (8 zero bytes)
 //! ```
 //!
-//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption
+//! Levels may be empty, and a higher number means older rows. Only manifests of formats 5 and 6 have levels above 5.
+//!
+//! The pseudo-level 5, [`GAPS`], lists key ranges that were lost to corruption
 //! (`store/recovery/gaps.rs`) instead of files. Only the keys and versions of its `table` entries are meaningful.
 //! Manifests of format 1 do not have this level.
 //!
@@ -71,10 +73,12 @@ pub struct Edit {
     pub promises: Option<OpenPromises>,
 }
 
-/// The number of levels of the LSM tree, including level 0.
+/// The number of levels, including level 0, that manifests of every format can list.
 pub const LEVELS: usize = 5;
 /// The pseudo-level in which the manifest lists gaps, which are key ranges lost to corruption.
 pub const GAPS: u8 = LEVELS as u8;
+/// The highest level that a manifest can list.
+pub(crate) const LEVEL_MAX: u8 = 31;
 
 const ADDED: u8 = 1;
 const REMOVED: u8 = 2;
@@ -226,7 +230,7 @@ fn put_field(out: &mut Vec<u8>, tag: u8, field: &mut Vec<u8>) {
 
 fn level(field: &mut Cursor<'_>) -> Result<u8, Corrupt> {
     let level = field.u8()?;
-    if level <= GAPS { Ok(level) } else { Err(Corrupt("an edit names a level that does not exist")) }
+    if level <= LEVEL_MAX { Ok(level) } else { Err(Corrupt("an edit names a level that does not exist")) }
 }
 
 #[cfg(test)]
@@ -298,7 +302,7 @@ mod tests {
         let twice = [out.clone(), out.clone()].concat();
         let mut unknown_tag = out.clone();
         unknown_tag.extend_from_slice(&[9, 0]);
-        let mut level = vec![REMOVED, 2, GAPS + 1, 1];
+        let mut level = vec![REMOVED, 2, LEVEL_MAX + 1, 1];
         level.extend_from_slice(&out);
         let mut trailing = vec![REMOVED, 3, 0, 1, 0];
         trailing.extend_from_slice(&out);

@@ -53,6 +53,10 @@ pub(crate) const FORMAT_WITH_GAPS: u16 = 2;
 pub(crate) const FORMAT_WITH_ROW_META: u16 = 3;
 /// The format version of manifests of shards that may also hold intents and transaction records.
 pub(crate) const FORMAT_WITH_TRANSACTIONS: u16 = 4;
+/// The format version of manifests that list levels above 5, of shards without intents and transaction records.
+pub(crate) const FORMAT_WITH_RUNS: u16 = 5;
+/// The format version of manifests that list levels above 5, of shards that may hold intents and transaction records.
+pub(crate) const FORMAT_WITH_RUNS_AND_TRANSACTIONS: u16 = 6;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +145,8 @@ impl Header {
             return Err(BadHeader::Damaged);
         }
         let (format, found, header) = Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
-        if !matches!((log, format), (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_TRANSACTIONS)) {
+        if !matches!((log, format), (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_RUNS_AND_TRANSACTIONS))
+        {
             return Err(BadHeader::UnknownFormat(format));
         }
         if !(1..=COUNTER_MAX).contains(&header.first_seq) {

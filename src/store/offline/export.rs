@@ -14,7 +14,6 @@ use crate::base::record::Row;
 use crate::rt::Rt;
 use crate::store::blob::BlobDir;
 use crate::store::error::FileError;
-use crate::store::format::edit::LEVELS;
 use crate::store::format::table_name;
 use crate::store::levels::Levels;
 use crate::store::manifest::RecoveredManifest;
@@ -113,7 +112,8 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
     let mut sources = vec![Source::Memtable(MemtableCursor::new(&log, READ_AHEAD_ENTRIES))];
     sources.extend(levels.level(0).iter().map(|table| Source::Table(table.cursor(CacheUse::Bypass))));
     sources.extend(
-        (1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec(), CacheUse::Bypass))),
+        (1..levels.depth())
+            .map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec(), CacheUse::Bypass))),
     );
     Ok(sources)
 }

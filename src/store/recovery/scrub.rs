@@ -102,8 +102,8 @@ pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobEr
     job.store.scheduler.verification_due.borrow_mut().remove(&id);
     let levels = job.store.levels();
     if let Some(scrub) = Scrub::of(job, &levels, id) {
-        scrub.find_bad_parts(|| !job.store.is_level_0_long()).await?;
-        if job.store.is_level_0_long() {
+        scrub.find_bad_parts(|| !job.store.is_compaction_behind()).await?;
+        if job.store.is_compaction_behind() {
             job.store.scheduler.verification_due.borrow_mut().insert(id);
         }
     }

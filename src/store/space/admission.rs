@@ -1,4 +1,4 @@
-//! Admission control for writes: the state of the memtables, level 0 and the disk decides whether the WAL accepts,
+//! Admission control for writes: the state of the memtables, compaction and the disk decides whether the WAL accepts,
 //! delays or rejects records.
 //!
 //! Writers wait only for work that can be expected to finish. On a full disk, puts wait while a flush or a compaction
@@ -22,8 +22,10 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::disk::Urgency;
 use crate::store::compaction::job::Lane;
+use crate::store::compaction::picker::tiers;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::format::shard_dir;
+use crate::store::levels::Levels;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::wal::Wal;
@@ -57,7 +59,7 @@ pub(crate) struct Admission {
     pub(in crate::store) is_disk_read_only: Cell<bool>,
     /// True while an edit of the manifest waits for disk space, so that no background job can finish.
     pub(in crate::store) is_manifest_blocked: Cell<bool>,
-    throttle: Cell<Throttle>,
+    pub(in crate::store) throttle: Cell<Throttle>,
     /// Held while writes are near a stall.
     urgency: Cell<Option<Urgency>>,
     /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
@@ -152,16 +154,27 @@ impl Admission {
         }
     }
 
-    /// Returns the limit on the WAL bytes per second, or `None` if writes are not throttled.
-    pub(crate) fn write_rate(&self, state: &State, scheduler: &Scheduler) -> Option<f64> {
-        let waiting = state.levels.level(0).len() + state.frozen.len();
-        let (from, upto) = (self.l0_throttle_threshold(), self.l0_stall_threshold());
-        let rate = self.throttle.get().rate(waiting, from, upto);
-        rate.filter(|_| scheduler.is_compaction_working())
+    /// Returns how far compaction is behind, in tables of level 0. Merges of runs that lag count as further tables.
+    pub(crate) fn backlog(&self, levels: &Levels) -> usize {
+        let step_bytes = self.shared.tunables.merge_step_tables as u64 * disk_space::table_bytes(&self.options);
+        let of_runs = tiers::backlog(&levels.metas(), step_bytes) * self.throttle_threshold() as f64;
+        levels.level(0).len() + of_runs as usize
     }
 
-    /// Returns the number of tables in level 0 from which writes are throttled.
-    pub(crate) fn l0_throttle_threshold(&self) -> usize {
+    /// Limits the rate of writes by the backlog. Background work gets priority on the disk from just before writes
+    /// would have to wait for it.
+    pub(crate) fn throttle_writes(&self, state: &State, scheduler: &Scheduler) {
+        let backlog = self.backlog(&state.levels) + state.frozen.len();
+        let rate = self.throttle.get().rate(backlog, self.throttle_threshold(), self.l0_stall_threshold());
+        let rate = rate.filter(|_| scheduler.is_compaction_working());
+        self.wal.set_rate(rate);
+        self.update_throttle(|throttle| throttle.set_active(self.rt.now(), rate.is_some()));
+        let is_near_stall = state.frozen.len() + 1 >= FROZEN_MAX || backlog + 1 >= self.throttle_threshold();
+        self.urgency.set((is_near_stall || self.wal.delays_writes()).then(|| self.rt.disk().urgency()));
+    }
+
+    /// Returns the backlog from which writes are throttled.
+    pub(crate) fn throttle_threshold(&self) -> usize {
         2 * self.options.l0_files_max
     }
 
@@ -169,13 +182,6 @@ impl Admission {
     fn l0_stall_threshold(&self) -> usize {
         let files_min = self.shared.tunables.l0_files_wait_min;
         files_min.max(5 * self.options.l0_files_max)
-    }
-
-    /// Gives background work priority on the disk from just before writes would have to wait for it.
-    pub(crate) fn update_urgency(&self, state: &State) {
-        let l0_files = state.levels.level(0).len() + state.frozen.len();
-        let is_near_stall = state.frozen.len() + 1 >= FROZEN_MAX || l0_files + 1 >= self.l0_throttle_threshold();
-        self.urgency.set((is_near_stall || self.wal.delays_writes()).then(|| self.rt.disk().urgency()));
     }
 
     /// Records a measurement in the throttle.

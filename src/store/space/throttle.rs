@@ -1,20 +1,23 @@
-//! Pure. Write throttling: slows writers down as level 0 grows, before they have to stall.
+//! Pure. Write throttling: slows writers down as the backlog of compaction grows, before they have to stall.
 //!
 //! ```text
-//! tables in level 0:   0 ............. 2 × MAX_L0_FILES ............ half-way ............ stall threshold
+//! backlog in tables:   0 ............. 2 × MAX_L0_FILES ............ half-way ............ stall threshold
 //! rate of writes:      unlimited     | twice the compaction rate   | the compaction rate | a thirtieth of it
 //! ```
+//!
+//! The compaction rate is the rate of writes that compaction would keep up with in a large tree, at its measured speed.
 //!
 //! The rate falls linearly up to the half-way point, and from there by a constant factor per table. The last tables
 //! before the stall must outlast a compaction that takes several times as long as the previous ones.
 //!
-//! A growing level 0 thus settles at the length at which writes and compactions balance. Each write waits a little,
+//! A growing backlog thus settles at the length at which writes and compactions balance. Each write waits a little,
 //! instead of a few writes waiting for a whole compaction. Frozen memtables count as tables. Writes are not throttled
-//! while level 0 is short, or before the compaction rate has been measured.
+//! while the backlog is short, or before the compaction rate has been measured.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::store::compaction::picker::tiers::MERGED_PER_FLUSHED_BYTE;
 
 /// The write rate as a multiple of the compaction rate: where throttling starts, half-way, and at the stall threshold.
 const RATES: [f64; 3] = [2.0, 1.0, 1.0 / 30.0];
@@ -46,34 +49,58 @@ impl WeightedMean {
 /// The measurements from which a shard computes its write rate limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Throttle {
-    /// The tables compacted out of level 0 per second, counting only the time during which there were some to compact.
-    compaction_rate: WeightedMean,
-    /// The WAL bytes per level 0 table.
-    wal_bytes_per_table: WeightedMean,
-    /// The time since which level 0 has had tables to compact.
+    /// The uncompressed bytes that are merged per second, counting only the time during which a merge was due.
+    merge_speed: WeightedMean,
+    /// The WAL bytes for each byte of a memtable.
+    wal_bytes_per_byte: WeightedMean,
+    /// The time since which the next merge has been due.
     since: Option<Instant>,
+    /// The time since which writes have been throttled, if they are.
+    active_since: Option<Instant>,
+    /// For how long writes were throttled before `active_since`.
+    active_before: Duration,
 }
 
 impl Throttle {
-    /// Records that filling a memtable took `log_bytes` of WAL.
-    pub(crate) fn record_memtable(&mut self, log_bytes: u64) {
-        self.wal_bytes_per_table.add(log_bytes as f64, 1.0);
+    /// Records that filling a memtable with `bytes` took `log_bytes` of WAL.
+    pub(crate) fn record_memtable(&mut self, log_bytes: u64, bytes: u64) {
+        self.wal_bytes_per_byte.add(log_bytes as f64, bytes as f64);
     }
 
-    /// Records the start of a compaction of level 0.
+    /// Records whether writes are throttled from now on.
+    pub(crate) fn set_active(&mut self, now: Instant, is_active: bool) {
+        self.active_before = self.active_time(now);
+        self.active_since = is_active.then_some(now);
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.active_since.is_some()
+    }
+
+    /// Returns for how long writes have been throttled in all.
+    pub(crate) fn active_time(&self, now: Instant) -> Duration {
+        self.active_before + self.active_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// Records the start of a compaction.
     pub(crate) fn compaction_started(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    /// Records that a compaction has removed `tables` from level 0. `more` is true if another compaction is due.
-    pub(crate) fn compaction_finished(&mut self, now: Instant, tables: usize, more: bool) {
+    /// Discards the running measurement, because the pause before a retry says nothing about the speed of merges.
+    pub(crate) fn compaction_failed(&mut self) {
+        self.since = None;
+    }
+
+    /// Records that a compaction has merged `bytes`. `more` is true if another compaction is due.
+    pub(crate) fn compaction_finished(&mut self, now: Instant, bytes: u64, more: bool) {
         if let Some(since) = self.since.take() {
-            self.compaction_rate.add(tables as f64, now.since(since).as_secs_f64());
+            self.merge_speed.add(bytes as f64, now.since(since).as_secs_f64());
         }
         self.since = more.then_some(now);
     }
 
-    /// Returns the limit in WAL bytes per second when level 0 has this many `tables`, or `None` if there is no limit.
+    /// Returns the limit in WAL bytes per second for a backlog of this many `tables`, or `None` if there is no limit.
     /// Throttling starts at `from` tables, and writes stall at `upto`.
     pub(crate) fn rate(&self, tables: usize, from: usize, upto: usize) -> Option<f64> {
         let progress = tables.checked_sub(from)? as f64 / (upto.saturating_sub(from)).max(1) as f64;
@@ -83,7 +110,8 @@ impl Throttle {
         } else {
             middle * (end / middle).powf(progress.min(1.0) * 2.0 - 1.0)
         };
-        Some(self.compaction_rate.get()? * self.wal_bytes_per_table.get()? * factor)
+        let compaction_rate = self.merge_speed.get()? / MERGED_PER_FLUSHED_BYTE as f64;
+        Some(compaction_rate * self.wal_bytes_per_byte.get()? * factor)
     }
 }
 
@@ -131,10 +159,10 @@ mod tests {
 
     fn measured() -> Throttle {
         let mut throttle = Throttle::default();
-        throttle.record_memtable(1000);
+        throttle.record_memtable(1000, 500);
         throttle.compaction_started(Instant(0));
-        // Ten tables a second.
-        throttle.compaction_finished(Instant(SECOND), 10, true);
+        // This keeps up with ten memtables a second.
+        throttle.compaction_finished(Instant(SECOND), 30_000, true);
         throttle
     }
 
@@ -161,9 +189,9 @@ mod tests {
     #[test]
     fn idle_time_does_not_lower_the_measured_compaction_rate() {
         let mut throttle = measured();
-        throttle.compaction_finished(Instant(2 * SECOND), 10, false);
+        throttle.compaction_finished(Instant(2 * SECOND), 30_000, false);
         throttle.compaction_started(Instant(100 * SECOND));
-        throttle.compaction_finished(Instant(101 * SECOND), 10, false);
+        throttle.compaction_finished(Instant(101 * SECOND), 30_000, false);
         assert_eq!(throttle.rate(14, 8, 20).map(f64::round), Some(10_000.0));
     }
 

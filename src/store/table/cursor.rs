@@ -89,7 +89,7 @@ struct ReadAhead {
     bytes: Vec<u8>,
     /// Size of the next read.
     next_bytes: u64,
-    /// True if a read since the last seek has had the maximum size.
+    /// True if a read since the last seek has had the maximum size, or if the first is to have it.
     has_read_max: bool,
 }
 
@@ -129,14 +129,14 @@ impl TableCursor {
     }
 
     /// Sizes the first read for about this many rows, wherever in the first block they start. A second read would cost
-    /// more than a longer one.
+    /// more than a longer one. With `usize::MAX`, the cursor reads ahead in full from the start.
     pub(in crate::store) fn with_expected_rows(mut self, rows: usize) -> TableCursor {
         let meta = self.table.meta();
         let bytes = (meta.bytes / meta.entries.max(1)).saturating_mul(rows as u64);
         if bytes > SINGLE_BLOCK_BYTES {
             // The first block and the last are read whole.
             let bytes = bytes.saturating_add(2 * BLOCK_BYTES_TYPICAL);
-            self.first_bytes = bytes.min(AHEAD_BYTES_MIN);
+            self.first_bytes = if rows == usize::MAX { AHEAD_BYTES_MAX } else { bytes.min(AHEAD_BYTES_MIN) };
         }
         self
     }
@@ -144,7 +144,7 @@ impl TableCursor {
     /// Starts a seek. If the block is cached, the processor prefetches it while other cursors start their seeks.
     pub(in crate::store) fn start_seek(&mut self, key: &[u8]) {
         self.ahead.next_bytes = self.first_bytes;
-        self.ahead.has_read_max = false;
+        self.ahead.has_read_max = self.first_bytes == AHEAD_BYTES_MAX;
         self.next = None;
         self.index = self.table.index_in_memory(self.cache.to_fill(), key, self.direction());
         self.number = self.index.as_ref().map_or(0, |index| index.find(key, self.direction()));

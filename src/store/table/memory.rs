@@ -14,7 +14,6 @@ use super::cache::output::OutputCache;
 use super::cache::sizing::{CacheGrowth, Shortage, Sizing};
 use super::pinned::Pin;
 use crate::rt::Rt;
-use crate::store::format::edit::LEVELS;
 use crate::store::levels::Levels;
 
 /// The cache keeps the limit divided by this number, unless it is configured to be smaller.
@@ -78,11 +77,13 @@ impl TableMemory {
     pub(crate) fn fit(self: &Rc<Self>, trees: &[Rc<Levels>], other_bytes: u64) -> bool {
         let limit = self.limit.get();
         let pinned_max = limit - self.sizing.get().base.min(limit / CACHE_DIVISOR);
-        let tables_of = |level| trees.iter().flat_map(move |tree| tree.level(level));
-        let mut pinned = other_bytes + (0..LEVELS).flat_map(tables_of).map(|table| table.base_bytes()).sum::<u64>();
+        // The oldest runs of all trees count as the same level, however many runs lie above them.
+        let depth = trees.iter().map(|tree| tree.depth()).max().unwrap_or(0);
+        let tables_of = |level| trees.iter().flat_map(move |tree| aligned_level(tree, level, depth));
+        let mut pinned = other_bytes + (0..depth).flat_map(tables_of).map(|table| table.base_bytes()).sum::<u64>();
         let mut shortfall = 0;
         let mut to_pin = VecDeque::new();
-        for (level, pin) in (0..LEVELS).flat_map(|level| Pin::ALL.map(|pin| (level, pin))) {
+        for (level, pin) in (0..depth).flat_map(|level| Pin::ALL.map(|pin| (level, pin))) {
             for table in tables_of(level) {
                 let bytes = table.pin_bytes(pin);
                 if shortfall > 0 || pinned + bytes > pinned_max {
@@ -102,7 +103,7 @@ impl TableMemory {
             sizing.own = limit.saturating_sub(pinned);
             // A shard that is being replaced may have two trees.
             sizing.shards = sizing.node_shards.min(trees.len() as u64);
-            sizing.data = (0..LEVELS).flat_map(tables_of).map(|table| table.meta_with_blobs().bytes).sum();
+            sizing.data = (0..depth).flat_map(tables_of).map(|table| table.meta_with_blobs().bytes).sum();
             self.cache.set_data_bytes(sizing.data);
         });
         let starts_task = !to_pin.is_empty() && !self.has_pin_task.replace(true);
@@ -205,5 +206,15 @@ impl TableMemory {
             }
         }
         self.has_pin_task.set(false);
+    }
+}
+
+/// Returns the tables that `tree` would have in `level` if its runs were moved down until it had `depth` levels.
+fn aligned_level(tree: &Levels, level: usize, depth: usize) -> &[Rc<Table>] {
+    let missing_runs = depth - tree.depth();
+    match level {
+        0 => tree.level(0),
+        _ if level <= missing_runs => &[],
+        _ => tree.level(level - missing_runs),
     }
 }

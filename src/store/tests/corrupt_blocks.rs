@@ -12,7 +12,7 @@ use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedState, Row, State};
 use crate::base::scan::ScanRange;
-use crate::base::test_size::seeds;
+use crate::base::test_size::sized;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
@@ -129,7 +129,7 @@ async fn reopen(rt: &Rt, shard: TestShard) -> TestShard {
 #[test]
 fn a_corrupt_block_loses_only_its_own_rows_until_they_are_repaired() {
     let mut unreadable_max = 0;
-    for seed in seeds(12) {
+    for seed in 0..sized(4, 12) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);
         let mut rng = Rng::with_seed(seed);

@@ -66,7 +66,8 @@ fn writes_succeed_without_space_for_another_manifest() {
         // The free space is less than a manifest of the usual size, but more than all tables need.
         disk.set_capacity(used + (700 << 10));
         for n in 0..300 {
-            shard.put_pipelined(&format!("{:01}", n % 7), 4 << 10).await.unwrap();
+            let accepted = shard.put_pipelined(&format!("{:01}", n % 7), 4 << 10).await;
+            assert_eq!(accepted, Ok(()), "write {n}: {:?}", disk.files());
             shard.wait_for_writes(0).await;
             rt.sleep(Duration::from_millis(20)).await;
         }

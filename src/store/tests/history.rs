@@ -13,6 +13,7 @@ use crate::base::history::key_times::KeyTimes;
 use crate::base::history::windows::Windows;
 use crate::base::history::{NEVER, PageEnd, PastView, Selection};
 use crate::base::limits::TOMBSTONE_AGE_MIN;
+use crate::base::limits::tunables::Tunables;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
 use crate::base::scan::{Direction, ScanRange};
@@ -34,7 +35,9 @@ const KEYS: [&str; 7] = ["a", "a\0", "a\0\0b", "a\u{1}", "ab", "b", "\u{10ffff}"
 type Values = BTreeMap<Vec<u8>, Vec<u8>>;
 
 async fn open(rt: &Rt, options: Options, windows: Windows) -> TestShard {
-    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
+    let tunables =
+        Tunables { merge_step_tables: 1, table_bytes_max: options.memtable_bytes / 16, ..Tunables::default() };
+    let shared = Shared::with_tunables(rt, 64 << 10, Rc::new(|_: &str| {}), tunables);
     shared.separate_values(Some(200));
     shared.keep_history(windows);
     let shard = TestShard::open_on(&shared, rt, options, 0).await;

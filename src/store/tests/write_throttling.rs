@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{TestShard, options, world};
 use crate::base::test_size::seeds;
 use crate::store::compaction::job::Lane;
+use crate::store::compaction::stats::CompactionStats;
 use crate::store::options::Options;
 
 #[test]
@@ -62,5 +63,10 @@ fn writes_are_not_throttled_while_compactions_fail() {
         backoff.borrow_mut().record_success();
         store.update_admission();
         assert!(store.wal.delays_writes(), "throttling resumes after the backoff");
+        let stats = CompactionStats::of(&store);
+        assert!(stats.is_throttled && stats.backlog >= 6 && stats.throttled_time.is_zero(), "{stats:?}");
+        rt.sleep(Duration::from_secs(20)).await;
+        let stats = CompactionStats::of(&store);
+        assert!(!stats.is_throttled && !stats.throttled_time.is_zero(), "{stats:?}");
     });
 }

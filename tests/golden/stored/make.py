@@ -555,6 +555,27 @@ def one_watched(place):
     return "one watched node, ended by SIGKILL; the key token holds a resume token from just before its write", lines
 
 
+def manifest_formats(place):
+    formats = set()
+    for path in glob.glob(f"{place}/1/data/shards/*/MANIFEST-??????"):
+        with contextlib.suppress(FileNotFoundError), open(path, "rb") as manifest:
+            formats.add(manifest.read(16)[8])
+    return formats
+
+
+def one_runs(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
+    client, rng = Client(node.port), random.Random(24)
+    wanted = fill([node.port], rng, "one", 100)
+    while manifest_formats(place) != {5}:
+        items = {b"run:%08d" % rng.randrange(10**8): text(rng, 50) * 80 for _ in range(20)}
+        client.batch(items)
+        wanted |= items
+    lines = found(node.port, certain(wanted))
+    node.end(signal.SIGKILL)
+    return "one node, two shards that have had more than four sorted runs, ended by SIGKILL", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
@@ -562,7 +583,7 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in [*ones, *threes, three_history, three_mistyped, three_starting, one_grace, one_watched]:
+    for make in [*ones, *threes, three_history, three_mistyped, three_starting, one_grace, one_watched, one_runs]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

@@ -16,7 +16,7 @@ const LONG_PASS_MS = 10_000;
 // These thresholds match the Prometheus alerts.
 const CERTIFICATE_SECONDS_MIN = 14 * DAY_SECONDS;
 const CLOCK_MS_MAX = 100;
-const L0_PER_SHARD_MAX = 12;
+const BACKLOG_PER_SHARD_MAX = 12;
 const DISK_FREE_MIN = 0.15;
 /** The severities of findings, the worst first. */
 const TONES = ["bad", "warn", "note", "good"];
@@ -223,7 +223,9 @@ function* ofSlow(cluster) {
   }
 }
 
-const isBehind = (member) => member.l0_files > L0_PER_SHARD_MAX * member.shards;
+// Older members report only level 0.
+const backlog = (member) => Math.max(member.l0_files, member.compaction_backlog ?? 0);
+const isBehind = (member) => member.shards_throttled > 0 || backlog(member) > BACKLOG_PER_SHARD_MAX * member.shards;
 const isDamaged = (member) => member.gaps + member.shards_closed > 0;
 const owes = (member) => member.hint_bytes + member.dirty_slices > 0;
 const isOff = (member) => Math.abs(member.clock_offset_ms) > CLOCK_MS_MAX;
@@ -251,7 +253,7 @@ function* ofMember(member, cluster) {
   if (member.history_grace_seconds) yield ["warn", `In ${span(member.history_grace_seconds)}, ${name} erases the history beyond a window that was removed or shortened: its log names the keys.`];
   if (member.history_shortfall_seconds) yield ["warn", `The history of ${name} lacks ${span(member.history_shortfall_seconds)} of its window: keep a fifth of its disk free.`];
   if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, code("node.log"), " says why."];
-  if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
+  if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so writes are slowed: more cores or a faster disk would help.`];
   if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
   // While a member is unreachable, the remaining findings would only repeat that.
@@ -448,7 +450,7 @@ const FIGURES = [
   ["Memory", memory],
   ["Disk", disk],
   ["Pending handoff", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing")), owes, "no pending handoff"],
-  ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn"), isBehind, "compaction keeps up"],
+  ["To compact", (it) => line(count(backlog(it), "table"), isBehind(it) && "warn"), isBehind, "compaction keeps up"],
   ["Clock offset", (it) => line(it.clock_offset_ms ? `${it.clock_offset_ms > 0 ? "+" : "−"}${Math.abs(it.clock_offset_ms)} ms` : "< 100 ms", isOff(it) && "warn"), (it) => it.clock_offset_ms, "clocks within 100 ms"],
   ["Certificate", certificate, (it) => it.certificate_seconds !== null, "no TLS"],
 ];

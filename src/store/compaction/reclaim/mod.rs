@@ -21,7 +21,7 @@ use self::plan::{Estimate, Policy, Pressure, Superseded};
 use self::sample::Sample;
 use super::job::{Job, JobError, Work};
 use super::picker::{self, PickerPolicy};
-use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
@@ -209,7 +209,7 @@ impl Reclaimer {
             memtable_bytes: (!store.scheduler.flush_is_blocked.get()).then_some(memtable_bytes),
             gain_min: (store.table_bytes_target() / GAIN_MIN_DIVISOR).max(SAMPLED_BYTES_MIN),
         };
-        let plan = plan::plan(&self.estimates(&store.levels()), &policy);
+        let plan = plan::plan(&self.estimates(store), &policy);
         if !plan.tables.is_empty() {
             // Another compaction may take a planned table first, and copy its superseded rows.
             self.may_survey.set(true);
@@ -220,8 +220,15 @@ impl Reclaimer {
         }
     }
 
-    fn estimates(&self, levels: &Levels) -> Vec<Estimate> {
+    fn estimates(&self, store: &Store) -> Vec<Estimate> {
+        let levels = store.levels();
         let level_0 = || levels.level(0).iter().map(|table| table.meta());
+        let mut overlapped: Vec<&TableMeta> = levels.level(1).iter().map(|table| table.meta()).collect();
+        overlapped.retain(|meta| {
+            level_0().any(|other| other.smallest <= meta.largest)
+                && level_0().any(|other| other.largest >= meta.smallest)
+        });
+        let joins_newest_run = picker::is_small_overlap(overlapped.len(), store.shared.tunables.merge_step_tables);
         let tables = self.tables.borrow();
         let unknown = SurveyedTable::default();
         let estimates = levels.with_levels().map(|(level, table)| {
@@ -230,9 +237,7 @@ impl Reclaimer {
             Estimate {
                 id: meta.id,
                 level,
-                merges_with_level_0: level <= 1
-                    && level_0().any(|other| other.smallest <= meta.largest)
-                    && level_0().any(|other| other.largest >= meta.smallest),
+                merges_with_level_0: level == 0 || joins_newest_run && overlapped.contains(&meta),
                 table_bytes: meta.bytes,
                 blob_bytes: table.blob_bytes(),
                 in_table: found.in_table,
@@ -246,7 +251,7 @@ impl Reclaimer {
 /// Returns true if a memtable or another table may have a newer row in the key range of `table`.
 fn may_be_superseded(state: &State, table: &TableMeta) -> bool {
     let is_newer = |other: &TableMeta| other.id != table.id && other.max_version > table.min_version;
-    let mut tables = (0..LEVELS).flat_map(|level| state.levels.overlapping_range(level, table));
+    let mut tables = (0..state.levels.depth()).flat_map(|level| state.levels.overlapping_range(level, table));
     let mut memtables = state.memtables().filter_map(|memtable| memtable.borrow().as_table());
     tables.any(|other| is_newer(other.meta()))
         || memtables.any(|memtable| is_newer(&memtable) && memtable.overlaps(table))

@@ -11,7 +11,6 @@ use crate::store::compaction::dispatch::run_job;
 use crate::store::compaction::gc_picker::Collection;
 use crate::store::compaction::job::{Lane, Work};
 use crate::store::compaction::pace::Pace;
-use crate::store::compaction::scheduler::next_compaction;
 use crate::store::options::Options;
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::tests::{TestShard, world};
@@ -29,7 +28,7 @@ impl TestShard {
     /// Suspends the compaction lane, and flushes so many tables that writes would be throttled.
     async fn lengthen_level_0(&mut self) {
         self.suspend_compactions();
-        while !self.store.is_level_0_long() {
+        while !self.store.is_compaction_behind() {
             self.write(&[("small", None)]).await;
             self.store.flush().await;
         }
@@ -73,7 +72,9 @@ fn a_compaction_of_references_needs_little_spare_space() {
         let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
         let needed = store.admission.space_needs(&store.state.borrow()).bytes();
         disk.set_capacity(used + needed + 200_000);
-        let (_, job) = next_compaction(&store, &store.state.borrow()).unwrap();
+        let Some((_, Work::Merge(job))) = store.scheduler.next_compaction(&store, &store.state.borrow()) else {
+            panic!("level 0 is due");
+        };
         assert!(job.upper.len() > 4, "{job:?}");
     });
 }
@@ -95,7 +96,7 @@ fn a_collection_pauses_for_a_compaction_of_level_0_and_then_finishes() {
         assert!(stats.collections == 0 && stats.garbage_bytes > 0, "{stats:?}");
         store.scheduler.backoff(Lane::Compact).take();
         let next = store.scheduler.next_work(&store, Lane::Compact);
-        assert!(matches!(next, Some((_, Work::Compact(_)))));
+        assert!(matches!(next, Some((_, Work::Merge(_)))));
         shard.settle().await;
         assert_eq!(store.blob_stats().collections, 1);
         let is_old = |path| files.iter().any(|id| store.blob_dir.path_of(*id) == path);

@@ -1,0 +1,162 @@
+"""The rows deepbytes and deeprate: writes to a tree of about a thousand memtables, which are small to save time."""
+
+import base64
+import contextlib
+import http.client
+import itertools
+import json
+import random
+import statistics
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+import kvrocks
+import kvstore_nodes
+from processes import CLIENT_CORE, Skipped, exchange, output_of, rust_program, wait_until_idle
+from results import Results, print_table, say
+from settings import Settings
+
+KEY_BYTES, VALUE_BYTES = 20, 1000
+# Compaction counts as finished after this long without a write.
+QUIET_S = 1.0
+
+BYTES_MEMTABLE_KB = 256
+BATCH_ROWS = 50
+# The writer of deepbytes waits while level 0 has more tables, so that their number does not depend on the machine.
+L0_FILES_MAX = 5
+ZIPF_EXPONENT = 0.99
+RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL = (
+    f"bytes written to tables per byte: {work}"
+    for work in [
+        "load in random order",
+        "then as many uniform overwrites",
+        "Zipfian overwrites instead",
+        "load in key order",
+        "uniform overwrites of a tenth of the data",
+    ]
+)
+SPACE = [f"tables ÷ live data during uniform overwrites: {figure}" for figure in ("mean", "peak")]
+
+RATE_MEMTABLE_MB = 2
+SCAN_DELAY_S, SCANS, SCAN_ROWS = 10, 500, 20
+RATES = ["load: rows/s", "PUTs afterwards: requests/s", "longest wait of a PUT, ms"]
+SCAN_MISSES = f"cache misses of a cold scan of {SCAN_ROWS} rows"
+
+FIGURES = {
+    "deepbytes": [RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL, *SPACE],
+    "deeprate": [*RATES, SCAN_MISSES],
+}
+
+
+class Writer:
+    """Writes values that do not compress to one node."""
+
+    def __init__(self, node: kvstore_nodes.Cluster, connection: http.client.HTTPConnection) -> None:
+        self.node = node
+        self.connection = connection
+        self.values = [base64.b64encode(random.randbytes(VALUE_BYTES * 3 // 4)).decode() for _ in range(10_000)]
+        # The length of all tables after each batch of the last call of `write`.
+        self.table_bytes: list[int] = []
+
+    def metrics(self) -> dict[str, int]:
+        return dict(json.loads(exchange(self.connection, "GET", "/metrics", None)))
+
+    def written_bytes(self) -> int:
+        metrics = self.metrics()
+        if "flushed_bytes" not in metrics:
+            raise Skipped("this version does not count the bytes that it writes to tables")
+        return metrics["flushed_bytes"] + metrics["compacted_bytes"]
+
+    def write(self, keys: list[int]) -> float:
+        """Returns the bytes written to tables for each byte of keys and values, until the compactions end."""
+        before = self.written_bytes()
+        self.table_bytes = []
+        for start in range(0, len(keys), BATCH_ROWS):
+            batch = keys[start : start + BATCH_ROWS]
+            items = [f'{{"key":"{key:0{KEY_BYTES}}","value":"{random.choice(self.values)}"}}' for key in batch]
+            exchange(self.connection, "POST", "/batch", f'{{"items":[{",".join(items)}]}}'.encode())
+            while (metrics := self.metrics())["l0_files"] > L0_FILES_MAX:
+                time.sleep(0.005)
+            self.table_bytes.append(metrics["sstable_bytes"])
+        wait_until_idle(self.node.processes, QUIET_S)
+        return (self.written_bytes() - before) / (len(keys) * (KEY_BYTES + VALUE_BYTES))
+
+
+@contextlib.contextmanager
+def new_writer(settings: Settings, program: str) -> Iterator[Writer]:
+    with kvstore_nodes.cluster(settings, program, launcher=["env", f"MEMTABLE_SIZE={BYTES_MEMTABLE_KB}KB"]) as node:
+        connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=settings.timeout)
+        with contextlib.closing(connection):
+            yield Writer(node, connection)
+
+
+def bytes_figures(settings: Settings, program: str) -> Iterable[tuple[str, float]]:
+    random.seed(1)
+    count = settings.deep_memtables * BYTES_MEMTABLE_KB * 1024 // (KEY_BYTES + VALUE_BYTES)
+    keys = random.sample(range(count), count)
+    with new_writer(settings, program) as writer:
+        yield RANDOM_LOAD, writer.write(keys)
+        yield UNIFORM, writer.write(random.choices(keys, k=count))
+        ratios = [size / (count * (KEY_BYTES + VALUE_BYTES)) for size in writer.table_bytes]
+        yield from zip(SPACE, [statistics.mean(ratios), max(ratios)])
+    with new_writer(settings, program) as writer:
+        writer.write(keys)
+        weights = list(itertools.accumulate(rank**-ZIPF_EXPONENT for rank in range(1, count + 1)))
+        yield ZIPFIAN, writer.write(random.choices(keys, cum_weights=weights, k=count))
+    with new_writer(settings, program) as writer:
+        yield ORDERED_LOAD, writer.write(sorted(keys))
+    with new_writer(settings, program) as writer:
+        tenth = keys[: count // 10]
+        writer.write(tenth)
+        yield SMALL, writer.write(random.choices(tenth, k=len(tenth)))
+
+
+def rates(settings: Settings, protocol: str, port: int) -> list[float]:
+    records = settings.deep_mb * 1_000_000 // VALUE_BYTES
+    client = [*CLIENT_CORE, rust_program("ycsb", settings.dir), protocol, *map(str, [port, records, settings.timeout])]
+    load = json.loads(output_of([*client, "load"]))
+    puts = json.loads(output_of([*client, "run", "0", str(settings.deep_seconds), "1", "uniform"]))
+    return [records / load["seconds"], puts["requests"] / puts["seconds"], puts["max_ms"]]
+
+
+def scan_misses(node: kvstore_nodes.Cluster) -> float:
+    def misses() -> int:
+        return int(json.loads(node.request("GET", "/metrics"))["cache_misses"])
+
+    time.sleep(SCAN_DELAY_S)
+    before = misses()
+    for _ in range(SCANS):
+        node.request("GET", f"/scan?start=user{random.getrandbits(64):016x}&limit={SCAN_ROWS}")
+    return (misses() - before) / SCANS
+
+
+def measure_rates(settings: Settings, results: Results) -> None:
+    launcher = ["env", f"MEMTABLE_SIZE={RATE_MEMTABLE_MB}MB", "CACHE_SIZE=8MB"]
+    for name, program in settings.builds().items():
+        say(f"loading {settings.deep_mb} MB into {name}")
+        cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
+        with results.measuring(name, FIGURES["deeprate"]), cluster as node:
+            results.add_all(name, FIGURES["deeprate"], [*rates(settings, "http", node.port), scan_misses(node)])
+    # The tables and levels of RocksDB shrink with the memtable, as those of kvstore do.
+    scaled = [
+        f"rocksdb.write_buffer_size={RATE_MEMTABLE_MB}",
+        "rocksdb.max_write_buffer_number=4",
+        f"rocksdb.target_file_size_base={RATE_MEMTABLE_MB}",
+        f"rocksdb.max_bytes_for_level_base={4 * RATE_MEMTABLE_MB << 20}",
+    ]
+    scaled_settings = replace(settings, kvrocks=scaled + settings.kvrocks)
+    with results.measuring("kvrocks", RATES), kvrocks.server(scaled_settings, []) as server:
+        results.add_all("kvrocks", RATES, rates(settings, "resp", server.port))
+
+
+def run(settings: Settings, results: Results) -> None:
+    if "deepbytes" in settings.rows:
+        for name, program in settings.builds().items():
+            with results.measuring(name, FIGURES["deepbytes"]):
+                for figure, value in bytes_figures(settings, program):
+                    results.add(name, figure, value)
+    if "deeprate" in settings.rows:
+        measure_rates(settings, results)
+    lines = [(figure, "") for row, figures in FIGURES.items() if row in settings.rows for figure in figures]
+    print_table("A deep tree", results, [*settings.builds(), "kvrocks"], lines)
