@@ -337,7 +337,9 @@ impl Wal {
         writer.file.exit_if_removed();
         let outcome = self.commit_all(writer, &mut durable, &mut failed).await;
         if let Err(error) = &outcome {
-            for group in self.queue.borrow_mut().abandon() {
+            // `failed` looks at the queue, which therefore must not stay borrowed.
+            let abandoned = self.queue.borrow_mut().abandon();
+            for group in abandoned {
                 failed(&group.tickets, error);
             }
         }
