@@ -23,10 +23,10 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Poll, Waker};
+use std::{fmt, io};
 
 use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
@@ -98,6 +98,17 @@ pub(crate) enum AppendError {
     /// The edit may have been committed, or the manifest cannot continue.
     Unknown(io::Error),
 }
+
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unwritten(error) => write!(f, "the edit was not written: {error}"),
+            Self::Unknown(error) => write!(f, "the edit may have been committed: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for AppendError {}
 
 /// A shard's manifest that has been read but not written to yet.
 pub(crate) struct RecoveredManifest {

@@ -1,7 +1,7 @@
 //! The kinds of background job, their errors, and the context in which they run.
 
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 use super::gc_picker::Collection;
 use super::new_tables::NewTables;
@@ -28,6 +28,19 @@ pub(crate) enum JobError {
     /// The store is closing.
     Closing,
 }
+
+impl fmt::Display for JobError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Disk(error) | Self::Release(error) => error.fmt(f),
+            Self::Damaged(why) | Self::Manifest(why) => f.write_str(why),
+            Self::Retry => f.write_str("the disk was full"),
+            Self::Closing => f.write_str("the store is closing"),
+        }
+    }
+}
+
+impl std::error::Error for JobError {}
 
 impl From<FileError> for JobError {
     fn from(error: FileError) -> JobError {
