@@ -122,7 +122,7 @@ fn serves_alone(node: &Node, missing_peer_port: u16) {
 
 #[test]
 fn the_hint_for_a_damaged_file_does_not_depend_on_the_name_of_the_directory() {
-    for (file, hint) in [("CLOCK", "restore it, or remove it"), ("EPOCH", "with an empty -dir")] {
+    for (file, hint) in [("CLOCK", "restore it, or move it away"), ("EPOCH", "keep this directory")] {
         let dir = scratch();
         let [port, missing_peer_port] = ports();
         let flags = ["-peers", &peer_list(&[missing_peer_port])];

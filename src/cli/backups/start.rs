@@ -83,7 +83,8 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
 /// if the two differ.
 fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> Result<Option<String>, StartError> {
     let saved: Option<Restored> = read_checksummed(&dir.join(RESTORED)).map_err(|why| {
-        let hint = "remove it, and start with the members, N, W, R, zones, virtual nodes and token names of the others";
+        let hint =
+            "move it away, and start with the members, N, W, R, zones, virtual nodes and token names of the others";
         StartError::new(why, hint)
     })?;
     // `MEMBERS` holds the configuration of the last start. If that differs, `-reform` has superseded the restored one.

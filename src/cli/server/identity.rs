@@ -195,7 +195,7 @@ pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
 fn identity_mismatch(paths: &[PathBuf; 2]) -> StartError {
     StartError::new(
         format!("{} and {} are of different nodes", paths[0].display(), paths[1].display()),
-        "one of them was copied here: remove that one",
+        "one of them was copied here: move that one away, and keep it",
     )
 }
 

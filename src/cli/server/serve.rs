@@ -456,7 +456,9 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
     let hint = match error {
         NodeError::Open { kind, .. } => open_hint(*kind),
         NodeError::File { kind, .. } => file_hint(*kind),
-        NodeError::LostVotes(_) => "start this node with an empty -dir, then: kvstore cluster replace with its name",
+        NodeError::LostVotes(_) => {
+            "keep this directory; only if the other members serve without this node, start it with a new, empty -dir, then: kvstore cluster replace with its name"
+        }
         NodeError::OtherMembers(_) => {
             "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have"
         }
@@ -482,7 +484,7 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
 fn file_hint(kind: Option<io::ErrorKind>) -> &'static str {
     match kind {
         None => {
-            "restore it, or remove it: MEMBERS is rebuilt by the next handshakes, CLOCK from the wall clock, which must be right, and PURGE by anti-entropy, but an old copy of a directory may then go unnoticed"
+            "restore it, or move it away and keep it: MEMBERS is rebuilt by the next handshakes, CLOCK from the wall clock, which must be right, and PURGE by anti-entropy, but an old copy of a directory may then go unnoticed, and deleted keys may come back"
         }
         Some(kind) => linux::remedy(kind),
     }

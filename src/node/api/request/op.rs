@@ -346,17 +346,20 @@ impl DataOp<'_> {
 
     /// Returns the consistency level for which a starting node must have reached enough peers.
     pub(crate) fn startup_level(&self) -> ConsistencyLevel {
+        // Up to two replicas never exceed a majority. Whether more do depends on N, so all are awaited.
+        let at_least_quorum = |level| match level {
+            ConsistencyLevel::All | ConsistencyLevel::Exactly(3..) => ConsistencyLevel::All,
+            _ => ConsistencyLevel::Quorum,
+        };
         match self {
             Self::Get { level, .. }
             | Self::Scan { level, .. }
             | Self::MultiGet { level, .. }
             | Self::Batch(_, level) => *level,
-            Self::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
+            Self::DeletePrefix(request) => at_least_quorum(request.level),
             Self::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Self::Past(request) if request.read.startup_level() == ConsistencyLevel::All => ConsistencyLevel::All,
-            Self::DeletePrefix(_) | Self::Transaction(_) | Self::TerraformState(_) | Self::Past(_) => {
-                ConsistencyLevel::Quorum
-            }
+            Self::Past(request) => at_least_quorum(request.read.startup_level()),
+            Self::Transaction(_) | Self::TerraformState(_) => ConsistencyLevel::Quorum,
             Self::Write(write) => match write.options.level {
                 ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
                 level => level,

@@ -76,6 +76,12 @@ impl HandOver {
         }
         hand_over.provisional.union(&hand_over.owed_in_backup);
         hand_over.provisional.subtract(&start.slices_of_member(start.config.me));
+        if bugs::is_active(Bug::UnsettledDeliveryFinal) {
+            if let Some(last) = &mut hand_over.last_start {
+                last.provisional = Slices::NONE;
+            }
+            return hand_over;
+        }
         for &node in &start.config.accept {
             let mut slices = start.slices_of_member(node);
             slices.intersect(&hand_over.provisional);
@@ -149,9 +155,7 @@ impl HandOver {
             && !bugs::is_active(Bug::DebtForgotten)
         {
             owed.union(dirty);
-            if !bugs::is_active(Bug::UnsettledDeliveryFinal) {
-                owed.union(&last.provisional);
-            }
+            owed.union(&last.provisional);
             // Slices that this node replicated itself are sent to their new replicas anyway.
             owed.subtract(&last.replicated);
         }

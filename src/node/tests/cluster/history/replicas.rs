@@ -121,12 +121,14 @@ fn a_list_of_changes_fails_if_the_replicas_stop_keeping_history() {
 
 #[test]
 fn a_read_of_the_past_waits_for_a_new_cluster() {
-    let mut cluster = TestCluster::new(0);
-    cluster.keep_history(HOUR);
-    for node in [A, B, C] {
-        cluster.world.run_for(Duration::from_millis(900));
-        cluster.launch(node);
+    for seed in 0..4 {
+        let mut cluster = TestCluster::new(seed);
+        cluster.keep_history(HOUR);
+        for node in [A, B, C] {
+            cluster.world.run_for(Duration::from_millis(200 + 20 * seed));
+            cluster.launch(node);
+        }
+        let response = cluster.request_when_listening(C, &get("/history?key=k&consistency=all"));
+        assert!(response.starts_with("200 "), "SEED={seed}: {response}");
     }
-    let response = cluster.request_when_listening(C, &get("/kv/k?at=now&consistency=all"));
-    assert!(response.starts_with("404 "), "{response}");
 }
