@@ -157,6 +157,8 @@ pub(crate) const SIZE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 pub const PIPELINE_REQUESTS_MAX: usize = 128;
 /// The number of unsent response bytes at which a connection is no longer read.
 pub const OUTPUT_BYTES_HIGH: usize = 1 << 20;
+/// The longest time for which finished responses wait for the answers of other cores, to leave together with them.
+pub(crate) const OUTPUT_HOLD_MAX: Duration = Duration::from_millis(2);
 /// The assumed response size of a read that waits for the disk or another core. Once a connection has read a value, the
 /// size of its last value is assumed instead. Parsing stops when these estimates add up to `OUTPUT_BYTES_HIGH`.
 pub const READ_BYTES_GUESS: usize = 64 << 10;

@@ -58,7 +58,7 @@ impl Coordinator {
 
     /// Starts the requests in another core's batch, in their order, and returns the batch.
     pub(crate) fn on_core_batch(&mut self, core: usize, mut batch: Box<RequestBatch>) {
-        let RequestBatch { requests, answers } = &mut *batch;
+        let RequestBatch { requests, answers, .. } = &mut *batch;
         let prefetches = requests.as_slice().len() > 1 && self.shards.is_worth_prefetching();
         for chunk in requests.as_slice().chunks(PREFETCH_KEYS_MAX) {
             if prefetches {

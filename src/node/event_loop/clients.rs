@@ -16,6 +16,7 @@ use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::{ConnAction, Context};
+use crate::node::api::conn::output_hold::HoldTimer;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
@@ -42,6 +43,8 @@ pub(super) struct Clients {
     /// The cores that have yet to report their waits. A stalled core is not asked again.
     pub cores_asked_for_waits: BTreeSet<usize>,
     scan_queue: ScanQueue,
+    /// The timers of the connections that hold their output back, earliest first.
+    pub hold_timers: VecDeque<HoldTimer>,
     /// When the connections are next checked for timeouts.
     pub sweep_at: Option<Instant>,
     /// The responses of the connection that is being served.
@@ -81,6 +84,7 @@ impl Clients {
                 prefix_rules: None,
             },
             scan_queue: ScanQueue::default(),
+            hold_timers: VecDeque::new(),
             sweep_at: None,
             out: Vec::new(),
             spare_queues: Vec::new(),
@@ -116,7 +120,30 @@ impl EventLoop<'_> {
             }
             self.coordinator.writable.push(token);
         }
+        for token in &batch.waiters {
+            if let Some(conn) = self.clients.conns.get_mut(token) {
+                conn.output_hold().on_batch_returned();
+                self.coordinator.writable.push(*token);
+            }
+        }
         self.coordinator.shards.reuse_batch(batch);
+    }
+
+    /// Ends the holds of output that have lasted too long, and drops the timers of those that have ended.
+    #[inline]
+    pub(super) fn poll_hold_timers(&mut self) {
+        while let Some(&timer) = self.clients.hold_timers.front() {
+            if let Some(conn) = self.clients.conns.get_mut(&timer.connection)
+                && conn.output_hold().lasts(timer.number)
+            {
+                if timer.at > self.now {
+                    return;
+                }
+                conn.output_hold().end();
+                self.coordinator.writable.push(timer.connection);
+            }
+            self.clients.hold_timers.pop_front();
+        }
     }
 
     /// Resumes the held reads whose turn has come, and delivers outcomes to their connections. Each connection sends
@@ -242,6 +269,7 @@ impl EventLoop<'_> {
             policy: &self.clients.access_policy,
             prefix_rules: self.clients.encoder.prefix_rules.as_ref(),
             scan_queue: &mut self.clients.scan_queue,
+            hold_timers: &mut self.clients.hold_timers,
             now: self.now,
             is_bulk_step: false,
             connectivity: self.startup.connectivity,

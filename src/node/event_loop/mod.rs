@@ -17,7 +17,7 @@
 //! until there is work.
 //!
 //! All pending requests of a connection are served, with one socket write, before the loop moves to the next
-//! connection.
+//! connection. If other cores own some of its keys, that write waits for their batches.
 
 mod accept;
 mod balance;
@@ -188,6 +188,7 @@ impl<'r> EventLoop<'r> {
         self.loads.of(self.rt.core()).on_park();
         let until = [
             self.clients.sweep_at,
+            self.clients.hold_timers.front().map(|timer| timer.at),
             self.clients.monitor.wake_at,
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
@@ -260,8 +261,13 @@ impl<'r> EventLoop<'r> {
             if self.is_out_of_time(&mut items) {
                 break;
             }
-            if items.is_multiple_of(SOCKETS_PER_EXCHANGE) && self.coordinator.shards.port.has_arrived() {
-                self.exchange_messages();
+            if items.is_multiple_of(SOCKETS_PER_EXCHANGE) {
+                if self.coordinator.shards.port.has_arrived() {
+                    self.exchange_messages();
+                } else if !self.clients.hold_timers.is_empty() {
+                    // Output waits for the queued batches.
+                    self.coordinator.shards.port.ship();
+                }
             }
         }
         self.events = events;
@@ -370,6 +376,7 @@ impl<'r> EventLoop<'r> {
 
     fn poll_timers(&mut self) -> io::Result<()> {
         self.poll_peers();
+        self.poll_hold_timers();
         self.resume_accepting()?;
         if self.clients.sweep_at.is_some_and(|at| at <= self.now) {
             self.sweep(self.now);

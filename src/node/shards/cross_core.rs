@@ -7,7 +7,7 @@ use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::cluster::quorum::Required;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
 use crate::node::shared::request_batch::{RequestBatch, RequestKind, Requests};
 use crate::store::Lookup;
@@ -32,6 +32,17 @@ impl Shards {
     #[inline(always)] // Saves a copy of the request.
     pub(crate) fn send_read(&mut self, core: usize, kind: RequestKind, key: &[u8]) {
         self.begin_batched_request(core).push_read(kind, key);
+        self.last_read_core = core;
+    }
+
+    /// Lets a connection await the batch of the read that it has just started. Returns false if the read is in no
+    /// batch, or if the connection awaits that batch already.
+    #[inline]
+    pub(crate) fn await_batch_of(&mut self, read: RequestId) -> bool {
+        match self.port.last_queued(self.last_read_core) {
+            Some(Msg(MsgKind::Batch(batch))) => batch.add_waiter(read),
+            _ => false,
+        }
     }
 
     /// Asks another core to coordinate a plain write; see [`CoreRequest::Write`]. The reply is delivered later.
@@ -68,10 +79,10 @@ impl Shards {
         }
     }
 
-    /// Returns a batch to the core that has sent it. Without answers it is not worth a wake-up, and goes with the
-    /// first reply to its requests.
+    /// Returns a batch to the core that has sent it. Unless it has answers or is awaited, it is not worth a wake-up,
+    /// and goes with the first reply to its requests.
     pub(crate) fn return_batch(&mut self, core: usize, batch: Box<RequestBatch>) {
-        if batch.answers.len() == 0 {
+        if batch.answers.len() == 0 && batch.waiters.is_empty() {
             self.port.send_with_next(core, Msg(MsgKind::ReturnedBatch(batch)));
         } else {
             self.port.send(core, Msg(MsgKind::ReturnedBatch(batch)));

@@ -99,6 +99,8 @@ pub(crate) struct Shards {
     log_waiters: Map<u64, Vec<ReplyTo>>,
     /// The number of unanswered requests to each core, not counting scan pages and change feed requests.
     in_flight: Vec<usize>,
+    /// The core to which a read was sent last.
+    last_read_core: usize,
     spare_batches: Spares<Box<RequestBatch>>,
     pages: Pages,
     subscribers: Subscribers,
@@ -174,6 +176,7 @@ impl Shards {
             slots: Vec::new(),
             first: owners.shards_of(rt.core()).start,
             in_flight: vec![0; port.cores()],
+            last_read_core: 0,
             spare_batches: Spares::new(&memory, port.cores(), SPARE_BYTES_MAX),
             port,
             clock: Clock::new(origin),

@@ -25,6 +25,8 @@ const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::D
 pub(crate) struct RequestBatch {
     pub requests: Requests,
     pub answers: Answers,
+    /// The connections that hold their output back until the batch returns.
+    pub waiters: Vec<Token>,
 }
 
 /// The requests of a batch, in the order in which they must be started.
@@ -60,6 +62,24 @@ pub(crate) struct Answers {
     entries: Rows,
     /// The length of the values that were copied for replies of their own.
     copied_bytes: usize,
+}
+
+impl RequestBatch {
+    /// Lets the connection of `read` await the batch, if that read is its last request. Returns true if that is new.
+    #[inline]
+    pub(crate) fn add_waiter(&mut self, read: RequestId) -> bool {
+        if self.waiters.last() == Some(&read.token) {
+            return false;
+        }
+        let Some(Request { kind: RequestKind::Read { client, .. }, .. }) = self.requests.list.last() else {
+            return false;
+        };
+        let is_last = client.token == read.token && client.seq == read.seq;
+        if is_last {
+            self.waiters.push(read.token);
+        }
+        is_last
+    }
 }
 
 impl Requests {
@@ -173,13 +193,14 @@ impl Reusable for Box<RequestBatch> {
         self.answers.reads.clear();
         self.answers.entries.clear();
         self.answers.copied_bytes = 0;
+        self.waiters.clear();
     }
 
     fn memory_bytes(&self) -> usize {
         let requests = self.requests.list.capacity() * size_of::<Request>() + self.requests.rows.memory_bytes();
         let answers =
             self.answers.reads.capacity() * size_of::<(RequestId, bool)>() + self.answers.entries.memory_bytes();
-        size_of::<RequestBatch>() + requests + answers
+        size_of::<RequestBatch>() + requests + answers + self.waiters.capacity() * size_of::<Token>()
     }
 }
 

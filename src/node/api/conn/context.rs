@@ -1,8 +1,10 @@
 //! The resources that a connection uses while the event loop serves it: the core's sockets, coordinator and shared
 //! buffers.
 
+use std::collections::VecDeque;
 use std::io;
 
+use super::output_hold::HoldTimer;
 use super::scan_queue::ScanQueue;
 use crate::base::time::Instant;
 use crate::http::server::field_cache::FieldCache;
@@ -32,6 +34,7 @@ pub(crate) struct Context<'a> {
     pub policy: &'a AccessPolicy,
     pub prefix_rules: Option<&'a PrefixRules>,
     pub scan_queue: &'a mut ScanQueue,
+    pub hold_timers: &'a mut VecDeque<HoldTimer>,
     pub now: Instant,
     /// True if the connection is being served as bulk work. Only then may it start a large batch.
     pub is_bulk_step: bool,

@@ -250,7 +250,12 @@ impl Responder {
             (Some(Ok(())), None) => return Ok(()),
             (Some(Ok(())), Some(encoded)) => State::Ready(ReadyResponse::Encoded(encoded)),
             (Some(Err(failure)), _) => return Err(failure),
-            (None, _) => tags.take().map_or(State::Read(since), State::ReadWithTagLists),
+            (None, _) => {
+                if !first || !context.out.is_empty() {
+                    self.hold_output_for(context, request_id);
+                }
+                tags.take().map_or(State::Read(since), State::ReadWithTagLists)
+            }
         };
         self.pipeline.push(Slot { options, state });
         Ok(())

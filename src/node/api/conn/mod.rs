@@ -25,6 +25,7 @@ mod body_reservation;
 pub(in crate::node) mod context;
 mod dispatch;
 mod lookahead;
+pub(in crate::node) mod output_hold;
 pub(in crate::node) mod pipeline;
 mod rate;
 mod read_hold;
@@ -36,6 +37,7 @@ mod tracing;
 
 use self::body_reservation::BodyReservation;
 use self::context::{ConnAction, Context};
+use self::output_hold::OutputHold;
 use self::pipeline::Pipeline;
 use self::responder::{Responder, Stage};
 use super::auth::access_policy;
@@ -174,6 +176,10 @@ impl Conn {
     /// The connection's requests in progress.
     pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
         &mut self.responder.pipeline
+    }
+
+    pub(crate) fn output_hold(&mut self) -> &mut OutputHold {
+        &mut self.responder.output_hold
     }
 
     /// Records the outcome of a request. [`Conn::advance`] sends its response after all earlier ones.
@@ -406,6 +412,7 @@ impl Conn {
     /// Sheds this connection, because it has just grown while the core is over its memory budget. It gets 503 if it is
     /// receiving a body and has no pending responses. Otherwise it is closed.
     pub(crate) fn on_overload(&mut self, context: &mut Context<'_>) -> ConnAction {
+        self.responder.send_held(context);
         if self.parser.phase() != Phase::Body || !self.responder.is_drained() {
             return ConnAction::Close;
         }

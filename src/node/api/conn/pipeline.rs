@@ -116,6 +116,22 @@ impl Pipeline {
         self.slots.push_back(slot);
     }
 
+    /// Puts encoded responses back before the first request.
+    pub(super) fn push_front(&mut self, encoded: Vec<u8>) {
+        let state = State::Ready(ReadyResponse::Encoded(encoded));
+        self.buffered_bytes += state.bytes();
+        self.first = self.first.wrapping_sub(1);
+        // The options have no effect on bytes that are already encoded.
+        self.slots.push_front(Slot { options: ResponseOptions::CLOSE, state });
+    }
+
+    /// Returns true if the first request is finished, or reads a single key.
+    pub(super) fn begins_with_plain_response(&self) -> bool {
+        self.slots
+            .front()
+            .is_some_and(|slot| matches!(slot.state, State::Ready(_) | State::Read(_) | State::ReadWithTagLists(_)))
+    }
+
     /// Returns when request `seq` started, if it is still unanswered. Only sampled reads have a start time.
     #[inline]
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {

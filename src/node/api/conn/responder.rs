@@ -10,12 +10,14 @@
 use std::net::IpAddr;
 
 use super::context::{ConnAction, Context};
+use super::output_hold::{HoldTimer, OutputHold};
 use super::pipeline::Pipeline;
 use super::read_hold::ReadHold;
 use super::ready_response::ReadyResponse;
 use super::slot::{Slot, State};
 use crate::base::limits::{
-    BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
+    BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, OUTPUT_HOLD_MAX, PIPELINE_REQUESTS_MAX,
+    READ_BYTES_GUESS, REUSED_VALUE_BYTES_MAX,
 };
 use crate::base::record::{Entry, OwnedEntry};
 use crate::http::server::refused::RefusedHead;
@@ -85,6 +87,7 @@ pub(crate) struct Responder {
     /// True from a stall of the core, or a long hold of reads, until the requests that have waited are answered.
     pub has_waited_in_stall: bool,
     pub(super) read_hold: ReadHold,
+    pub(super) output_hold: OutputHold,
     /// True if the client waits for `100 Continue`, which must follow all earlier responses.
     pub needs_continue: bool,
     /// True if responses are ready that did not fit into the output limit. The connection must then wait for
@@ -110,6 +113,7 @@ impl Responder {
             eof: false,
             has_waited_in_stall: false,
             read_hold: ReadHold::default(),
+            output_hold: OutputHold::default(),
             needs_continue: false,
             has_more: false,
             read_estimate: READ_BYTES_GUESS as u32,
@@ -274,9 +278,51 @@ impl Responder {
         }
     }
 
-    /// Encodes the finished responses at the front of the pipeline into the out buffer.
+    /// Holds the earlier responses back if the read that has just started travels to another core in a batch.
+    #[inline]
+    pub(super) fn hold_output_for(&mut self, context: &mut Context<'_>, read: RequestId) {
+        if context.coordinator.shards.await_batch_of(read)
+            && let Some(number) = self.output_hold.add_batch()
+        {
+            context.hold_timers.push_back(HoldTimer {
+                at: context.now + OUTPUT_HOLD_MAX,
+                connection: self.token,
+                number,
+            });
+        }
+    }
+
+    /// Moves the out buffer into the pipeline. Returns false if it should be sent instead, as a long one is.
+    #[inline(never)]
+    fn try_hold_output(&mut self, context: &mut Context<'_>) -> bool {
+        let is_short = context.out.len() <= REUSED_VALUE_BYTES_MAX && self.pipeline.begins_with_plain_response();
+        if !is_short || context.stopping || context.is_memory_full {
+            return false;
+        }
+        if !context.out.is_empty() {
+            let mut encoded = context.spare_buffers.take();
+            encoded.append(context.out);
+            self.pipeline.push_front(encoded);
+        }
+        true
+    }
+
+    /// Sends the responses that are held back, before the connection is closed.
+    pub(super) fn send_held(&mut self, context: &mut Context<'_>) {
+        if self.output_hold.is_active() {
+            self.output_hold.end();
+            if self.drain(context) == ConnAction::Keep {
+                self.flush(context, false, false);
+            }
+        }
+    }
+
+    /// Encodes the finished responses at the front of the pipeline into the out buffer, unless they are held back.
     pub(crate) fn drain(&mut self, context: &mut Context<'_>) -> ConnAction {
         self.has_more = false;
+        if self.output_hold.is_active() && self.try_hold_output(context) {
+            return ConnAction::Keep;
+        }
         while let Some(slot) = self.pipeline.front() {
             let options = slot.options;
             let bytes_max = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());

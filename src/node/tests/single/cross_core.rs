@@ -128,3 +128,29 @@ fn writes_keep_their_order_beside_one_that_travels_alone() {
     });
     assert!(node.stop(Duration::from_secs(3)));
 }
+
+#[test]
+fn the_answers_to_pipelined_reads_leave_in_one_send() {
+    const ROUNDS: usize = 96;
+    for cores in [2, 4] {
+        let node = TestNode::new(1, cores, cores as u16);
+        let sends = node.client(async |client: &mut Client| {
+            for key in KEYS {
+                assert_eq!(client.request(&put(key, key)).await, "200 OK");
+            }
+            let before = node.world.traffic(SERVER).sends;
+            let mut keys = KEYS.repeat(2);
+            for _ in 0..ROUNDS {
+                keys.rotate_left(1);
+                let gets: String = keys.iter().map(|key| get(&format!("/get?key={key}"))).collect();
+                send_at_once(&node, client, &gets).await;
+                for key in &keys {
+                    assert_eq!(client.read_response(Method::Get).await, format!("200 {key}"));
+                }
+            }
+            node.world.traffic(SERVER).sends - before
+        });
+        // A simulated socket cuts one send in four short, so it takes 4/3 sends for one buffer.
+        assert!(sends as f64 <= 1.5 * ROUNDS as f64, "{cores} cores: {sends} sends");
+    }
+}
