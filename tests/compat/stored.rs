@@ -198,6 +198,11 @@ fn a_node_that_was_stopped() {
     check_single_node("one-stopped");
 }
 
+#[test]
+fn a_node_with_many_sorted_runs() {
+    check_single_node("one-runs");
+}
+
 /// The manifest lists a gap.
 #[test]
 fn a_node_with_a_damaged_table() {
