@@ -14,9 +14,25 @@ use crate::node::shards::Shards;
 use crate::node::shared::repair_status::RepairStatus;
 use crate::store::{ScanBuffers, Store};
 
-const NOT_PLANNED: &str = "a member is down, the members are changing, or this node does not serve";
-const NOT_COMPARED: &str = "some rows were not compared, because of damage, a failed request or a membership change";
 const SHARD_CLOSED: &str = "a shard is damaged";
+
+/// Why a full pass has not been completed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Incomplete {
+    NotPlanned,
+    NotCompared,
+}
+
+impl Incomplete {
+    fn reason(self) -> &'static str {
+        match self {
+            Incomplete::NotPlanned => "a member is down, the members are changing, or this node does not serve",
+            Incomplete::NotCompared => {
+                "some rows were not compared, because of damage, a failed request or a membership change"
+            }
+        }
+    }
+}
 
 /// The full passes of one core.
 pub(super) struct FullPass {
@@ -36,7 +52,7 @@ pub(super) struct FullPass {
     /// True if an operator has asked this process for the unfinished pass.
     is_requested: bool,
     /// Why the last attempt has left a pass unfinished.
-    failure: Option<&'static str>,
+    failure: Option<Incomplete>,
 }
 
 impl FullPass {
@@ -132,7 +148,8 @@ impl FullPass {
             if state.full_pass().created_ms.is_none() {
                 state.full_pass_mut().created_ms = Some(shards.wall_ms);
             }
-            if state.full_pass().is_due(shards.wall_ms, millis(interval), self.failure == Some(NOT_PLANNED)) {
+            if state.full_pass().is_due(shards.wall_ms, millis(interval), self.failure == Some(Incomplete::NotPlanned))
+            {
                 state.full_pass_mut().begin(shards.wall_ms);
             }
         }
@@ -162,7 +179,7 @@ impl FullPass {
             }
             store.save_repair_state();
         }
-        let why = if self.is_plan_complete { NOT_COMPARED } else { NOT_PLANNED };
+        let why = if self.is_plan_complete { Incomplete::NotCompared } else { Incomplete::NotPlanned };
         self.failure = unfinished(shards).next().map(|_| why);
         self.is_requested &= self.failure.is_some();
     }
@@ -175,7 +192,7 @@ impl FullPass {
             RepairStatus {
                 running: progress.is_unfinished && self.failure.is_none(),
                 remaining_bytes: remaining_bytes(store),
-                failure: self.failure.map(str::to_owned),
+                failure: self.failure.map(|why| why.reason().to_owned()),
                 full_began_ms: progress.began_ms,
                 full_ended_ms: progress.ended_ms,
                 ..RepairStatus::default()
