@@ -28,7 +28,9 @@ const KEYS: u32 = 240;
 const TICK: Duration = Duration::from_micros(100);
 
 fn short_steps() -> Tunables {
-    Tunables { merge_step_tables: 2, table_bytes_max: 600, ..Tunables::default() }
+    // The versions date from 1970, and cold tables would be merged for a single tombstone.
+    let cold_after = Duration::from_secs(u32::MAX.into());
+    Tunables { merge_step_tables: 2, table_bytes_max: 600, cold_after, ..Tunables::default() }
 }
 
 async fn open(rt: &Rt, options: Options, tunables: Tunables) -> TestShard {
