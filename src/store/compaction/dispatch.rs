@@ -94,8 +94,8 @@ async fn merge(job: &Job<'_>, plan: &Compaction) -> Result<(), JobError> {
     let done = compact(job, plan, Superseded::Keep).await;
     let more = store.levels().level(0).len() >= store.options.l0_files_max || store.is_compaction_behind();
     store.admission.update_throttle(|throttle| match done {
-        Ok(()) => throttle.compaction_finished(store.rt.now(), input_bytes, more),
-        Err(_) => throttle.compaction_failed(),
+        Ok(()) if !plan.is_trivial_move => throttle.compaction_finished(store.rt.now(), input_bytes, more),
+        _ => throttle.discard_measurement(),
     });
     done
 }

@@ -96,7 +96,9 @@ impl Store {
         for table in &gone {
             state.blobs.remove(table);
         }
-        state.levels = Rc::new(state.levels.with_edit(removed, added));
+        let levels = state.levels.with_edit(removed, added);
+        self.manual_compaction.on_levels_changed(&state.levels, &levels);
+        state.levels = Rc::new(levels);
         self.reclaimer.on_tables_changed(&gone);
         state.obsolete.extend(gone);
         also(&mut state);

@@ -19,9 +19,9 @@ use super::job::{Job, JobError, Work};
 use super::numbering;
 use super::picker::step::{self, Runs};
 use super::picker::{self, PickerPolicy};
-use crate::base::version::Version;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::TableMeta;
+use crate::store::levels::Levels;
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
@@ -75,8 +75,8 @@ enum Phase {
     /// The WAL groups up to this one are being flushed.
     Flush(Option<u64>),
     Level0,
-    /// The runs that have rows up to this version are merged into the oldest.
-    Merge(Version),
+    /// This many of the oldest runs are merged into one.
+    Merge(usize),
     /// The tables of the oldest run that have keys above `after` and up to `last` are rewritten in key order.
     OldestRun {
         after: Option<Vec<u8>>,
@@ -147,6 +147,21 @@ impl ManualCompaction {
         }
     }
 
+    /// Returns the runs that are being merged. After the first step, the picker continues that merge like any other.
+    pub(super) fn merging_runs(&self, levels: &Levels) -> Option<Runs> {
+        self.run.borrow().as_ref()?.merging_runs(levels)
+    }
+
+    /// Takes note of the runs that an edit has emptied. Such an edit renumbers no other run.
+    pub(super) fn on_levels_changed(&self, before: &Levels, after: &Levels) {
+        if let Some(Run { phase: Phase::Merge(count), .. }) = &mut *self.run.borrow_mut()
+            && after.depth() < before.depth()
+        {
+            let merging = before.numbers().iter().rev().take(*count);
+            *count = merging.filter(|number| after.numbers().contains(number)).count();
+        }
+    }
+
     /// Records that the job of a [`Work::Manual`] has compacted the oldest run up to `key`.
     pub(super) fn on_compacted(&self, key: &[u8]) {
         if let Some(run) = &mut *self.run.borrow_mut()
@@ -205,12 +220,11 @@ impl Run {
                     if levels[0].iter().any(|meta| meta.id < self.first_new_id) {
                         return picker::oldest_of_level_0(&levels, policy).map(Work::Compact);
                     }
-                    Phase::Merge(levels[1..].iter().flatten().map(|meta| meta.max_version).max().unwrap_or_default())
+                    Phase::Merge(oldest)
                 }
-                Phase::Merge(version) => {
-                    let is_due = |level: &usize| levels[*level].iter().any(|meta| meta.min_version <= version);
-                    if let Some(newest) = (1..oldest).find(is_due) {
-                        return Some(Work::Compact(step::next(&levels, Runs { newest, oldest }, policy)));
+                Phase::Merge(_) => {
+                    if let Some(runs) = self.merging_runs(&state.levels) {
+                        return Some(Work::Merge(step::next(&levels, runs, policy)));
                     }
                     let last = levels[oldest].last().map(|meta| meta.largest.clone());
                     Phase::OldestRun { after: None, last: last.unwrap_or_default() }
@@ -236,6 +250,13 @@ impl Run {
                     };
                 }
             };
+        }
+    }
+
+    fn merging_runs(&self, levels: &Levels) -> Option<Runs> {
+        match self.phase {
+            Phase::Merge(count @ 2..) => Some(Runs { newest: levels.depth() - count, oldest: levels.depth() - 1 }),
+            _ => None,
         }
     }
 

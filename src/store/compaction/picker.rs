@@ -12,6 +12,7 @@ pub(crate) mod step;
 mod tests;
 pub(crate) mod tiers;
 
+use self::step::Runs;
 use crate::base::version::Version;
 use crate::store::format::edit::TableMeta;
 
@@ -37,6 +38,8 @@ pub(crate) struct PickerPolicy {
     pub(crate) step_tables: usize,
     /// The most runs that the tree may have.
     pub(crate) runs_max: usize,
+    /// The runs that a manual compaction is merging. They get no further rows, or that merge might never end.
+    pub(crate) manual_merge: Option<Runs>,
     /// Tombstones of smaller versions may be dropped if no table holds an older version of their keys.
     pub(crate) purge_before: Version,
     /// The ids of the tables whose old tombstones cannot be purged yet.
@@ -103,7 +106,8 @@ fn compact_level_0(
     let lower = KeyRange::of(upper)?.within(levels, 1);
     let runs = levels.len() - 1;
     let mut plan = Compaction { upper: ids(upper), ..Compaction::default() };
-    if runs > 0 && (is_cheap(lower.len()) || runs >= policy.runs_max) {
+    let is_free = policy.manual_merge.is_none_or(|runs| runs.newest > 1);
+    if runs > 0 && (is_free && is_cheap(lower.len()) || runs >= policy.runs_max) {
         plan.to = Some(1);
         plan.lower = ids(lower);
     }

@@ -97,7 +97,7 @@ impl Scheduler {
     /// Returns the next compaction or survey, with its urgency.
     ///
     /// Merges go first. But while writers are not throttled, the steps of a long one take turns with the jobs that free
-    /// space, and with the jobs of the core's other shards.
+    /// space, and with the jobs of the core's other shards. On a full disk, freeing space goes before those steps.
     pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(f64, Work)> {
         let policy = picker_policy(store, state);
         let levels = state.levels.metas();
@@ -110,10 +110,11 @@ impl Scheduler {
             return Some((0.0, to_free_space().or_else(|| store.manual_compaction.next_work(store, state, &policy))?));
         };
         let urgency = store.admission.backlog(&state.levels) as f64 / policy.l0_files_max.max(1) as f64;
-        if !due.is_long || store.is_compaction_behind() {
+        let is_full = store.admission.space_state() == DiskSpace::Full;
+        if !due.is_long || store.is_compaction_behind() && !is_full {
             return Some((urgency.max(1.0), Work::Merge(due.plan)));
         }
-        let gives_way = self.has_just_merged.get() || store.admission.space_state() == DiskSpace::Full;
+        let gives_way = self.has_just_merged.get() || is_full;
         let other_work = if gives_way { to_free_space() } else { None };
         Some((if urgency < 1.0 { 0.0 } else { urgency }, other_work.unwrap_or(Work::Merge(due.plan))))
     }
@@ -223,12 +224,7 @@ pub(crate) fn has_short_compaction(store: &Store, state: &State) -> bool {
 /// in blob files, a compaction, which finds the values that have been overwritten.
 pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
     let tables = state.levels.with_levels().map(|(_, table)| table);
-    let has_compaction = || {
-        let policy = picker_policy(store, state);
-        let levels = state.levels.metas();
-        tiers::pick(&levels, &policy).is_some() || garbage::pick(&levels, &policy).is_some()
-    };
-    blob_factor(tables) > 1 && has_compaction() || next_collection(store, state).is_some()
+    blob_factor(tables) > 1 && has_short_compaction(store, state) || next_collection(store, state).is_some()
 }
 
 /// Returns how many times larger these tables are with their blobs than without them, rounded down.
@@ -255,6 +251,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     PickerPolicy {
         step_tables: store.shared.tunables.merge_step_tables,
         runs_max: store.shared.tunables.runs_max,
+        manual_merge: store.manual_compaction.merging_runs(&state.levels),
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
         delayed_tables: store.feed.delayed_tables(store),

@@ -87,8 +87,8 @@ impl Throttle {
         self.since.get_or_insert(now);
     }
 
-    /// Discards the running measurement, because the pause before a retry says nothing about the speed of merges.
-    pub(crate) fn compaction_failed(&mut self) {
+    /// Ends a measurement without a result. A move, or the pause before a retry, says nothing about the speed of merges.
+    pub(crate) fn discard_measurement(&mut self) {
         self.since = None;
     }
 

@@ -274,6 +274,30 @@ fn only_a_fifth_run_needs_the_new_format_and_a_manual_compaction_leaves_it() {
     }
 }
 
+#[test]
+fn a_manual_compaction_ends_although_writes_and_late_rows_keep_arriving() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    let mut model = Model::new(1);
+    world.run(&rt, async {
+        let mut shard = open(&rt, Options { memtable_bytes: 1 << 20, ..options() }, short_steps()).await;
+        model.grow_runs(&mut shard, 4).await;
+        shard.store.manual_compaction.start(&shard.store);
+        let mut tables = 0;
+        while shard.store.manual_compaction.status(&shard.store).running {
+            shard.hlc = 0;
+            shard.write(&[(model.values.keys().next().unwrap(), Some("late"))]).await;
+            model.write_table(&mut shard, 3).await;
+            for _ in 0..4 {
+                shard.next_compaction().await;
+            }
+            tables += 1;
+            assert!(tables < 100, "it does not end");
+        }
+        assert_eq!(model.check(&shard).await, Ok(()));
+    });
+}
+
 /// Loads these keys, and returns the bytes that compactions have written for each byte that was flushed.
 fn rewrites_of_load(keys: &[u32]) -> f64 {
     let world = world(1);

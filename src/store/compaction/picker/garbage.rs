@@ -22,7 +22,8 @@ const REWRITTEN_PER_GAIN_COLD: u64 = 64;
 
 /// Returns a compaction that is worthwhile for the deleted or expired values that it drops.
 pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
-    for_tombstones(levels, policy).or_else(|| for_expired_values(levels, policy))
+    let is_free = |plan: &Compaction| policy.manual_merge.is_none_or(|runs| plan.to != Some(runs.newest));
+    for_tombstones(levels, policy).filter(is_free).or_else(|| for_expired_values(levels, policy))
 }
 
 /// Returns true if the tombstones of a memtable alone justify flushing it and then compacting level 0.

@@ -40,6 +40,7 @@ fn policy() -> PickerPolicy {
         base_bytes: 100,
         step_tables: 6,
         runs_max: 8,
+        manual_merge: None,
         purge_before: version(500),
         delayed_tables: Vec::new(),
         cold_before: version(100),
@@ -89,13 +90,24 @@ fn with_little_space_a_step_moves_one_table_into_the_next_run() {
 
 #[test]
 fn the_backlog_grows_with_the_writes_that_a_merge_has_not_kept_up_with() {
-    let backlog = |newer_bytes: u64| {
-        let runs = [&format!("9:a-z:{newer_bytes}"), "3:n-z:300", "5:a-m:600 2:n-z:600"].map(parse);
+    let backlog = |newer: &str| {
+        let runs = [newer, "3:n-z:300", "5:a-m:600 2:n-z:600"].map(parse);
         let mut levels = vec![Vec::new()];
         levels.extend(runs.iter().map(|run| run.iter().collect()));
         tiers::backlog(&levels, 200)
     };
-    assert_eq!([50, 100, 200, 500].map(backlog), [0.0, 0.0, 0.5, 2.0]);
+    assert_eq!(["9:a-z:100", "9:a-z:200", "9:a-z:500"].map(backlog), [0.0, 0.5, 2.0]);
+    assert_eq!(backlog("4:a-z:500"), 0.0, "this run is from before the merge");
+}
+
+#[test]
+fn runs_that_count_as_backlog_are_merged_whatever_their_sizes() {
+    let runs: Vec<_> = (0..17).map(|at| parse(&format!("{}:a-z:{}", 20 - at, 5u64.pow(at)))).collect();
+    let mut levels = vec![Vec::new()];
+    levels.extend(runs.iter().map(|run| run.iter().collect()));
+    let policy = PickerPolicy { runs_max: 30, ..policy() };
+    assert!(tiers::backlog(&levels, 1) > 0.0 && tiers::pick(&levels, &policy).is_some());
+    assert!(tiers::backlog(&levels[..17], 1) == 0.0 && tiers::pick(&levels[..17], &policy).is_none());
 }
 
 #[test]

@@ -50,10 +50,13 @@ pub(crate) struct Due {
 /// Newer data goes first, because writers wait for it and it is soon merged. But a merge gets its first step before
 /// level 0 is long, since only a merge that has begun can slow the writers.
 pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Due> {
-    let unfinished = unfinished_merges(levels).pop();
+    let unfinished = match policy.manual_merge {
+        Some(runs) => unfinished_merges(&levels[..runs.newest]).pop().or(Some(runs)),
+        None => unfinished_merges(levels).pop(),
+    };
     let free_levels = unfinished.map_or(levels.len(), |runs| runs.newest);
     let mut urgent = due_runs(levels, 1, free_levels);
-    if levels.len() > policy.runs_max {
+    if levels.len() > policy.runs_max || excess_runs(levels) > 0 {
         urgent = urgent.or(unfinished).or_else(|| cheapest_pair(levels, policy));
     }
     let l0_files_max = policy.l0_files_max.max(1) * if urgent.is_some() { 2 } else { 1 };
@@ -68,16 +71,21 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<
 /// Returns how far the merges of runs are behind the writers. At 1, that alone justifies throttling them. Writers may
 /// always be ahead by `step_bytes`.
 pub(crate) fn backlog(levels: &[Vec<&TableMeta>], step_bytes: u64) -> f64 {
-    let excess_runs = (levels.len() - 1).saturating_sub(RUNS_EXPECTED_MAX);
-    let mut backlog = excess_runs as f64 / EXCESS_RUNS_THROTTLED;
+    let mut backlog = excess_runs(levels) as f64 / EXCESS_RUNS_THROTTLED;
     for runs in unfinished_merges(levels) {
-        let flushed = total_bytes(&levels[1..runs.newest]);
-        let merged = bytes(&output_so_far(levels, runs.oldest));
-        let lead = flushed.saturating_sub(merged / MERGED_PER_FLUSHED_BYTE);
+        let output = output_so_far(levels, runs.oldest);
+        let began_at_id = first_id(&output);
+        let mut newer = levels[1..runs.newest].concat();
+        newer.retain(|table| table.id > began_at_id);
+        let lead = bytes(&newer).saturating_sub(bytes(&output) / MERGED_PER_FLUSHED_BYTE);
         let lead_max = step_bytes.max(total_bytes(&levels[runs.newest..=runs.oldest]) / LEAD_DIVISOR);
         backlog = backlog.max(lead as f64 / lead_max as f64);
     }
     backlog
+}
+
+fn excess_runs(levels: &[Vec<&TableMeta>]) -> usize {
+    (levels.len() - 1).saturating_sub(RUNS_EXPECTED_MAX)
 }
 
 /// Returns the compaction of level 0. If its output would make a short merge due, it does that merge at once.
@@ -120,10 +128,11 @@ fn due_runs(levels: &[Vec<&TableMeta>], newest: usize, free_levels: usize) -> Op
     None
 }
 
-/// For a tree that may have no further run, returns the two adjacent runs whose merge rewrites the least for each byte
-/// that it moves. Returns `None` while merging level 0 into the newest run is cheaper still.
+/// For a tree with too many runs, returns the two adjacent ones whose merge rewrites the least for each byte that it
+/// moves. Unless the runs count as backlog, it returns `None` while merging level 0 into the newest is cheaper still.
 fn cheapest_pair(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Runs> {
-    let mut best_ratio = policy.base_bytes as f64 / bytes(&levels[1]) as f64;
+    let mut best_ratio =
+        if excess_runs(levels) > 0 { 0.0 } else { policy.base_bytes as f64 / bytes(&levels[1]) as f64 };
     let mut best = None;
     for oldest in 2..levels.len() {
         let runs = Runs { newest: oldest - 1, oldest };
