@@ -380,6 +380,8 @@ impl Wal {
                 }
                 CommitAction::Idle => self.seal(&mut writer).await?,
                 CommitAction::Closed if writer.needs_seal() => return self.seal(&mut writer).await,
+                // Without a later segment, the next start could replay the group that has failed.
+                CommitAction::Closed if writer.is_abandoned => return self.roll_to_base(&mut writer).await.map(drop),
                 CommitAction::Closed => return Ok(()),
             }
         }

@@ -102,8 +102,14 @@ pub(in crate::node::api) fn group_at<'o>(partitioner: Partitioner, op: &'o Op<'_
 pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String> {
     match op {
         Op::Data(DataOp::DeletePrefix(request)) => {
-            let end = request.end.as_ref().map(|end| format!(" up to {}", quoted(end)));
-            Some(format!("delete prefix {}{}", quoted(&request.prefix), end.unwrap_or_default()))
+            let mut action = format!("delete prefix {}", quoted(&request.prefix));
+            if let Some(end) = &request.end {
+                if request.from != request.prefix {
+                    action += &format!(" from {}", quoted(&request.from));
+                }
+                action += &format!(" up to {}", quoted(end));
+            }
+            Some(action)
         }
         Op::Data(DataOp::Batch(items, _)) => {
             let prefix = quoted(deleted_prefix(items, header_fields)?);
