@@ -35,8 +35,12 @@ const KEYS: [&str; 7] = ["a", "a\0", "a\0\0b", "a\u{1}", "ab", "b", "\u{10ffff}"
 type Values = BTreeMap<Vec<u8>, Vec<u8>>;
 
 async fn open(rt: &Rt, options: Options, windows: Windows) -> TestShard {
-    let tunables =
-        Tunables { merge_step_tables: 1, table_bytes_max: options.memtable_bytes / 16, ..Tunables::default() };
+    // Tiny tables make several runs of few keys, but would waste the space of the tests with larger memtables.
+    let mut tunables = Tunables::default();
+    if options.memtable_bytes <= 4 << 10 {
+        tunables.merge_step_tables = 1;
+        tunables.table_bytes_max = 256;
+    }
     let shared = Shared::with_tunables(rt, 64 << 10, Rc::new(|_: &str| {}), tunables);
     shared.separate_values(Some(200));
     shared.keep_history(windows);

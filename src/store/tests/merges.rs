@@ -110,17 +110,19 @@ impl Model {
         self.write_table(shard, 2 * KEYS).await;
         shard.finish_compactions().await;
         // A value and its tombstone lie beyond the oldest run, in tables of which the first step takes only a part.
-        for value in [Some("deleted later"), None] {
+        // The run below them keeps those tables from being split for their overlap with the oldest.
+        for (last_key, value) in [("zz", Some("kept")), ("z", Some("deleted")), ("z", None)] {
             for key in (0..6).map(key) {
                 shard.hlc = self.next_hlc();
                 shard.write(&[(&key, Some("short"))]).await;
                 self.values.insert(key, "short".to_owned());
             }
             shard.hlc = self.next_hlc();
-            shard.write(&[("z", value)]).await;
+            shard.write(&[(last_key, value)]).await;
             shard.store.flush().await;
             shard.finish_compactions().await;
         }
+        self.values.insert("zz".to_owned(), "kept".to_owned());
         for _ in 0..100 {
             if shard.runs() < runs {
                 self.write_table(shard, 8).await;
