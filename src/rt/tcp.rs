@@ -187,6 +187,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test polls the kernel")]
+    #[allow(clippy::print_stdout, reason = "the test harness captures it")]
     fn a_vanished_peer_is_told_from_one_that_does_not_read() {
         let listener = listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         listener.set_nonblocking(false).unwrap();
@@ -197,7 +198,11 @@ mod tests {
         assert!(socket2::SockRef::from(&to_vanished).keepalive().unwrap());
         while send(&to_slow, &[0; 1 << 16]).is_ok() {}
         let drop_all = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
-        vanished.attach_filter(&[drop_all]).unwrap();
+        if let Err(error) = vanished.attach_filter(&[drop_all]) {
+            assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+            println!("skipped: this kernel lets only root filter a TCP socket");
+            return;
+        }
         send(&to_vanished, b"x").unwrap();
         let is_noticed = (0..3000).any(|_| {
             std::thread::sleep(Duration::from_millis(10));

@@ -87,7 +87,7 @@ impl Throttle {
         self.since.get_or_insert(now);
     }
 
-    /// Ends a measurement without a result. A move, or the pause before a retry, says nothing about the speed of merges.
+    /// Ends a measurement without a result, as after a move or a failure, which say nothing about the speed of merges.
     pub(crate) fn discard_measurement(&mut self) {
         self.since = None;
     }
