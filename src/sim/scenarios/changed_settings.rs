@@ -175,14 +175,16 @@ impl Scenario {
     /// Draws the next settings. `earlier` are those before the last change.
     fn draw_change(&mut self, earlier: Settings) -> Settings {
         let now = self.settings;
-        if now.name_prefix == MOVED_PREFIX && self.rng.bool() {
+        // A member with stale rows may refuse a move, because it does not recognize their replicas under other names.
+        let may_move = now.n >= now.members;
+        if may_move && now.name_prefix == MOVED_PREFIX && self.rng.bool() {
             return Settings { name_prefix: FIRST_PREFIX, ..now };
         }
         match self.rng.u8(..6) {
             0 => Settings { n: self.rng.u16(1..=3), ..now },
             1 => Settings { virtual_nodes: self.rng.u32(1..=16), ..now },
             2 => Settings { members: now.members, ..earlier },
-            3 => Settings { name_prefix: MOVED_PREFIX, ..now },
+            3 if may_move => Settings { name_prefix: MOVED_PREFIX, ..now },
             _ => Settings { members: NODES_MAX.min(now.members + self.rng.u16(1..=3)), ..now },
         }
     }

@@ -87,9 +87,7 @@ impl ForeignSlices {
 /// Returns the slices of which a replica under the settled list `before` is still a member, and has its rows.
 fn slices_with_sender(start: &ListStart<'_>, settled: &SettledList, before: &Topology) -> Slices {
     let Some(origin) = start.origin.filter(|_| settled.is_backup) else {
-        if has_moved_with_cluster(start, settled, before) {
-            return Slices::ALL;
-        }
+        // A new name does not count, because it may be a member that has moved or the empty replacement of a lost one.
         return slices_of(before, |name| remains(start, name) && start.stored.identities.has_met(name));
     };
     // Restored members may have other names, so they are counted.
@@ -98,15 +96,6 @@ fn slices_with_sender(start: &ListStart<'_>, settled: &SettledList, before: &Top
         return Slices::ALL;
     }
     slices_of(before, |name| remains(start, name) && !origin.missing.iter().any(|missing| missing == name))
-}
-
-/// True if this node has another name than under the settled list `before`, and the settings list enough members for a
-/// replica of each slice to be among them. They are counted, because their names may have changed too.
-fn has_moved_with_cluster(start: &ListStart<'_>, settled: &SettledList, before: &Topology) -> bool {
-    let config = start.config;
-    let remaining = config.topology.members().len().saturating_sub(config.accept.len());
-    let omitted = before.members().len().saturating_sub(remaining);
-    settled.list.me != config.own_name() && !config.changes.reforms && omitted < before.replication_factor()
 }
 
 /// True if the settings list another member with this name, and it keeps its directory.

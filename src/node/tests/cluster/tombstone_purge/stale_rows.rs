@@ -216,6 +216,10 @@ fn a_growth_that_is_begun_again_with_empty_members_loses_no_key() {
 fn members_return_to_their_former_addresses() {
     for n in [1, 3] {
         let mut cluster = start(3, n);
+        if n == 1 {
+            // The move leaves stale rows behind, which the members take back only within `GC_GRACE`.
+            cluster.gc_grace = Some(100 * SHORT_GRACE);
+        }
         for port in ["2", "1"] {
             for member in &mut cluster.identities {
                 member.name.replace_range(2.., port);
@@ -227,6 +231,26 @@ fn members_return_to_their_former_addresses() {
             assert_all_find(&cluster, DELETED_KEYS / 2);
         }
     }
+}
+
+#[test]
+fn a_move_that_also_replaces_a_lost_member_removes_no_last_copy() {
+    let mut cluster = start(3, 3);
+    restart_with(&mut cluster, &[A, B, C], 1);
+    cluster.world.run_for(SHORT_GRACE);
+    cluster.wipe(C, 202);
+    for member in &mut cluster.identities {
+        member.name.replace_range(2.., "2");
+    }
+    assert!(restart_with(&mut cluster, &[A, B, C], 1) > 0);
+
+    // A still has every row from the time when N was 3.
+    cluster.world.kill(ip_of(B));
+    cluster.world.kill(ip_of(C));
+    cluster.members = 1;
+    cluster.reforms = true;
+    assert_eq!(restart_with(&mut cluster, &[A], 1), 0);
+    assert_all_find(&cluster, DELETED_KEYS);
 }
 
 #[test]
