@@ -246,12 +246,12 @@ async fn serve(
         event_loop::changed_list::prepare_to_run_alone(rt, &mut coordinator.shards, &config.store.dir).await;
     }
     let clock_floor = load_cluster_state(rt, coordinator).await?;
-    let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;
+    let (local, owed) = open_shards(rt, coordinator, &config.store, clock_floor).await?;
     if rt.core() == 0 {
         update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
     }
     let open = coordinator.shards.open().count();
-    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await else {
+    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open, owed).await else {
         broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };

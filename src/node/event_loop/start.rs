@@ -116,7 +116,10 @@ pub(in crate::node) async fn persist_startup_state(
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    if !summary.may_have_rows(&coordinator.shards) {
+    if summary.may_have_rows(&coordinator.shards) {
+        let replicated = cluster.members.placement.slices_of(cluster.members.config.me);
+        cluster.members.hand_over.make_provisional(&summary.owed, &replicated);
+    } else {
         cluster.members.hand_over.forget_leftovers();
     }
     // The next start must look for this node's debts under the present names, and must not take the rows that arrive
@@ -155,14 +158,15 @@ pub(in crate::node) async fn load_purge_state(
     Ok(())
 }
 
-/// Opens the shards of this core. A corrupt shard stays closed.
+/// Opens the shards of this core, and returns their figures and the slices that they owe. A corrupt shard stays closed.
 pub(in crate::node) async fn open_shards(
     rt: &Rt,
     coordinator: &mut Coordinator,
     options: &Options,
     clock_floor: Version,
-) -> Result<Started, NodeError> {
+) -> Result<(Started, Box<Slices>), NodeError> {
     let mut started = Started::default();
+    let mut owed = Box::new(Slices::NONE);
     let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
     let has_other_replicas = coordinator.replicas().has_others();
     let shards = &mut coordinator.shards;
@@ -208,12 +212,13 @@ pub(in crate::node) async fn open_shards(
             }
         };
         if let (Some(cluster), Some(hints)) = (&mut coordinator.cluster, hints) {
+            owed.union(&hints.owed);
             let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
             cluster.repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
         }
     }
     started.newest = shards.clock.current();
-    Ok(started)
+    Ok((started, owed))
 }
 
 /// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the
@@ -301,6 +306,8 @@ pub(crate) struct StartupSummary {
     pub started: Started,
     /// The number of open shards, summed in the same way.
     pub open: usize,
+    /// The slices that any shard has yet to hand over from before this start; meaningful on core 0 only.
+    owed: Box<Slices>,
     /// Messages that arrived early from cores that are already serving.
     pub early: Vec<(usize, Msg)>,
 }
@@ -319,12 +326,13 @@ pub(crate) async fn wait_for_all_cores(
     port: &mut Port<Msg>,
     local: Started,
     mut open: usize,
+    mut owed: Box<Slices>,
 ) -> Option<StartupSummary> {
     let mut started = local;
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
     if rt.core() != 0 {
-        port.send(0, Msg(MsgKind::Opened(local, open)));
+        port.send(0, Msg(MsgKind::Opened(local, open, owed.clone())));
         port.ship();
     }
     while missing > 0 {
@@ -332,9 +340,10 @@ pub(crate) async fn wait_for_all_cores(
         port.receive(&mut arrived);
         for (from, message) in arrived {
             match message.0 {
-                MsgKind::Opened(theirs, more) => {
+                MsgKind::Opened(theirs, more, also_owed) => {
                     started.merge(&theirs);
                     open += more;
+                    owed.union(&also_owed);
                     missing -= 1;
                 }
                 MsgKind::Listen => missing -= 1,
@@ -353,7 +362,7 @@ pub(crate) async fn wait_for_all_cores(
             .await;
         }
     }
-    Some(StartupSummary { started, open, early })
+    Some(StartupSummary { started, open, owed, early })
 }
 
 /// Tells the other cores that this one will send them no more requests.

@@ -69,8 +69,8 @@ pub(crate) enum MsgKind {
         client: RequestId,
         reply: Reply,
     },
-    /// To core 0: the sender has finished opening its shards, and this many of them are open.
-    Opened(Started, usize),
+    /// To core 0: the sender has finished opening its shards. This many of them are open, and they owe these slices.
+    Opened(Started, usize, Box<Slices>),
     /// From core 0: all cores have opened their shards, so start to accept connections.
     Listen,
     /// The sender accepts connections, and reports how many of the other members it has reached.

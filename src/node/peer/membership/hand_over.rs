@@ -16,7 +16,8 @@
 //!
 //! A delivery is final only once the list has settled, because an operator who corrects a list may empty its new
 //! members or leave them out. Until then the slices are *provisional*: a start with another list owes them again, and
-//! a member that is accepted with a new directory gets them again.
+//! a member that is accepted with a new directory gets them again. That includes the slices that were still owed under
+//! the settled list when it was left.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,7 @@ pub(crate) struct HandOver {
     recent_ms: u64,
     /// The last settled list, until the present one has settled.
     settled: Option<SettledList>,
-    /// The slices that this node has given up since the last settled list.
+    /// The slices that this node has given up since the last settled list, or still owed when it left that list.
     provisional: Slices,
 }
 
@@ -52,7 +53,7 @@ struct LastStart {
     others: BTreeSet<String>,
     /// The slices that this node replicated.
     replicated: Slices,
-    /// The slices that this node had given up since the last settled list.
+    /// The slices that were provisional.
     provisional: Slices,
 }
 
@@ -130,7 +131,16 @@ impl HandOver {
         !self.provisional.is_empty()
     }
 
-    /// Returns the slices that this node has given up since the last settled list.
+    /// Makes the slices that the shards have found `owed` provisional, if this start has changed the list. `replicated`
+    /// has the slices that this node replicates now.
+    pub(crate) fn make_provisional(&mut self, owed: &Slices, replicated: &Slices) {
+        if self.is_list_changed() {
+            self.provisional.union(owed);
+            self.provisional.subtract(replicated);
+        }
+    }
+
+    /// Returns the slices whose delivery is not final until the present list has settled.
     pub(super) fn provisional_slices(&self) -> &Slices {
         &self.provisional
     }

@@ -53,7 +53,7 @@ impl ListStart<'_> {
         Some(SettledList { list, left_ms: self.now_ms, is_backup: self.newly_restored().is_some() })
     }
 
-    /// Returns the slices that this node had given up at its last start, since the last settled list.
+    /// Returns the slices that were provisional under the list of the last start.
     pub(super) fn provisional_slices(&self) -> Slices {
         let mut slices = self.stored.provisional.clone();
         // Version 0.14.0 records only the settled list.

@@ -212,6 +212,35 @@ fn a_growth_that_is_begun_again_with_empty_members_loses_no_key() {
     }
 }
 
+/// A list settles while B has no space for its rows. B gets them under a mistyped list, and is then emptied.
+#[test]
+fn a_slice_that_was_owed_under_the_settled_list_is_provisional_under_the_next() {
+    let mut cluster = start(1, 1);
+    cluster.stop(A);
+    cluster.members = 2;
+    cluster.boot(B);
+    let disk = cluster.world.disk(ip_of(B));
+    disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.boot(A);
+    cluster.world.run_for(SETTLE_TIME);
+    assert!(!cluster.file(A, "MEMBERS").contains("provisional"), "the list has settled");
+    assert!(cluster.metric(A, "dirty_slices") > 0, "the slices are still owed");
+
+    disk.set_capacity(1 << 40);
+    cluster.members = 3;
+    cluster.identities[usize::from(C)].name = "c:10".to_owned();
+    restart_with(&mut cluster, &[A, B], 1);
+    cluster.world.run_for(SHORT_GRACE);
+
+    cluster.identities[usize::from(C)].name = "c:1".to_owned();
+    cluster.wipe(B, 201);
+    cluster.setup(A).accept.replace(vec![NodeId(B)]);
+    assert_eq!(restart_with(&mut cluster, &[A, B, C], 1), 0);
+    assert_all_find(&cluster, DELETED_KEYS);
+    assert!(!cluster.file(A, "MEMBERS").contains("provisional"));
+}
+
 #[test]
 fn members_return_to_their_former_addresses() {
     for n in [1, 3] {
