@@ -333,7 +333,7 @@ impl From<Failure> for RefusalReason {
         match failure {
             Failure::Busy => RefusalReason::Busy,
             Failure::Full(_) => RefusalReason::Full,
-            Failure::Closed => RefusalReason::Closed,
+            Failure::Closed | Failure::LogFailed => RefusalReason::Closed,
             Failure::Unreadable | Failure::Damaged(_) => RefusalReason::Unreadable,
             Failure::Contended => RefusalReason::Contended,
             // Nothing was done, and another proposer may reach more replicas.

@@ -266,6 +266,8 @@ pub(crate) enum Failure {
     Closed,
     /// The log failed during the write, which may or may not be present after a restart.
     Unknown,
+    /// The log failed before a transaction could commit, so it has no effect. The shard may recover.
+    LogFailed,
     /// Too few replicas are alive; the write was not even sent.
     NotApplied { alive: u16, needed: u16 },
     /// Too few replicas have confirmed the write in time; it may still appear.

@@ -332,6 +332,9 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         Failure::ZoneFilling => (unavailable, "joining", ZONE_FILLING),
         Failure::Busy => (unavailable, "overloaded", "overloaded; nothing was done, try again"),
         Failure::Closed => (unavailable, "stopping", "the node is stopping; nothing was done"),
+        Failure::LogFailed => {
+            (unavailable, "stopping", "a write to the log failed, perhaps because the disk is full; nothing was done")
+        }
         Failure::Unknown => (
             unavailable,
             "unknown",

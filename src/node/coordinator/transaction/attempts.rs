@@ -75,7 +75,7 @@ impl From<Failure> for Stop {
                 let alive = alive.min(needed - 1);
                 Stop::Failed(Failure::NotApplied { alive, needed })
             }
-            Failure::Unknown => Stop::Failed(Failure::Closed),
+            Failure::Unknown => Stop::Failed(Failure::LogFailed),
             _ => Stop::Failed(failure),
         }
     }
@@ -363,5 +363,16 @@ fn evaluate_at(at: usize, item: &Item, row: &CurrentRow<'_>, moment: Moment) -> 
     match RecentExpiry::of(row, moment) {
         Some(expiry) if !is_replaced || expiry.ends_ms > moment.from_ms => Err(Stop::Expiring(vec![(at, expiry)])),
         _ => evaluated.map_err(|why| Stop::Rejected { item: at, why, found: read_result(row) }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_of_the_log_before_the_commit_is_named_and_has_no_effect() {
+        assert!(matches!(Stop::from(Failure::Unknown), Stop::Failed(Failure::LogFailed)));
+        assert!(!Failure::LogFailed.may_have_applied());
     }
 }
