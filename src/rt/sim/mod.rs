@@ -15,6 +15,10 @@
 //!
 //! The same seed and the same calls give the same history ([`World::trace`]).
 
+#[cfg(test)]
+#[path = "../../../tests/support/deadline.rs"]
+#[expect(clippy::disallowed_methods, reason = "a real thread watches each test")]
+mod deadline;
 pub mod disk;
 mod exec;
 mod file;
@@ -56,6 +60,10 @@ pub(crate) fn wall_ms_at(now: Instant) -> u64 {
 }
 /// One `run` that takes more steps than this is a livelock.
 const STEPS_MAX: u64 = 5_000_000;
+/// The real time that a unit test may spend on one world. It catches what counting steps cannot, such as a task that
+/// never yields.
+#[cfg(test)]
+const WORLD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// One simulation, with all its nodes, disks and network. Dropping it ends every process in it.
 pub struct World {
@@ -128,6 +136,8 @@ impl Incarnation {
 impl World {
     #[must_use]
     pub fn new(seed: u64) -> World {
+        #[cfg(test)]
+        deadline::renew(WORLD_TIMEOUT);
         World {
             shared: Rc::new(Shared {
                 seed,
