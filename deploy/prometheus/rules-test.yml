@@ -270,3 +270,44 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations: { summary: "a:1 lacks 2h 0m 0s of history; keep a fifth of its disk free" }
+  - name: compaction falls behind
+    interval: 1m
+    input_series:
+      # The merges of runs lag, although level 0 is short.
+      - series: kvstore_shards{instance="a:1"}
+        values: "2x20"
+      - series: kvstore_l0_files{instance="a:1"}
+        values: "4x20"
+      - series: kvstore_compaction_backlog{instance="a:1"}
+        values: "26x20"
+      # An older node reports only level 0.
+      - series: kvstore_shards{instance="b:1"}
+        values: "2x20"
+      - series: kvstore_l0_files{instance="b:1"}
+        values: "26x20"
+      # Throttling keeps the backlog low.
+      - series: kvstore_shards{instance="c:1"}
+        values: "2x20"
+      - series: kvstore_compaction_backlog{instance="c:1"}
+        values: "18x20"
+      - series: kvstore_throttled_seconds_total{instance="c:1"}
+        values: "0+90x20"
+      # This node would be behind if it had only one shard.
+      - series: kvstore_shards{instance="d:1"}
+        values: "2x20"
+      - series: kvstore_compaction_backlog{instance="d:1"}
+        values: "24x20"
+      - series: kvstore_throttled_seconds_total{instance="d:1"}
+        values: "0+45x20"
+    alert_rule_test:
+      - alertname: KvstoreCompactionBehind
+        eval_time: 9m
+      - alertname: KvstoreCompactionBehind
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 writes faster than it compacts; its writes are slowed" }
+          - exp_labels: { severity: warning, instance: "b:1" }
+            exp_annotations: { summary: "b:1 writes faster than it compacts; its writes are slowed" }
+          - exp_labels: { severity: warning, instance: "c:1" }
+            exp_annotations: { summary: "c:1 writes faster than it compacts; its writes are slowed" }

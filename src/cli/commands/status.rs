@@ -552,6 +552,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_whose_writes_are_throttled_is_healthy_and_names_compaction() {
+        assert_eq!(report_with(json!({"dirty_slices": 0, "shards_throttled": 0})).problems(), [""; 0]);
+        let report = report_with(json!({"dirty_slices": 0, "shards_throttled": 1}));
+        assert_eq!(report.classify(false), Health::Healthy);
+        let table = format_table(&[report], false);
+        assert!(table.contains("\na:1: compaction limits the rate of writes: "), "{table}");
+    }
+
+    #[test]
     fn only_waiting_counts_hints_and_a_cold_cache() {
         let waiting = parse(&["-wait".to_owned(), "1m".to_owned()]).unwrap();
         assert_eq!(report_with(json!({"dirty_slices": 0})).classify_for(&waiting), Health::Healthy);

@@ -185,6 +185,25 @@ fn the_figures_are_sums_over_the_nodes_that_have_run_throughout() {
 }
 
 #[test]
+fn the_report_says_for_how_long_compaction_slowed_the_average_shard() {
+    for (is_saturated, cause) in [(0, ""), (1, ", and waited for the disk")] {
+        let sample_at = |second: u64| {
+            let text = format!(
+                "kvstore_uptime_seconds {second}\nprocess_cpu_seconds_total {second}\nkvstore_shards 2\n\
+                 kvstore_throttled_seconds_total {second}\nkvstore_disk_saturated {is_saturated}\n"
+            );
+            let sent = Instant(0) + Duration::from_secs(second);
+            Sample::parse(&text, sent..sent + Duration::from_millis(1)).unwrap()
+        };
+        let report = evaluate(&example::closed(), &[node("a", Ok((sample_at(1), sample_at(4))))]).0.unwrap();
+        assert_eq!(report.limit, "compaction");
+        let printed = text::nodes(&report);
+        let line = format!("compaction: it slowed the writes of a 50 % of the time{cause}\n");
+        assert!(printed.contains(&line), "{printed}");
+    }
+}
+
+#[test]
 fn without_metrics_or_requests_there_are_no_figures() {
     assert_eq!(Sample::parse("<html>", Instant(0)..Instant(1)).unwrap_err(), Unmeasured::NoCpuTime);
     for (why, warning_count) in [(Unmeasured::Refused(401), 0), (Unmeasured::NoCpuTime, 0), (Unmeasured::NoAnswer, 1)] {
