@@ -1,4 +1,4 @@
-//! A directory with a committed transaction whose intents are unresolved.
+//! Directories with the intents and records of transactions.
 
 use super::reshard::reshard;
 use super::{check_and_copy, check_single_node, for_each_format, manifest_format};
@@ -9,6 +9,12 @@ use crate::three_nodes::ports;
 #[test]
 fn a_node_that_was_killed_in_the_middle_of_transactions() {
     check_single_node("one-transactions");
+}
+
+#[test]
+fn a_node_with_transactions_and_many_sorted_runs() {
+    for_each_format("one-runs-transactions", |dir, _| assert_eq!(manifest_format(&dir.join("1/data")), Some(6)));
+    check_single_node("one-runs-transactions");
 }
 
 #[test]

@@ -576,6 +576,21 @@ def one_runs(place):
     return "one node, two shards that have had more than four sorted runs, ended by SIGKILL", lines
 
 
+def one_runs_transactions(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
+    client, rng = Client(node.port), random.Random(26)
+    wanted = fill([node.port], rng, "one", 100)
+    while 6 not in manifest_formats(place):
+        items = {b"run:%08d" % rng.randrange(10**8): text(rng, 50) * 80 for _ in range(20)}
+        client.batch(items, "/txn")
+        wanted |= items
+    node.end(signal.SIGKILL)
+    assert 6 in manifest_formats(place)
+    with opened_copy(place) as opened:
+        lines = found(opened.port, certain(wanted))
+    return "one node, two shards, with transactions and more than four sorted runs, ended by SIGKILL", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
@@ -583,7 +598,8 @@ if __name__ == "__main__":
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    for make in [*ones, *threes, three_history, three_mistyped, three_starting, one_grace, one_watched, one_runs]:
+    ones += [one_grace, one_watched, one_runs, one_runs_transactions]
+    for make in [*ones, *threes, three_history, three_mistyped, three_starting]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue
