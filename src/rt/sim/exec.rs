@@ -70,6 +70,7 @@ pub(super) enum Step {
 
 struct Task {
     incarnation: Rc<Incarnation>,
+    core: usize,
     /// Absent while it is being polled.
     future: Option<BoxedTask>,
     waker: Arc<TaskWaker>,
@@ -165,10 +166,10 @@ impl Exec {
 
     /// Adds a task and polls it at once, inside the spawning task, as glommio does. This exposes a `RefCell` that both
     /// tasks borrow.
-    pub(super) fn spawn(&self, incarnation: &Rc<Incarnation>, future: BoxedTask) {
+    pub(super) fn spawn(&self, incarnation: &Rc<Incarnation>, core: usize, future: BoxedTask) {
         let waker = self.waker();
         let id = waker.id;
-        let task = Task { incarnation: Rc::clone(incarnation), future: Some(future), waker };
+        let task = Task { incarnation: Rc::clone(incarnation), core, future: Some(future), waker };
         self.tasks.borrow_mut().insert(id, task);
         self.poll_task(id);
     }
@@ -229,7 +230,7 @@ impl Exec {
     /// Polls one spawned task, if it still exists. If its process is paused, it is polled after the pause.
     pub(super) fn poll_task(&self, id: u64) {
         let taken = self.tasks.borrow_mut().get_mut(&id).and_then(|task| {
-            let is_deferred = task.incarnation.defer_if_paused(&task.waker);
+            let is_deferred = task.incarnation.defer_if_paused(task.core, &task.waker);
             let future = task.future.take_if(|_| !is_deferred)?;
             Some((future, Arc::clone(&task.waker)))
         });

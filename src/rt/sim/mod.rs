@@ -97,7 +97,9 @@ struct Incarnation {
     memory_pool: MemoryPool,
     core_loads: CoreLoads,
     paused: Cell<bool>,
-    /// The tasks that were scheduled while the process was paused.
+    /// A core that is paused by itself.
+    paused_core: Cell<Option<usize>>,
+    /// The tasks that were scheduled while their process or core was paused.
     deferred: RefCell<Vec<Arc<TaskWaker>>>,
 }
 
@@ -109,6 +111,7 @@ impl Incarnation {
             memory_pool: MemoryPool::default(),
             core_loads: CoreLoads::new(cores),
             paused: Cell::new(false),
+            paused_core: Cell::new(None),
             deferred: RefCell::default(),
         }
     }
@@ -117,12 +120,13 @@ impl Incarnation {
         self.alive.get()
     }
 
-    /// If the process is paused, defers the task until it resumes, and returns true.
-    fn defer_if_paused(&self, task: &Arc<TaskWaker>) -> bool {
-        if self.paused.get() {
+    /// If the process or the core is paused, defers the task until it resumes, and returns true.
+    fn defer_if_paused(&self, core: usize, task: &Arc<TaskWaker>) -> bool {
+        let is_paused = self.paused.get() || self.paused_core.get() == Some(core);
+        if is_paused {
             self.deferred.borrow_mut().push(Arc::clone(task));
         }
-        self.paused.get()
+        is_paused
     }
 
     fn resume(&self) {
@@ -234,7 +238,10 @@ impl World {
             }
             match self.shared.exec.step(Instant(u64::MAX)) {
                 Step::Task(picked) if picked == task.id => {
-                    if !incarnation.defer_if_paused(&task) && poll(&mut cx).is_ready() && incarnation.is_alive() {
+                    if !incarnation.defer_if_paused(process.core, &task)
+                        && poll(&mut cx).is_ready()
+                        && incarnation.is_alive()
+                    {
                         return Ok(());
                     }
                     self.shared.reap_dead_tasks();
@@ -293,6 +300,15 @@ impl World {
     /// SIGCONT.
     pub fn resume(&self, node: u16) {
         if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
+            incarnation.resume();
+        }
+    }
+
+    /// Pauses this core of the node, and lets all others run. [`World::resume`] does not end that pause; `None` does.
+    #[cfg(test)]
+    pub(crate) fn set_paused_core(&self, node: u16, core: Option<usize>) {
+        if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
+            incarnation.paused_core.set(core);
             incarnation.resume();
         }
     }
@@ -501,7 +517,7 @@ impl Process {
 
     pub(super) fn spawn(&self, task: BoxedTask) {
         if self.incarnation.is_alive() {
-            self.shared.exec.spawn(&self.incarnation, task);
+            self.shared.exec.spawn(&self.incarnation, self.core, task);
         }
     }
 

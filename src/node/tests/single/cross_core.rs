@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::limits::{
-    MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, READS_WAITING_MAX, REUSED_VALUE_BYTES_MAX,
+    MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, OUTPUT_HOLD_MAX, READS_WAITING_MAX, REUSED_VALUE_BYTES_MAX,
 };
 
 /// Enough keys that each core owns some.
@@ -153,4 +153,49 @@ fn the_answers_to_pipelined_reads_leave_in_one_send() {
         // A simulated socket cuts one send in four short, so it takes 4/3 sends for one buffer.
         assert!(sends as f64 <= 1.5 * ROUNDS as f64, "{cores} cores: {sends} sends");
     }
+}
+
+/// Returns the keys that the client can read while `core` is paused. There are none if its connection is on that core.
+async fn keys_served_without(node: &TestNode, client: &mut Client, core: usize) -> Vec<&'static str> {
+    let mut served = Vec::new();
+    for key in KEYS {
+        node.world.set_paused_core(SERVER, Some(core));
+        client.send(get(&format!("/get?key={key}")).as_bytes()).await;
+        client.rt.sleep(DELIVERY).await;
+        if client.receive() {
+            served.push(key);
+        }
+        node.world.set_paused_core(SERVER, None);
+        assert_eq!(client.read_response(Method::Get).await, format!("200 {key}"));
+    }
+    served
+}
+
+#[test]
+fn a_held_answer_leaves_at_its_timer_if_the_other_core_is_stalled() {
+    let node = node_with_two_cores(1);
+    node.client(async |client: &mut Client| {
+        for key in KEYS {
+            assert_eq!(client.request(&put(key, key)).await, "200 OK");
+        }
+        let other_core = usize::from(keys_served_without(&node, client, 0).await.is_empty());
+        let local_keys = keys_served_without(&node, client, other_core).await;
+        let local = local_keys[0];
+        let remote = KEYS.into_iter().find(|key| !local_keys.contains(key)).unwrap();
+
+        node.world.set_paused_core(SERVER, Some(other_core));
+        let sends_before = node.world.traffic(SERVER).sends;
+        let gets = [local, remote].map(|key| get(&format!("/get?key={key}"))).concat();
+        send_at_once(&node, client, &gets).await;
+        client.rt.sleep(OUTPUT_HOLD_MAX / 2).await;
+        assert_eq!(node.world.traffic(SERVER).sends, sends_before, "the first answer is held");
+        client.rt.sleep(OUTPUT_HOLD_MAX).await;
+        assert!(node.world.traffic(SERVER).sends > sends_before, "the timer ends the hold");
+        assert_eq!(client.read_response(Method::Get).await, format!("200 {local}"));
+        assert!(client.receive_for(DELIVERY).await.is_empty(), "the second answer waits for its core");
+
+        node.world.set_paused_core(SERVER, None);
+        assert_eq!(client.read_response(Method::Get).await, format!("200 {remote}"));
+    });
+    assert!(node.stop(Duration::from_secs(3)));
 }
