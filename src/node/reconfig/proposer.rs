@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::epoch_state::EpochState;
-use super::rpc::Rpc;
+use super::rpc::{Rpc, RpcError};
 use crate::base::limits::TIME_QUANTUM;
 use crate::cluster::change::{
     ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan, plan_balanced,
@@ -86,8 +86,8 @@ impl EpochState {
         for (name, rpc) in rpcs {
             let parsed = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string());
             let report = match rpc {
-                Some(response) => response.await.and_then(parsed),
-                None => self.handle_request(request.clone()).await,
+                Some(response) => response.await.and_then(|json| parsed(json).map_err(RpcError::Other)),
+                None => self.handle_request(request.clone()).await.map_err(RpcError::Other),
             };
             if let Ok(Report { later: Some(later), .. }) = &report {
                 // A failure to write has been logged, and the next RPC returns the epoch again.
@@ -100,10 +100,11 @@ impl EpochState {
                 &summary.with_epoch_support
             };
             let is_known = name == self.config.own_name() || supporting.contains(name);
-            reports.insert(
-                name.clone(),
-                report.map_err(|why| ReportFailure { may_be_old: !is_known || why == NO_ZONE_REPLICAS, why }),
-            );
+            let report = report.map_err(|error| match error {
+                RpcError::NoZoneReplicas => ReportFailure { why: NO_ZONE_REPLICAS.to_owned(), may_be_old: true },
+                RpcError::Other(why) => ReportFailure { why, may_be_old: !is_known },
+            });
+            reports.insert(name.clone(), report);
         }
         reports
     }

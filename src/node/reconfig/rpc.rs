@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
-use crate::cluster::change::{EARLIER_VERSION, NO_ZONE_REPLICAS};
+use crate::cluster::change::EARLIER_VERSION;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::request::Method;
@@ -42,7 +42,20 @@ pub(super) struct Rpc {
     /// True if the node is of no use unless its version can place replicas by zone.
     pub needs_zone_replicas: bool,
     /// Receives the response as JSON, or the reason why there is none.
-    pub response: Oneshot<Result<Vec<u8>, String>>,
+    pub response: Oneshot<Result<Vec<u8>, RpcError>>,
+}
+
+/// The reason why an RPC has no response.
+pub(super) enum RpcError {
+    /// The node's version cannot place replicas by zone.
+    NoZoneReplicas,
+    Other(String),
+}
+
+impl RpcError {
+    fn other(why: impl ToString) -> RpcError {
+        RpcError::Other(why.to_string())
+    }
 }
 
 /// The open membership RPCs of a core.
@@ -64,7 +77,7 @@ struct OpenRpc {
 }
 
 /// The result of one step of an RPC: the response, an error, or `Ok(None)` if the RPC is still in progress.
-type Outcome = Result<Option<Vec<u8>>, String>;
+type Outcome = Result<Option<Vec<u8>>, RpcError>;
 
 impl OpenRpcs {
     pub(super) fn is_idle(&self) -> bool {
@@ -91,9 +104,9 @@ impl OpenRpcs {
         self.0.retain_mut(|open| {
             let outcome = match (open.token, open.deadline <= now) {
                 (Some(_), false) => Ok(None),
-                (Some(_), true) => Err("it does not answer".to_owned()),
-                (None, false) => open.connect(net, peers).map(|()| None).map_err(|error| error.to_string()),
-                (None, true) => Err("its name has no address".to_owned()),
+                (Some(_), true) => Err(RpcError::other("it does not answer")),
+                (None, false) => open.connect(net, peers).map(|()| None).map_err(RpcError::other),
+                (None, true) => Err(RpcError::other("its name has no address")),
             };
             open.keep_or_finish(net, outcome)
         });
@@ -152,19 +165,19 @@ impl OpenRpc {
         addresses.mark_stale(at);
         self.tried += 1;
         if self.nonce.is_none() || addresses.nth(at, self.tried) == addresses.nth(at, 0) {
-            return Err(error.to_string());
+            return Err(RpcError::other(error));
         }
         self.token.take().into_iter().for_each(|token| net.close(token));
         self.input.clear();
-        self.connect(net, peers).map(|()| None).map_err(|error| error.to_string())
+        self.connect(net, peers).map(|()| None).map_err(RpcError::other)
     }
 
     /// Writes the pending output, and processes what has been received.
     fn exchange(&mut self, net: &mut Net, peers: &Peers, token: Token, buffer: &mut [u8]) -> io::Result<Outcome> {
         self.out.send(net, token)?;
         let outcome = match net.read(token, buffer) {
-            Ok(0) => Err("it has closed the connection".to_owned()),
-            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => Err("it speaks something else".to_owned()),
+            Ok(0) => Err(RpcError::other("it has closed the connection")),
+            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => Err(RpcError::other("it speaks something else")),
             Ok(count) => {
                 self.input.extend_from_slice(&buffer[..count]);
                 match self.nonce {
@@ -180,39 +193,41 @@ impl OpenRpc {
     }
 
     /// Processes the handshake response. Once that is complete and valid, queues the request.
-    fn on_handshake_response(&mut self, net: &Net, peers: &Peers, token: Token, nonce: u64) -> Result<(), String> {
+    fn on_handshake_response(&mut self, net: &Net, peers: &Peers, token: Token, nonce: u64) -> Result<(), RpcError> {
         let mut answers = ResponseParser::new(HEAD_BYTES_MAX);
         let head = match answers.next(&self.input, Method::Get) {
             ParsedResponse::Answer { answer, .. } => answer,
             ParsedResponse::NeedMore { .. } => return Ok(()),
             ParsedResponse::Interim { .. } | ParsedResponse::Bad { .. } => {
-                return Err("it speaks something else".to_owned());
+                return Err(RpcError::other("it speaks something else"));
             }
         };
         match head.status {
             101 => {}
             status if status == Status::NotFound.code() => {
-                return Err("it runs alone: start it with -join".to_owned());
+                return Err(RpcError::other("it runs alone: start it with -join"));
             }
-            status => return Err(describe_refusal(status, head.body)),
+            status => return Err(RpcError::Other(describe_refusal(status, head.body))),
         }
         let pairs = fields::pairs(head.fields());
         let version = protocol_version(pairs.iter().copied());
         if self.rpc.needs_zone_replicas && version < PROTOCOL_VERSION_ZONE_REPLICAS {
-            return Err(NO_ZONE_REPLICAS.to_owned());
+            return Err(RpcError::NoZoneReplicas);
         }
         if version < PROTOCOL_VERSION_EPOCHS {
-            return Err(EARLIER_VERSION.to_owned());
+            return Err(RpcError::other(EARLIER_VERSION));
         }
-        let (own, theirs) = (peers.partitioner(), key_groups::partitioner(pairs.iter().copied())?);
+        let (own, theirs) =
+            (peers.partitioner(), key_groups::partitioner(pairs.iter().copied()).map_err(RpcError::other)?);
         // A waiting node only asks to be added. The separators are compared when the member calls back.
         if own != theirs && peers.member_table.role != Role::Waiting {
-            return Err(format!("it has {theirs}, and this cluster has {own}"));
+            return Err(RpcError::Other(format!("it has {theirs}, and this cluster has {own}")));
         }
-        let answer = HelloResponse::read(pairs).map_err(|bad| format!("bad answer to the handshake: {bad}"))?;
+        let answer =
+            HelloResponse::read(pairs).map_err(|bad| RpcError::Other(format!("bad answer to the handshake: {bad}")))?;
         let secrets = peers.secrets_for(net.binding(token));
         let proofs = LinkProofs::of_response(&answer, &peers.hello(&self.rpc.name, 0, nonce), secrets.as_ref());
-        if let Some(proofs) = proofs.map_err(|refusal| refusal.to_string())? {
+        if let Some(proofs) = proofs.map_err(RpcError::other)? {
             frame::put(self.out.tail(), 0, &Message::Proof { mac: proofs.sent });
         }
         frame::put(self.out.tail(), 0, &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)));
@@ -226,8 +241,8 @@ impl OpenRpc {
         match frame::next(&self.input).map(|next| next.map(|(frame, _)| frame.message)) {
             Ok(None) => Ok(None),
             Ok(Some(Message::Epoch(EpochMessage::RpcResponse(json)))) => Ok(Some(json.to_vec())),
-            Ok(Some(_)) => Err("it cannot answer now; its log says why".to_owned()),
-            Err(broken) => Err(format!("it sent an invalid frame: {broken:?}")),
+            Ok(Some(_)) => Err(RpcError::other("it cannot answer now; its log says why")),
+            Err(broken) => Err(RpcError::Other(format!("it sent an invalid frame: {broken:?}"))),
         }
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn explain(error: &Error) -> String {
         Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { signature_algorithm_id, public_key_algorithm_id } => {
             &explain_signature(signature_algorithm_id, public_key_algorithm_id)
         }
-        Bad::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
+        Bad::Other(other) if other.0.downcast_ref::<webpki::Error>() == Some(&webpki::Error::CaUsedAsEndEntity) => {
             "is self-signed or an authority's own, and is not in TLS_CA_FILE"
         }
         other => &format!("is refused: {other}"),
@@ -122,4 +122,26 @@ fn explain_signature(signature: &[u8], issuer_key: &[u8]) -> String {
 
 fn contains(der: &[u8], identifier: &[u8]) -> bool {
     memchr::memmem::find(der, identifier).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::RootCertStore;
+    use rustls::client::verify_server_cert_signed_by_trust_anchor;
+    use rustls::pki_types::UnixTime;
+    use rustls::server::ParsedCertificate;
+
+    use super::explain;
+
+    /// This fails if rustls uses another version of `webpki` than this crate does.
+    #[test]
+    fn the_certificate_of_an_unknown_authority_is_recognised() {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let parsed = ParsedCertificate::try_from(certificate.der()).unwrap();
+        let roots = RootCertStore::empty();
+        let error = verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], UnixTime::now(), &[]).unwrap_err();
+        assert!(explain(&error).contains("an authority's own"), "{error}");
+    }
 }
