@@ -9,7 +9,7 @@ import random
 import statistics
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import kvrocks
 import kvstore_nodes
@@ -26,6 +26,7 @@ BATCH_ROWS = 50
 # The writer of deepbytes waits while level 0 has more tables, so that their number does not depend on the machine.
 L0_FILES_MAX = 5
 ZIPF_EXPONENT = 0.99
+MEMTABLES = f"data, in memtables of {BYTES_MEMTABLE_KB} KB"
 RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL = (
     f"bytes written to tables per byte: {work}"
     for work in [
@@ -39,13 +40,21 @@ RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL = (
 SPACE = [f"tables ÷ live data during uniform overwrites: {figure}" for figure in ("mean", "peak")]
 
 RATE_MEMTABLE_MB = 2
-SCAN_DELAY_S, SCANS, SCAN_ROWS = 10, 500, 20
-RATES = ["load: rows/s", "PUTs afterwards: requests/s", "longest wait of a PUT, ms"]
-SCAN_MISSES = f"cache misses of a cold scan of {SCAN_ROWS} rows"
+# The default of kvstore. With small memtables, an empty store would have a deep tree within seconds.
+EMPTY_MEMTABLE_MB = 64
+SCANS, SCAN_ROWS = 500, 20
+EMPTY_PUTS, LARGE_PUTS = "empty store: PUTs/s", "large store: PUTs/s"
+LARGE_STORE = [
+    "large store: data, MB",
+    "large store: rows/s of the load, in random order",
+    LARGE_PUTS,
+    "large store: longest wait of a PUT, ms",
+]
+SCAN_MISSES = f"large store: cache misses of a cold scan of {SCAN_ROWS} rows"
 
 FIGURES = {
-    "deepbytes": [RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL, *SPACE],
-    "deeprate": [*RATES, SCAN_MISSES],
+    "deepbytes": [MEMTABLES, RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL, *SPACE],
+    "deeprate": [EMPTY_PUTS, *LARGE_STORE, SCAN_MISSES],
 }
 
 
@@ -95,6 +104,7 @@ def bytes_figures(settings: Settings, program: str) -> Iterable[tuple[str, float
     random.seed(1)
     count = settings.deep_memtables * BYTES_MEMTABLE_KB * 1024 // (KEY_BYTES + VALUE_BYTES)
     keys = random.sample(range(count), count)
+    yield MEMTABLES, settings.deep_memtables
     with new_writer(settings, program) as writer:
         yield RANDOM_LOAD, writer.write(keys)
         yield UNIFORM, writer.write(random.choices(keys, k=count))
@@ -112,32 +122,69 @@ def bytes_figures(settings: Settings, program: str) -> Iterable[tuple[str, float
         yield SMALL, writer.write(random.choices(tenth, k=len(tenth)))
 
 
-def rates(settings: Settings, protocol: str, port: int) -> list[float]:
-    records = settings.deep_mb * 1_000_000 // VALUE_BYTES
-    client = [*CLIENT_CORE, rust_program("ycsb", settings.dir), protocol, *map(str, [port, records, settings.timeout])]
-    load = json.loads(output_of([*client, "load"]))
-    puts = json.loads(output_of([*client, "run", "0", str(settings.deep_seconds), "1", "uniform"]))
-    return [records / load["seconds"], puts["requests"] / puts["seconds"], puts["max_ms"]]
+@dataclass(frozen=True)
+class Client:
+    """Runs ycsb.rs against one server."""
+
+    settings: Settings
+    protocol: str
+    port: int
+
+    @property
+    def records(self) -> int:
+        return self.settings.deep_mb * 1_000_000 // VALUE_BYTES
+
+    def report(self, *words: str | int) -> dict[str, float]:
+        program = rust_program("ycsb", self.settings.dir)
+        arguments = [self.protocol, self.port, self.records, self.settings.timeout, *words]
+        return dict(json.loads(output_of([*CLIENT_CORE, program, *map(str, arguments)])))
+
+    def put(self, seconds: int) -> tuple[float, float]:
+        """Writes random keys. Returns the requests per second, and the longest wait in ms."""
+        read_percent, seed = 0, 1
+        report = self.report("run", read_percent, seconds, seed, "uniform")
+        return report["requests"] / report["seconds"], report["max_ms"]
+
+    def empty_store_rate(self) -> float:
+        rate, _ = self.put(self.settings.seconds)
+        return rate
+
+    def large_store_figures(self) -> list[float]:
+        load_rate = self.records / self.report("load")["seconds"]
+        return [self.settings.deep_mb, load_rate, *self.put(self.settings.deep_seconds)]
 
 
 def scan_misses(node: kvstore_nodes.Cluster) -> float:
     def misses() -> int:
         return int(json.loads(node.request("GET", "/metrics"))["cache_misses"])
 
-    time.sleep(SCAN_DELAY_S)
+    wait_until_idle(node.processes, QUIET_S)
     before = misses()
     for _ in range(SCANS):
         node.request("GET", f"/scan?start=user{random.getrandbits(64):016x}&limit={SCAN_ROWS}")
     return (misses() - before) / SCANS
 
 
-def measure_rates(settings: Settings, results: Results) -> None:
+def measure_empty_stores(settings: Settings, results: Results) -> None:
+    launcher = ["env", f"MEMTABLE_SIZE={EMPTY_MEMTABLE_MB}MB"]
+    same_memtable = replace(settings, kvrocks=[f"rocksdb.write_buffer_size={EMPTY_MEMTABLE_MB}", *settings.kvrocks])
+    for _ in range(settings.rounds):
+        for name, program in settings.builds().items():
+            cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
+            with results.measuring(name, [EMPTY_PUTS]), cluster as node:
+                results.add(name, EMPTY_PUTS, Client(settings, "http", node.port).empty_store_rate())
+        with results.measuring("kvrocks", [EMPTY_PUTS]), kvrocks.server(same_memtable, []) as server:
+            results.add("kvrocks", EMPTY_PUTS, Client(settings, "resp", server.port).empty_store_rate())
+
+
+def measure_large_stores(settings: Settings, results: Results) -> None:
     launcher = ["env", f"MEMTABLE_SIZE={RATE_MEMTABLE_MB}MB", "CACHE_SIZE=8MB"]
     for name, program in settings.builds().items():
         say(f"loading {settings.deep_mb} MB into {name}")
         cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
-        with results.measuring(name, FIGURES["deeprate"]), cluster as node:
-            results.add_all(name, FIGURES["deeprate"], [*rates(settings, "http", node.port), scan_misses(node)])
+        with results.measuring(name, [*LARGE_STORE, SCAN_MISSES]), cluster as node:
+            results.add_all(name, LARGE_STORE, Client(settings, "http", node.port).large_store_figures())
+            results.add(name, SCAN_MISSES, scan_misses(node))
     # The tables and levels of RocksDB shrink with the memtable, as those of kvstore do.
     scaled = [
         f"rocksdb.write_buffer_size={RATE_MEMTABLE_MB}",
@@ -146,8 +193,8 @@ def measure_rates(settings: Settings, results: Results) -> None:
         f"rocksdb.max_bytes_for_level_base={4 * RATE_MEMTABLE_MB << 20}",
     ]
     scaled_settings = replace(settings, kvrocks=scaled + settings.kvrocks)
-    with results.measuring("kvrocks", RATES), kvrocks.server(scaled_settings, []) as server:
-        results.add_all("kvrocks", RATES, rates(settings, "resp", server.port))
+    with results.measuring("kvrocks", LARGE_STORE), kvrocks.server(scaled_settings, []) as server:
+        results.add_all("kvrocks", LARGE_STORE, Client(settings, "resp", server.port).large_store_figures())
 
 
 def run(settings: Settings, results: Results) -> None:
@@ -157,6 +204,7 @@ def run(settings: Settings, results: Results) -> None:
                 for figure, value in bytes_figures(settings, program):
                     results.add(name, figure, value)
     if "deeprate" in settings.rows:
-        measure_rates(settings, results)
+        measure_empty_stores(settings, results)
+        measure_large_stores(settings, results)
     lines = [(figure, "") for row, figures in FIGURES.items() if row in settings.rows for figure in figures]
     print_table("A deep tree", results, [*settings.builds(), "kvrocks"], lines)

@@ -5,13 +5,25 @@ import textwrap
 from dataclasses import dataclass
 
 import chart
+import deep
 import ycsb
 from processes import Failed
-from published import ACTIVE_READS, CLOUD_VOLUME, LOCAL_DISK, RATES, REQUESTS, SERVERS, cloud_size, cloud_ycsb_label
-from results import rounded
+from published import (
+    ACTIVE_READS,
+    CLOUD_VOLUME,
+    DEEP_RATES,
+    LOCAL_DISK,
+    RATES,
+    REQUESTS,
+    SERVERS,
+    cloud_size,
+    cloud_ycsb_label,
+)
+from results import markdown_table, rounded
 
 PAGE = "docs/performance.md"
 CAPTION_COLUMNS = 125
+NOT_MEASURED = "No more than two CPUs and no real cloud volume have been measured."
 PLACES = {LOCAL_DISK: " on the local disk", CLOUD_VOLUME: " on the volume", RATES: ""}
 # The beginning of a paragraph on the provenance of figures, up to the version of kvstore.
 ORIGIN = re.compile(r".*[Mm]easured on .*, with kvstore (?:[\d.]*\d|of unknown version)")
@@ -86,12 +98,20 @@ def local_size(page: str) -> str:
     return f"{data_mb / 1000:g} GB in {memory_mib:g} MiB" if data_mb and memory_mib else ""
 
 
-def beside_kvrocks(page: str, lines: list[Line]) -> str:
-    """Lists the ratios of these lines, or returns nothing if one is missing."""
-    figures = [line.read(page) for line in lines]
-    if not all("kvstore" in it and "Kvrocks" in it for it in figures):
-        return ""
-    return listed([rounded(it["kvstore"] / it["Kvrocks"], 2) for it in figures])
+def beside_kvrocks(page: str) -> str:
+    """Returns the README's table. Of YCSB it has only workload B, because the chart below it shows all three."""
+    local, cloud = ycsb_lines("ycsbb")
+    mix = f"{ycsb.WORKLOADS['ycsbb'].read_percent} % reads"
+    large_store, volume = f"[a large store]({PAGE}#a-large-store)", f"[modelled cloud volume]({PAGE}#on-a-cloud-volume)"
+    lines = {
+        "durable writes to an empty store": figures_of(page, DEEP_RATES, deep.EMPTY_PUTS),
+        f"durable writes that {large_store} sustains (scaled down)": figures_of(page, DEEP_RATES, deep.LARGE_PUTS),
+        f"{mix}, {local_size(page)} of memory, local disk": local.read(page),
+        f"{mix}, {cloud_size('ycsb')} of memory, {volume}": cloud.read(page),
+    }
+    columns = {name: [rounded(it.get(name), 2) for it in lines.values()] for name in ("kvstore", "Kvrocks")}
+    title = f"Requests per second on one core, with values of {deep.VALUE_BYTES:,} bytes"
+    return markdown_table(title, list(lines), columns)
 
 
 def losses(page: str) -> str:
@@ -104,7 +124,7 @@ def losses(page: str) -> str:
                 works.setdefault((server, PLACES[line.table]), []).append(line.work)
     faster = [f"{server} is faster at {listed(names)}{place}" for (server, place), names in works.items()]
     link = f"({PAGE}#where-kvstore-loses)"
-    return f"{'; '.join(faster)}. There are [more losses]{link}." if faster else f"It also has [losses]{link}."
+    return f"{'; '.join(faster)}. There are [more losses]{link}." if faster else f"kvstore also has [losses]{link}."
 
 
 def claim(page: str) -> str:
@@ -112,21 +132,11 @@ def claim(page: str) -> str:
     if reads is None or writes is None:
         raise Failed("nothing was published, because GET or PUT has no figure")
     rates = f"about {rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes per second"
-    sentences = [f"**One core serves {rates}.**"]
-    for disk, size, lines in [
-        ("a local disk", local_size(page), [local for local, _ in YCSB]),
-        (f"[a modelled cloud volume]({PAGE}#on-a-cloud-volume)", cloud_size("ycsb"), [cloud for _, cloud in YCSB]),
-    ]:
-        if not (ratios := beside_kvrocks(page, lines)):
-            continue
-        if len(sentences) == 1:
-            speed = f"it runs YCSB A, B and C at {ratios} times the rate of Kvrocks"
-            sentences.append(f"With {size} of memory and every write synced to {disk}, {speed}.")
-        else:
-            sentences.append(f"With {size} on {disk}, the ratios are {ratios}.")
+    headline = f"**One core serves {rates}**, with values of 100 bytes."
+    notes = [NOT_MEASURED, losses(page)]
     if len(origins(page)) > 1:
-        sentences.append(f"These figures are from [different runs]({PAGE}#method).")
-    return f"{' '.join(sentences)}\n{losses(page)}"
+        notes.append(f"These figures are from [different runs]({PAGE}#method).")
+    return "\n\n".join(filter(None, [headline, beside_kvrocks(page), " ".join(notes)]))
 
 
 def image(page: str) -> str:

@@ -40,7 +40,7 @@ from settings import GROUPS, Settings, parse
 
 # The rows that are compared with each of these programs.
 OTHER_PROGRAMS = {
-    "kvrocks": GROUPS["ycsb"] + GROUPS["cloud"],
+    "kvrocks": [*GROUPS["ycsb"], "deeprate", *GROUPS["cloud"]],
     **{name: list(published.REQUESTS) for name in ["valkey-server", "valkey-cli", "valkey-benchmark", "etcd"]},
 }
 

@@ -14,7 +14,7 @@ from results import say
 BEGIN, END = "<!-- Written by benches/compare.sh -publish. -->\n", "<!-- End of the written part. -->\n"
 WRITTEN_PART = re.compile(f"{re.escape(BEGIN)}(.*?){re.escape(END)}", re.DOTALL)
 # The written parts of the performance page, in their order.
-LOCAL_DISK, CLOUD_VOLUME, REQUESTS, PROVENANCE = PAGE_PARTS = range(4)
+LOCAL_DISK, LARGE_STORE, CLOUD_VOLUME, REQUESTS, PROVENANCE = PAGE_PARTS = range(5)
 LOCAL_DISK_ALONE = "The table of the local disk was measured"
 
 
@@ -51,6 +51,7 @@ def all_parts(saved: Saved) -> dict[int, str]:
     require_rows(saved, published.ROWS)
     return {
         LOCAL_DISK: published.local_disk(saved.results),
+        LARGE_STORE: published.large_store(saved.results),
         CLOUD_VOLUME: published.cloud_volume(saved.results),
         REQUESTS: published.requests(saved.results),
         PROVENANCE: provenance(saved),

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+import deep
 import scaling
 import ycsb
 from cloud_volume import rows as cloud
@@ -12,6 +13,7 @@ from settings import expanded
 SERVERS = {"kvstore": "kvstore", "kvrocks": "Kvrocks", "valkey": "Valkey", "etcd": "etcd", "bare": "bare server"}
 # The titles of the tables from which the README and the chart take their figures.
 LOCAL_DISK, CLOUD_VOLUME, RATES = "Local disk", "Modelled cloud volume", "Requests per second"
+DEEP_RATES = "Values that compress to half"
 
 REQUESTS = {
     "get64": "GET",
@@ -54,7 +56,7 @@ CLOUD_LINES = {
 }
 
 YCSB_ROWS = ["ycsbload", *sorted(ycsb.WORKLOADS)]
-ROWS = [*REQUESTS, "scaling", *YCSB_ROWS, *expanded(["cloud"])]
+ROWS = [*REQUESTS, "scaling", *YCSB_ROWS, *expanded(["deep", "cloud"])]
 
 
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:
@@ -69,6 +71,12 @@ def local_disk(results: Results) -> str:
         rate, p99, *_ = workload.figures()
         figures += [rate, p99]
     return table(results, LOCAL_DISK, {figure: figure for figure in figures})
+
+
+def large_store(results: Results) -> str:
+    titles = {"deeprate": DEEP_RATES, "deepbytes": "Values that do not compress"}
+    tables = [table(results, title, {it: it for it in deep.FIGURES[row]}) for row, title in titles.items()]
+    return "\n\n".join(filter(None, tables))
 
 
 def cloud_volume(results: Results) -> str:

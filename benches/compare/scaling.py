@@ -6,6 +6,7 @@
 A node with two cores is compared with a node of one core, and with a control: two separate nodes of one core each,
 which share the connections and tell each other nothing. All run on CPUs 0 and 1. So does the client, which is why it
 only sends prepared bytes and counts those that return. The setups take turns, and the table has the medians.
+A ratio is taken within each turn, and shown with its lowest and highest value.
 
 This is also the row `scaling` of benches/compare.sh.
 """
@@ -17,6 +18,8 @@ import os
 import random
 import select
 import socket
+import statistics
+import struct
 import sys
 import tempfile
 import time
@@ -36,6 +39,10 @@ MGET_KEYS = 50
 ROUNDS = 4096
 TIMEOUT_S = 30
 CPUS = {0, 1}
+# The ratios vary so much that the median of fewer turns does not repeat.
+TURNS = 11
+# The fields tcpi_segs_out and tcpi_segs_in of Linux's struct tcp_info.
+TCP_INFO_SEGMENTS = struct.Struct("136xII")
 
 # The CPUs of each node.
 SETUPS = {"two cores": [[0, 1]], "one core": [[0]], "control": [[0], [1]]}
@@ -74,6 +81,9 @@ class Workload:
     def figure(self, setup: str) -> str:
         return f"{self.name}: {setup}"
 
+    def segments_figure(self, setup: str) -> str:
+        return f"{self.figure(setup)}: TCP segments"
+
 
 WORKLOADS = [
     Workload("GETs, 32 connections with 32 pipelined", get, connections=32, pipelined=32),
@@ -104,6 +114,11 @@ class Connection:
             raise Failed(f"an unexpected response: {bytes(buffer[: min(received, 200)])!r}")
         return self.missing_bytes == 0
 
+    def segments(self) -> int:
+        """Returns the TCP segments so far in both directions, including bare acknowledgements."""
+        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_SEGMENTS.size)
+        return sum(TCP_INFO_SEGMENTS.unpack(info))
+
 
 def response_length(port: int, workload: Workload) -> int:
     """Returns the length of one response, including its head."""
@@ -117,8 +132,8 @@ def response_length(port: int, workload: Workload) -> int:
         return len(head) + int(head.partition(b"Content-Length:")[2].split()[0])
 
 
-def measure_rate(ports: Sequence[int], workload: Workload, rounds: Sequence[bytes], seconds: float) -> float:
-    """Returns the requests per second that the nodes answer together."""
+def take_turn(ports: Sequence[int], workload: Workload, rounds: Sequence[bytes], seconds: float) -> tuple[float, float]:
+    """Returns the requests per second that the nodes answer together, and the TCP segments of a round."""
     length = response_length(ports[0], workload)
     buffer = bytearray(1 << 20)
     with contextlib.ExitStack() as stack:
@@ -128,6 +143,7 @@ def measure_rate(ports: Sequence[int], workload: Workload, rounds: Sequence[byte
             connection = Connection(ports[index % len(ports)], length, workload.pipelined)
             poller.register(stack.enter_context(connection.socket), select.EPOLLIN)
             connections[connection.socket.fileno()] = connection
+        handshakes = sum(it.segments() for it in connections.values())
         began, sent, answered = time.monotonic(), 0, 0
         for connection in connections.values():
             connection.send(rounds[sent % ROUNDS])
@@ -143,7 +159,8 @@ def measure_rate(ports: Sequence[int], workload: Workload, rounds: Sequence[byte
                     if is_running:
                         connections[descriptor].send(rounds[sent % ROUNDS])
                         sent += 1
-        return answered * workload.pipelined / (time.monotonic() - began)
+        rate = answered * workload.pipelined / (time.monotonic() - began)
+        return rate, (sum(it.segments() for it in connections.values()) - handshakes) / answered
 
 
 @contextlib.contextmanager
@@ -164,44 +181,63 @@ def nodes(program: Path, home: Path, setup: Sequence[Sequence[int]]) -> Iterator
 
 
 def measure(program: Path, home: Path, turns: int, seconds: float, add: Callable[[str, float], None]) -> None:
-    """Passes the figure and the rate of each turn to `add`."""
+    """Passes the figures of each turn and their values to `add`."""
     allowed_cpus = os.sched_getaffinity(0)
     os.sched_setaffinity(0, CPUS)
     try:
         for workload in WORKLOADS:
             rounds = [b"".join(workload.request() for _ in range(workload.pipelined)) for _ in range(ROUNDS)]
-            for _ in range(turns):
-                for name, setup in SETUPS.items():
-                    with nodes(program, home, setup) as ports:
-                        add(workload.figure(name), measure_rate(ports, workload, rounds, seconds))
+            for turn in range(turns):
+                # The order alternates, so that a drift in the machine's speed favours no setup.
+                for name in reversed(SETUPS) if turn % 2 else SETUPS:
+                    with nodes(program, home, SETUPS[name]) as ports:
+                        rate, segments = take_turn(ports, workload, rounds, seconds)
+                    add(workload.figure(name), rate)
+                    add(workload.segments_figure(name), segments)
     finally:
         os.sched_setaffinity(0, allowed_cpus)
 
 
+def ratio_with_spread(above: Sequence[float], below: Sequence[float]) -> str:
+    ratios = [ours / theirs for ours, theirs in zip(above, below)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else ""
+
+
 def table(title: str, results: Results, build: str) -> str:
+    def rates(setup: str) -> list[list[float]]:
+        return [results.valid_samples(build, it.figure(setup)) for it in WORKLOADS]
+
     def ratios(setup: str) -> list[str]:
-        values = [results.ratio((build, it.figure("two cores")), (build, it.figure(setup))) for it in WORKLOADS]
-        return [f"{value:.2f}" if value else "" for value in values]
+        return list(map(ratio_with_spread, rates("two cores"), rates(setup)))
 
     columns = {
         "Requests per second": [results.cell(build, it.figure("two cores"), rounded) for it in WORKLOADS],
         "Against one core": ratios("one core"),
         "Against two separate nodes": ratios("control"),
+        "Rounds": [str(len(it)) if it else "" for it in rates("two cores")],
     }
     return markdown_table(title, [it.name for it in WORKLOADS], columns)
 
 
+def print_tables(name: str, results: Results, build: str) -> None:
+    columns = {setup: [results.cell(build, it.segments_figure(setup)) for it in WORKLOADS] for setup in SETUPS}
+    segments = markdown_table("TCP segments for one send and its answers", [it.name for it in WORKLOADS], columns)
+    print(table(f"{name} with two cores", results, build), segments, sep="\n\n", end="\n\n", flush=True)
+
+
 def run(settings: Settings, results: Results) -> None:
+    turns = max(settings.rounds, TURNS)
+    figures = [figure(setup) for it in WORKLOADS for figure in (it.figure, it.segments_figure) for setup in SETUPS]
     for build, program in settings.builds().items():
-        with results.measuring(build, [workload.figure(setup) for workload in WORKLOADS for setup in SETUPS]):
-            measure(Path(program), settings.dir, settings.rounds, settings.seconds, partial(results.add, build))
-        print(table(f"{build} with two cores", results, build), end="\n\n", flush=True)
+        with results.measuring(build, figures):
+            measure(Path(program), settings.dir, turns, settings.seconds, partial(results.add, build))
+        print_tables(build, results, build)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs="+", type=Path, help="release builds of kvstore")
-    parser.add_argument("-turns", type=int, default=5, help="of each setup")
+    parser.add_argument("-turns", type=int, default=TURNS, help="of each setup")
     parser.add_argument("-seconds", type=float, default=2, help="of each turn")
     args = parser.parse_args()
     if args.turns < 1 or args.seconds <= 0:
@@ -212,7 +248,7 @@ def main() -> None:
         results, path = Results(), program.resolve()
         # The system's temporary directory may be in memory, where a sync costs nothing.
         measure(path, path.parent, args.turns, args.seconds, partial(results.add, "kvstore"))
-        print(table(f"{program} with two cores", results, "kvstore"), end="\n\n", flush=True)
+        print_tables(str(program), results, "kvstore")
 
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ GROUPS = {
 
 # The default and the meaning of each flag that takes a number.
 SIZES = {
-    "rounds": (3, "repetitions of each measurement"),
+    "rounds": (3, "repetitions of each measurement; scaling takes at least 11"),
     "seconds": (3, "length of one measurement"),
     "jobs": (1_000_000, "queue, newest: keys, of which all but one in a thousand are deleted"),
     "wait": (60, "queue: seconds from the deletions to the later scans"),
