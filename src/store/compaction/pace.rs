@@ -18,8 +18,9 @@ use crate::base::limits::TIME_QUANTUM;
 use crate::base::time::{DutyCycle, Instant};
 use crate::rt::Rt;
 
+/// The longest pause makes up for a quantum in which the cache has grown by a huge page, which can take 3 ms to clear.
 const DUTY_CYCLE: DutyCycle =
-    DutyCycle { pause_per_work: 1, pause_min: TIME_QUANTUM, pause_max: TIME_QUANTUM.saturating_mul(5) };
+    DutyCycle { pause_per_work: 1, pause_min: TIME_QUANTUM, pause_max: TIME_QUANTUM.saturating_mul(20) };
 
 /// Tracks the time quantum of one lane of background jobs.
 pub(crate) struct Pace {
@@ -79,10 +80,12 @@ mod tests {
                 pace.resumed.set(Instant(idle.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
                 pace.yield_if_due(|| true).await;
                 assert!(rt.now() - idle < TIME_QUANTUM, "an urgent job only yields");
-                let before = rt.now();
-                pace.resumed.set(Instant(before.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
-                pace.yield_if_due(|| false).await;
-                assert!(rt.now() - before >= 2 * TIME_QUANTUM);
+                for worked in [2 * TIME_QUANTUM, Duration::from_millis(3)] {
+                    let before = rt.now();
+                    pace.resumed.set(Instant(before.0 - worked.as_nanos() as u64));
+                    pace.yield_if_due(|| false).await;
+                    assert!(rt.now() - before >= worked);
+                }
             };
             pace.drive(job).await;
         });

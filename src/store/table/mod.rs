@@ -40,13 +40,14 @@ use super::format::index::SparseIndex;
 use super::format::partitions::{FilterPartitions, IndexPartitions};
 use super::format::table::{self, BlockHandle, BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT};
 use super::format::{Corrupt, shard_dir, table_name};
-use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::limits::tunables::Tunables;
+use crate::base::limits::{STORED_KEY_BYTES_MAX, TIME_QUANTUM};
 use crate::base::scan::Direction;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::disk::IoClass;
 use crate::rt::read_handle::ReadHandle;
+use crate::store::compaction::pace::Pace;
 
 /// The key range that an unreadable block may hold.
 pub(super) struct CorruptRange {
@@ -259,17 +260,22 @@ impl Table {
 
     /// Removes a replaced table from the cache. Unless the index is pinned, its decoded blocks age out instead.
     pub(crate) async fn erase_from(&self, cache: &Cache) {
-        const BLOCKS_PER_YIELD: usize = 512;
+        const BLOCKS_PER_CHECK: usize = 32;
         cache.erase_file(self.shard, self.meta.id);
         let Some(index) = self.pinned_index().filter(|_| cache.decoded_bytes() > 0) else {
             return;
         };
-        for (count, block) in (1..).zip(index.handles()) {
-            cache.erase_decoded(self.block_id(block.offset));
-            if count % BLOCKS_PER_YIELD == 0 {
-                self.rt.yield_now().await;
+        // A merge replaces many tables at once, and freeing all their blocks can take tenths of a second.
+        let pace = Pace::new(&self.rt, TIME_QUANTUM);
+        pace.drive(async {
+            for (count, block) in (1..).zip(index.handles()) {
+                cache.erase_decoded(self.block_id(block.offset));
+                if count % BLOCKS_PER_CHECK == 0 {
+                    pace.yield_if_due(|| false).await;
+                }
             }
-        }
+        })
+        .await;
     }
 
     /// Returns a cursor in key order.
