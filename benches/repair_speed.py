@@ -6,11 +6,15 @@
 The row `local` has values of 200 bytes on the local disk. The row `volume` has values of 1,000 bytes on a modelled
 volume for each member, which needs root and libfuse3-dev. The data is compacted first, and a pass is timed by the
 member. The clients send quorum requests at a fixed rate, half of them writes. The older build is measured without them.
+
+Runs with and without a repair alternate, and the figures are medians. Writes sometimes stall for 30 ms in either kind
+of run, and one such stall decides its p99.
 """
 
 import argparse
 import contextlib
 import json
+import statistics
 import sys
 import tempfile
 import time
@@ -50,13 +54,20 @@ def repair_rate(port: int, keys: int, seconds: float) -> float:
 
 def measure_clients(row: str, client: Client, args: argparse.Namespace) -> None:
     options = f"{args.rate} uniform"
-    quiet = client.run(READ_PERCENT, options, args.seconds)
     rates: list[float] = []
-    busy = client.run_during(
-        READ_PERCENT, options, lambda: rates.append(repair_rate(client.ports[0], client.records, args.seconds))
-    )
-    print(f"{row}: beside {busy.rate:,.0f} requests/s, {rates[0]:,.0f} rows/s")
-    print(f"{row}: p99 {busy.p99_ms:.2f} ms, {busy.p99_ms / quiet.p99_ms:.1f} times the quiet one (target: at most 3)")
+
+    def repair() -> None:
+        rates.append(repair_rate(client.ports[0], client.records, args.seconds))
+
+    p99s_ms, ratios = [], []
+    for _ in range(args.rounds):
+        quiet = client.run(READ_PERCENT, options, args.seconds)
+        busy = client.run_during(READ_PERCENT, options, repair)
+        p99s_ms.append(busy.p99_ms)
+        ratios.append(busy.p99_ms / quiet.p99_ms)
+    ratio = f"{statistics.median(ratios):.1f} ({min(ratios):.1f} to {max(ratios):.1f})"
+    print(f"{row}: beside {busy.rate:,.0f} requests/s, {statistics.median(rates):,.0f} rows/s")
+    print(f"{row}: p99 {statistics.median(p99s_ms):.2f} ms, {ratio} times the quiet one (target: at most 3)")
 
 
 def measure(row: str, program: Path, home: Path, args: argparse.Namespace, has_clients: bool) -> float:
@@ -89,6 +100,7 @@ def main() -> None:
     parser.add_argument("-only", choices=list(ROWS))
     parser.add_argument("-percent", type=int, default=100, help="scales the number of keys")
     parser.add_argument("-seconds", type=int, default=10, help="the length of each run of the clients")
+    parser.add_argument("-rounds", type=int, default=5, help="the number of quiet and of busy runs")
     parser.add_argument("-rate", type=int, default=1000, help="the requests per second")
     parser.add_argument("-dir", help="where the data directories are created")
     args = parser.parse_args()
