@@ -59,6 +59,8 @@ REBALANCE_SECONDS = 10.0
 PROBE_SECONDS = 0.5
 # While all other nodes fail, a silent one is asked this often whether it is ready.
 PROBE_INTERVAL_SECONDS = 2.0
+# A silent node has this long to answer, because it may be distant and the only one that is left.
+SILENT_PROBE_SECONDS = 2.0
 # A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
 ENCODED_RANGE_MAX = 10_000
 # The packages in which the timeout of a socket is raised.
@@ -357,11 +359,11 @@ class Client:
         # The module random may give all forks the same numbers.
         node = secrets.choice(self._nodes)
         if node is not self._best_node():
-            self._move_if_ready(node)
+            self._move_if_ready(node, PROBE_SECONDS)
 
-    def _move_if_ready(self, node: "_Node") -> bool:
+    def _move_if_ready(self, node: "_Node", timeout: float) -> bool:
         try:
-            node.request("GET", "/ready", None, self._headers, min(self._timeout, PROBE_SECONDS))
+            node.request("GET", "/ready", None, self._headers, min(self._timeout, timeout))
         except Error:
             node.mark_failed()
             return False
@@ -378,7 +380,7 @@ class Client:
             if node.is_silent and time.monotonic() > node.failed_at + PROBE_INTERVAL_SECONDS:
                 # This keeps other threads from waiting for the same node.
                 node.mark_failed()
-                if self._move_if_ready(node):
+                if self._move_if_ready(node, SILENT_PROBE_SECONDS):
                     break
         return self._best_node()
 

@@ -12,7 +12,7 @@ from ipaddress import ip_network
 from pathlib import Path
 from unittest import mock
 
-from kvstore import Client, Row
+from kvstore import Client, Row, UnknownOutcome
 from servers import Relay, running, silent, stub
 
 NODE = os.environ["NODE"]
@@ -121,6 +121,17 @@ class PythonClient(unittest.TestCase):
                 kv.get("a")
             self.assertEqual({call.args[1] for call in connections.call_args_list}, {0.4})
             self.assertIn("/ready", first.requests + second.requests)
+
+    def test_a_silent_node_gets_two_seconds_to_answer_while_the_others_fail(self):
+        connect = mock.patch("socket.create_connection", wraps=socket.create_connection)
+        intervals = mock.patch.multiple("kvstore", PROBE_INTERVAL_SECONDS=0, REBALANCE_SECONDS=3600)
+        with intervals, stub(None) as distant, stub() as busy, Client([distant.name, busy.name], retry_for=60) as kv:
+            busy.usual_answer = (429, '{"error":"rate_limited"}')
+            with self.assertRaises(UnknownOutcome):
+                kv.delete("a")
+            with connect as connections:
+                kv.delete("a")
+            self.assertEqual(min(call.args[1] for call in connections.call_args_list), 2)
 
     def test_the_timeout_of_a_signal_handler_reaches_the_caller(self):
         def give_up(*_):
