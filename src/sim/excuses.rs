@@ -61,6 +61,8 @@ pub(super) struct Excuses {
     pub(super) changing_until: Cell<Instant>,
     /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
     pub(super) forgets_promises: Cell<bool>,
+    /// True if tables hold only a few rows. Compactions then sync so often that each write may wait tenths of a second.
+    pub(super) has_tiny_tables: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -71,6 +73,12 @@ impl Excuses {
         let is_unsettled = self.unsettled_until.borrow().get(&node) > Some(&invoke);
         let is_refused = reply.error_code().as_deref() == Some("not_member");
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
+    }
+
+    /// Excuses a request that has outlasted the timeout, if it is `contended` and compactions make the replicas slow.
+    pub(super) fn for_slow_replicas(&self, reply: &Reply) -> Option<Excuse> {
+        let is_contended = reply.error_code().as_deref() == Some("contended");
+        (is_contended && self.has_tiny_tables.get()).then_some(Excuse::ShortTimeout)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -117,6 +125,12 @@ mod tests {
         let report = |excused_slow_proposer| Report { required: 20_000, excused_slow_proposer, ..Report::default() };
         assert_eq!(common_excuse(report(8), 2), None);
         assert!(common_excuse(report(9), 2).unwrap().contains("SlowProposer"));
+    }
+
+    #[test]
+    #[ignore = "long run"]
+    fn a_transaction_may_time_out_while_tiny_tables_slow_the_replicas() {
+        crate::sim::run_seed(9_000_823).unwrap_or_else(|violation| panic!("{}", violation.0));
     }
 
     /// All of these clusters have transactions, and most have membership changes.

@@ -199,6 +199,10 @@ impl Variation {
         self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
+    pub(super) fn has_tiny_tables(&self) -> bool {
+        self.shrunk.contains(&Limit::MergeSteps)
+    }
+
     pub(super) fn disk_limits(&self, is_healed: bool) -> Option<Limits> {
         self.disk_limits.filter(|_| self.overloads() && !is_healed)
     }
