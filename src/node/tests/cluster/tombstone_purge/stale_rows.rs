@@ -187,6 +187,20 @@ fn a_backup_has_no_record_that_a_restore_would_falsify() {
     assert_eq!(records(), [false; 3]);
 }
 
+/// Runs A and B with a list whose third member never starts. Then it empties B, and starts all with the right list.
+fn assert_no_loss_when_b_is_emptied(cluster: &mut TestCluster, third_name: &str) {
+    cluster.identities[usize::from(C)].name = third_name.to_owned();
+    restart_with(cluster, &[A, B], 1);
+    cluster.world.run_for(SHORT_GRACE);
+
+    cluster.identities[usize::from(C)].name = "c:1".to_owned();
+    cluster.wipe(B, 201);
+    cluster.setup(A).accept.replace(vec![NodeId(B)]);
+    assert_eq!(restart_with(cluster, &[A, B, C], 1), 0);
+    assert_all_find(cluster, DELETED_KEYS);
+    assert!(!cluster.file(A, "MEMBERS").contains("provisional"));
+}
+
 /// A single node hands rows over to B under a list whose third member never starts, and B is then emptied.
 #[test]
 fn a_growth_that_is_begun_again_with_empty_members_loses_no_key() {
@@ -199,16 +213,7 @@ fn a_growth_that_is_begun_again_with_empty_members_loses_no_key() {
             cluster.expect(A, &format!("PUT /kv/gone{at}"), "old", "200");
         }
         cluster.adjust = Box::new(|_| ());
-        cluster.identities[usize::from(C)].name = third_name.to_owned();
-        restart_with(&mut cluster, &[A, B], 1);
-        cluster.world.run_for(SHORT_GRACE);
-
-        cluster.identities[usize::from(C)].name = "c:1".to_owned();
-        cluster.wipe(B, 201);
-        cluster.setup(A).accept.replace(vec![NodeId(B)]);
-        assert_eq!(restart_with(&mut cluster, &[A, B, C], 1), 0);
-        assert_all_find(&cluster, DELETED_KEYS);
-        assert!(!cluster.file(A, "MEMBERS").contains("provisional"));
+        assert_no_loss_when_b_is_emptied(&mut cluster, third_name);
     }
 }
 
@@ -229,16 +234,7 @@ fn a_slice_that_was_owed_under_the_settled_list_is_provisional_under_the_next() 
 
     disk.set_capacity(1 << 40);
     cluster.members = 3;
-    cluster.identities[usize::from(C)].name = "c:10".to_owned();
-    restart_with(&mut cluster, &[A, B], 1);
-    cluster.world.run_for(SHORT_GRACE);
-
-    cluster.identities[usize::from(C)].name = "c:1".to_owned();
-    cluster.wipe(B, 201);
-    cluster.setup(A).accept.replace(vec![NodeId(B)]);
-    assert_eq!(restart_with(&mut cluster, &[A, B, C], 1), 0);
-    assert_all_find(&cluster, DELETED_KEYS);
-    assert!(!cluster.file(A, "MEMBERS").contains("provisional"));
+    assert_no_loss_when_b_is_emptied(&mut cluster, "c:10");
 }
 
 #[test]
