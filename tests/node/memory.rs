@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::client::{Answer, Connection, request};
 use crate::process::{Node, free_port, scratch};
+use crate::three_nodes::wait_until;
 
 /// The memory limit of the nodes. `PEAK_BYTES_MAX` is higher, because the program and the kernel need memory too.
 const LIMIT: (&str, &str) = ("MEMORY_LIMIT", "192MB");
@@ -63,10 +64,19 @@ fn metric(node: &Node, name: &str) -> u64 {
 }
 
 /// Writes more than the cache can hold. The values are too long to be compressed.
+///
+/// Each write waits for all replicas, because what is queued for a lagging one takes its memory from the cache.
 fn fill_cache(node: &Node) {
     let value = vec![b'c'; MB];
-    run_clients(&[node.port], 1, 150, |client, key| put(client, 1000 + key, &value));
-    assert!(metric(node, "memory_cache_bytes") > 32 << 20);
+    run_clients(&[node.port], 1, 150, |client, key| {
+        client.send(&request(&format!("PUT /kv/cached{key}?consistency=all"), "", &value)).expect("the node reads it");
+        client.answer().expect("an answer")
+    });
+    // Values enter the cache when their memtable is flushed.
+    wait_until("cached", || {
+        let bytes = metric(node, "memory_cache_bytes");
+        if bytes > 32 << 20 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+    });
 }
 
 #[test]
