@@ -116,7 +116,7 @@ use crate::wire::key_groups::topology_text;
 
 pub use self::event_loop::credentials::Credentials;
 pub use self::shared::logging::LogHandler;
-pub use self::shared::mesh::Started;
+pub use self::shared::opened_shards::Started;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::node::*;
@@ -246,29 +246,28 @@ async fn serve(
         event_loop::changed_list::prepare_to_run_alone(rt, &mut coordinator.shards, &config.store.dir).await;
     }
     let clock_floor = load_cluster_state(rt, coordinator).await?;
-    let (local, owed) = open_shards(rt, coordinator, &config.store, clock_floor).await?;
+    let mut found = open_shards(rt, coordinator, &config.store, clock_floor).await?;
     if rt.core() == 0 {
         update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
     }
-    let open = coordinator.shards.open().count();
-    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open, owed).await else {
+    let Some(early) = wait_for_all_cores(rt, &mut coordinator.shards.port, &mut found).await else {
         broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };
-    if rt.core() == 0 && gathered.open == 0 && !coordinator.replicas().has_others() {
+    if rt.core() == 0 && found.open == 0 && !coordinator.replicas().has_others() {
         return Err(event_loop::start::no_open_shard_error(&coordinator.shards));
     }
     if rt.core() == 0 {
-        event_loop::start::persist_startup_state(coordinator, &gathered).await?;
-        event_loop::start::load_purge_state(rt, coordinator, &gathered).await?;
+        event_loop::start::persist_startup_state(coordinator, &found).await?;
+        event_loop::start::load_purge_state(rt, coordinator, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);
     }
     let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));
     rt.spawn(Rc::clone(&coordinator.shards.warmer).run(rt.clone()));
-    let announce = (announce, gathered.started);
-    let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, gathered.early, announce);
+    let announce = (announce, found.started());
+    let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, early, announce);
     core.credentials = config.credentials;
     core.prefix_rules = config.prefix_rules;
     core.serve().await.map_err(error::NodeError::Net)?;

@@ -4,7 +4,8 @@
 use super::EventLoop;
 use crate::node::Announce;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::mesh::{MsgKind, Started, broadcast};
+use crate::node::shared::mesh::{MsgKind, broadcast};
+use crate::node::shared::opened_shards::Started;
 
 /// How far the cores have got in reaching the other members.
 pub(super) struct Startup {

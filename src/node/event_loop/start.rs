@@ -28,7 +28,8 @@ use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::{LABEL, Origin};
 use crate::node::shared::error::NodeError;
-use crate::node::shared::mesh::{Msg, MsgKind, Started, broadcast};
+use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::node::shared::opened_shards::OpenedShards;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::store::compaction::in_flight::InFlight;
@@ -102,7 +103,7 @@ async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
 /// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
 pub(in crate::node) async fn persist_startup_state(
     coordinator: &mut Coordinator,
-    summary: &StartupSummary,
+    found: &OpenedShards,
 ) -> Result<(), NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(());
@@ -116,9 +117,9 @@ pub(in crate::node) async fn persist_startup_state(
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    if summary.may_have_rows(&coordinator.shards) {
+    if found.may_have_rows(coordinator.shards.owners.shards()) {
         let replicated = cluster.members.placement.slices_of(cluster.members.config.me);
-        cluster.members.hand_over.make_provisional(&summary.owed, &replicated);
+        cluster.members.hand_over.make_provisional(&found.owed, &replicated);
     } else {
         cluster.members.hand_over.forget_leftovers();
     }
@@ -137,15 +138,14 @@ pub(in crate::node) async fn persist_startup_state(
 pub(in crate::node) async fn load_purge_state(
     rt: &Rt,
     coordinator: &mut Coordinator,
-    summary: &StartupSummary,
+    found: &OpenedShards,
 ) -> Result<(), NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(());
     };
     let members = &mut cluster.members;
-    let found = &summary.started;
     let stored = purge_file::read(rt, &members.dir).await?;
-    let has_rows = summary.may_have_rows(&coordinator.shards);
+    let has_rows = found.may_have_rows(coordinator.shards.owners.shards());
     let clock = clock_bound::read(rt, &members.dir).await?;
     // A time in the future stems from a wrong clock, and would keep the directory from ever counting as an old copy.
     let empty_ms = clock.empty_ms.filter(|empty_ms| *empty_ms <= rt.wall_ms()).unwrap_or_default();
@@ -158,16 +158,15 @@ pub(in crate::node) async fn load_purge_state(
     Ok(())
 }
 
-/// Opens the shards of this core, and returns their figures and the slices that they owe. A corrupt shard stays closed.
+/// Opens the shards of this core. A corrupt shard stays closed.
 pub(in crate::node) async fn open_shards(
     rt: &Rt,
     coordinator: &mut Coordinator,
     options: &Options,
     clock_floor: Version,
-) -> Result<(Started, Box<Slices>), NodeError> {
-    let mut started = Started::default();
-    let mut owed = Box::new(Slices::NONE);
-    let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
+) -> Result<Box<OpenedShards>, NodeError> {
+    let mut found = Box::new(OpenedShards::NONE);
+    let openings = open_in_batches(rt, &coordinator.shards, options, &mut found).await;
     let has_other_replicas = coordinator.replicas().has_others();
     let shards = &mut coordinator.shards;
     for (shard_options, opening) in openings {
@@ -193,8 +192,8 @@ pub(in crate::node) async fn open_shards(
                         changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, &hints.owed).await?;
                     changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
                 }
-                started.tables += opened.tables;
-                started.wal_entries += opened.wal_entries;
+                found.tables += opened.tables;
+                found.wal_entries += opened.wal_entries;
                 shards.add_store(store, opened.max_version, clock_floor);
                 opened.max_version > Version::ZERO
             }
@@ -212,22 +211,23 @@ pub(in crate::node) async fn open_shards(
             }
         };
         if let (Some(cluster), Some(hints)) = (&mut coordinator.cluster, hints) {
-            owed.union(&hints.owed);
+            found.owed.union(&hints.owed);
             let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
             cluster.repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
         }
     }
-    started.newest = shards.clock.current();
-    Ok((started, owed))
+    found.newest = shards.clock.current();
+    found.open = shards.open().count();
+    Ok(found)
 }
 
-/// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the
+/// Opens the stores of this core, several at a time, and adds the time that took to `found`. The outcomes are in the
 /// order of the shards, and end with the first batch that has an error other than damage.
 async fn open_in_batches(
     rt: &Rt,
     shards: &Shards,
     options: &Options,
-    started: &mut Started,
+    found: &mut OpenedShards,
 ) -> Vec<(Options, OpenResult)> {
     let needed = OPENING_FREE_BYTES_MIN * u64::from(shards.owners.shards());
     let batch_size = match rt.space(&options.dir) {
@@ -256,8 +256,8 @@ async fn open_in_batches(
             }
             openings.push((shard_options, opening));
         }
-        started.tables_time += tables_time;
-        started.wal_time += wal_time;
+        found.tables_time += tables_time;
+        found.wal_time += wal_time;
         if openings.iter().any(|(_, opening)| opening.is_err()) {
             break;
         }
@@ -300,39 +300,19 @@ fn cannot_open(shard: u16, error: OpenError) -> NodeError {
     NodeError::Open { shard, why: error.0, kind: error.1 }
 }
 
-/// What a core knows once all cores have opened their shards.
-pub(crate) struct StartupSummary {
-    /// The sum over all cores; meaningful on core 0 only.
-    pub started: Started,
-    /// The number of open shards, summed in the same way.
-    pub open: usize,
-    /// The slices that any shard has yet to hand over from before this start; meaningful on core 0 only.
-    owed: Box<Slices>,
-    /// Messages that arrived early from cores that are already serving.
-    pub early: Vec<(usize, Msg)>,
-}
-
-impl StartupSummary {
-    /// True unless all shards of the node are open and empty; meaningful on core 0 only.
-    fn may_have_rows(&self, shards: &Shards) -> bool {
-        self.started.tables + self.started.wal_entries > 0 || self.open < usize::from(shards.owners.shards())
-    }
-}
-
-/// Waits until all cores have opened their shards. Core 0 waits for a report from each of the others, and its caller
-/// must then send `MsgKind::Listen`. The other cores wait for that message. Returns `None` if the node is told to stop.
+/// Waits until all cores have opened their shards. Core 0 adds a report from each of the others to `found`, and its
+/// caller must then send `MsgKind::Listen`. The other cores wait for that message.
+///
+/// Returns the messages that arrived early from cores that are already serving, or `None` if the node is told to stop.
 pub(crate) async fn wait_for_all_cores(
     rt: &Rt,
     port: &mut Port<Msg>,
-    local: Started,
-    mut open: usize,
-    mut owed: Box<Slices>,
-) -> Option<StartupSummary> {
-    let mut started = local;
+    found: &mut OpenedShards,
+) -> Option<Vec<(usize, Msg)>> {
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
     if rt.core() != 0 {
-        port.send(0, Msg(MsgKind::Opened(local, open, owed.clone())));
+        port.send(0, Msg(MsgKind::Opened(Box::new(found.clone()))));
         port.ship();
     }
     while missing > 0 {
@@ -340,10 +320,8 @@ pub(crate) async fn wait_for_all_cores(
         port.receive(&mut arrived);
         for (from, message) in arrived {
             match message.0 {
-                MsgKind::Opened(theirs, more, also_owed) => {
-                    started.merge(&theirs);
-                    open += more;
-                    owed.union(&also_owed);
+                MsgKind::Opened(theirs) => {
+                    found.merge(&theirs);
                     missing -= 1;
                 }
                 MsgKind::Listen => missing -= 1,
@@ -362,7 +340,7 @@ pub(crate) async fn wait_for_all_cores(
             .await;
         }
     }
-    Some(StartupSummary { started, open, owed, early })
+    Some(early)
 }
 
 /// Tells the other cores that this one will send them no more requests.

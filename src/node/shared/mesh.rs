@@ -8,13 +8,13 @@
 //! what one core has learned about the other members.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
 use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
 use super::mailbox::RequestId;
+use super::opened_shards::OpenedShards;
 use super::prefix_usage::SizeMessage;
 use super::purge_status::PurgeMessage;
 use super::request_batch::RequestBatch;
@@ -69,8 +69,8 @@ pub(crate) enum MsgKind {
         client: RequestId,
         reply: Reply,
     },
-    /// To core 0: the sender has finished opening its shards. This many of them are open, and they owe these slices.
-    Opened(Started, usize, Box<Slices>),
+    /// To core 0: the sender has finished opening its shards.
+    Opened(Box<OpenedShards>),
     /// From core 0: all cores have opened their shards, so start to accept connections.
     Listen,
     /// The sender accepts connections, and reports how many of the other members it has reached.
@@ -413,28 +413,6 @@ pub(crate) struct InboundPeer {
     pub unsent: SendBuffer,
     /// Received bytes that have not been processed, at first those that followed the upgrade request.
     pub input: Vec<u8>,
-}
-
-/// What startup found on disk, summed over all cores. The times are those of the slowest core.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Started {
-    pub tables: u64,
-    pub tables_time: Duration,
-    pub wal_entries: u64,
-    pub wal_time: Duration,
-    /// No clock of the node starts above this version.
-    pub newest: Version,
-}
-
-impl Started {
-    /// Adds another core's figures. Counts are summed, and times take the maximum, because cores start in parallel.
-    pub(crate) fn merge(&mut self, other: &Started) {
-        self.tables += other.tables;
-        self.tables_time = self.tables_time.max(other.tables_time);
-        self.wal_entries += other.wal_entries;
-        self.wal_time = self.wal_time.max(other.wal_time);
-        self.newest = self.newest.max(other.newest);
-    }
 }
 
 /// Sends the same message to every other core.

@@ -12,6 +12,7 @@ pub(super) mod mailbox;
 pub(super) mod memory;
 pub(crate) mod mesh;
 pub(super) mod metrics;
+pub(crate) mod opened_shards;
 pub(crate) mod prefix_usage;
 pub(super) mod purge_status;
 pub(super) mod quota;
