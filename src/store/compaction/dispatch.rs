@@ -25,7 +25,7 @@ pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Resu
         result = Err(JobError::Retry);
     }
     match &result {
-        Ok(()) => store.unlink_obsolete().await,
+        Ok(()) => store.unlink_obsolete(pace).await,
         Err(JobError::Manifest(_)) => {}
         Err(_) => job.new_tables.discard().await,
     }

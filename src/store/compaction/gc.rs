@@ -101,7 +101,7 @@ impl<'a> Collector<'a> {
                     self.store.scheduler.paused_collection.replace(self.plan.files.clone());
                     return Ok(());
                 }
-                self.store.unlink_obsolete().await;
+                self.store.unlink_obsolete(self.job.pace).await;
             }
             let copy = self.copy_table(level, &table);
             let copy = copy.await?;

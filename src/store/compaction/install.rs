@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::job::JobError;
+use super::pace::Pace;
 use crate::store::format::edit::Edit;
 use crate::store::format::table_name;
 use crate::store::levels::Levels;
@@ -109,6 +110,12 @@ impl Store {
         self.shared.cache().erase_file(self.options.shard, id);
     }
 
+    /// Frees the room in the cache of a replaced table, including its decoded blocks.
+    pub(crate) async fn uncache_table(&self, table: &Table, pace: &Pace) {
+        let yield_if_due = async || pace.yield_if_due(|| self.shared.has_stalled_writers()).await;
+        table.erase_from(self.shared.cache(), yield_if_due).await;
+    }
+
     /// Keeps trying to unlink replaced tables that are still being read, until the last one is gone.
     pub(super) fn unlink_later(self: &Rc<Self>) {
         if !self.state.borrow().has_obsolete_files() || self.has_unlink_task.replace(true) {
@@ -122,7 +129,8 @@ impl Store {
                 let Some(store) = store.upgrade().filter(|store| !store.closing.get()) else {
                     return;
                 };
-                store.unlink_obsolete().await;
+                let pace = Pace::new(&rt, store.shared.tunables.job_quantum);
+                pace.drive(store.unlink_obsolete(&pace)).await;
                 if !store.state.borrow().has_obsolete_files() {
                     store.has_unlink_task.set(false);
                     return;
@@ -133,7 +141,7 @@ impl Store {
 
     /// Unlinks replaced tables and blob files that no reader holds any more. A failure leaves an orphan for the next
     /// open.
-    pub(crate) async fn unlink_obsolete(&self) {
+    pub(crate) async fn unlink_obsolete(&self, pace: &Pace) {
         let free: Vec<Rc<Table>> = {
             let mut state = self.state.borrow_mut();
             let (free, held) = state.obsolete.drain(..).partition(|table| Rc::strong_count(table) == 1);
@@ -143,7 +151,7 @@ impl Store {
         let mut paths = Vec::new();
         for table in free {
             paths.push(self.dir.join("sst").join(table_name(table.meta().id)));
-            table.erase_from(self.shared.cache()).await;
+            self.uncache_table(&table, pace).await;
         }
         let blob_ids = self.state.borrow_mut().blobs.close_unused();
         for id in blob_ids {

@@ -112,7 +112,7 @@ pub(crate) enum Work {
 pub(crate) struct Job<'a> {
     pub store: &'a Store,
     pub new_tables: NewTables<'a>,
-    pace: &'a Pace,
+    pub pace: &'a Pace,
 }
 
 impl<'a> Job<'a> {

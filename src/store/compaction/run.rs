@@ -159,7 +159,7 @@ impl<'a> Compactor<'a> {
                 let tables = outputs.take().await?;
                 archive.finish().await.map_err(JobError::Disk)?;
                 self.store.replace_tables(&lower.take_passed(key), tables).await?;
-                self.store.unlink_obsolete().await;
+                self.store.unlink_obsolete(self.job.pace).await;
             }
             // An expired value leaves a tombstone, because an older value may lie in another table or replica.
             let expired = self.tombstone_if_expired(stored.entry, expired_ms);

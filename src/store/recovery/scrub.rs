@@ -392,7 +392,7 @@ impl<'a> Scrub<'a> {
             }
         });
         self.store.save_repair_state();
-        self.table.erase_from(self.store.shared.cache()).await;
+        self.store.uncache_table(self.table, self.job.pace).await;
         quarantine_table(self.store, meta.id).await;
         if lost == 0 {
             let shard = self.store.options.shard;

@@ -40,14 +40,13 @@ use super::format::index::SparseIndex;
 use super::format::partitions::{FilterPartitions, IndexPartitions};
 use super::format::table::{self, BlockHandle, BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT};
 use super::format::{Corrupt, shard_dir, table_name};
+use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::limits::tunables::Tunables;
-use crate::base::limits::{STORED_KEY_BYTES_MAX, TIME_QUANTUM};
 use crate::base::scan::Direction;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::disk::IoClass;
 use crate::rt::read_handle::ReadHandle;
-use crate::store::compaction::pace::Pace;
 
 /// The key range that an unreadable block may hold.
 pub(super) struct CorruptRange {
@@ -259,23 +258,21 @@ impl Table {
     }
 
     /// Removes a replaced table from the cache. Unless the index is pinned, its decoded blocks age out instead.
-    pub(crate) async fn erase_from(&self, cache: &Cache) {
+    ///
+    /// A merge replaces many tables at once, and freeing all their blocks can take tenths of a second. So this calls
+    /// `yield_if_due` after every few blocks.
+    pub(crate) async fn erase_from(&self, cache: &Cache, yield_if_due: impl AsyncFn()) {
         const BLOCKS_PER_CHECK: usize = 32;
         cache.erase_file(self.shard, self.meta.id);
         let Some(index) = self.pinned_index().filter(|_| cache.decoded_bytes() > 0) else {
             return;
         };
-        // A merge replaces many tables at once, and freeing all their blocks can take tenths of a second.
-        let pace = Pace::new(&self.rt, TIME_QUANTUM);
-        pace.drive(async {
-            for (count, block) in (1..).zip(index.handles()) {
-                cache.erase_decoded(self.block_id(block.offset));
-                if count % BLOCKS_PER_CHECK == 0 {
-                    pace.yield_if_due(|| false).await;
-                }
+        for (count, block) in (1..).zip(index.handles()) {
+            cache.erase_decoded(self.block_id(block.offset));
+            if count % BLOCKS_PER_CHECK == 0 {
+                yield_if_due().await;
             }
-        })
-        .await;
+        }
     }
 
     /// Returns a cursor in key order.
@@ -692,6 +689,33 @@ mod tests {
     }
 
     #[test]
+    fn erasing_many_blocks_yields_in_between() {
+        let rows = random_rows(&mut Rng::with_seed(8), 200);
+        let mut policy = SMALL_BLOCKS;
+        policy.keys_per_block_max = 1;
+        let world = World::new(1);
+        let rt = world.boot(0, 1).remove(0);
+        let path = Path::new("/t.sst");
+        let cache = Cache::new(16 << 20);
+        world.run(&rt, async {
+            let meta = write(&rt, path, 77, policy, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            for key in rows.keys() {
+                get(&table, &cache, key).await.unwrap();
+            }
+            let cached_bytes = Cell::new(cache.decoded_bytes());
+            let yields = Cell::new(0);
+            let on_yield = async || {
+                let before = cached_bytes.replace(cache.decoded_bytes());
+                assert!(cache.decoded_bytes() < before);
+                yields.update(|count| count + 1);
+            };
+            table.erase_from(&cache, on_yield).await;
+            assert!(yields.get() >= 2, "{yields:?}");
+        });
+    }
+
+    #[test]
     fn blocks_are_cached_until_they_are_erased() {
         let (bytes, meta, rows) = small_table(Compression::Off);
         let world = World::new(1);
@@ -707,7 +731,7 @@ mod tests {
             get(&table, &cache, key).await.unwrap();
             assert_eq!(world.disk(0).ops(), reads);
             assert_eq!(cache.stats(), (1, 1));
-            table.erase_from(&cache).await;
+            table.erase_from(&cache, async || {}).await;
             let probe = table.probe(&cache, &Vec::new(), key);
             assert!(matches!(probe, Err(Part::Block(_))));
         });
