@@ -17,6 +17,7 @@ use super::reserve::Reserve;
 use super::throttle::Throttle;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -39,6 +40,9 @@ const SPACE_CHECKS_PER_MEMTABLE: u64 = 16;
 /// While the reserve is below its full size, the free space is checked after at most this many bytes of WAL, so that
 /// the reserve grows ahead of the data.
 const SPACE_CHECK_BYTES_WHILE_SMALL: u64 = 256 << 10;
+/// Writers may always be this many tables ahead of a merge. If that were less than one new run, each such run would
+/// slow them to the lowest rate at once.
+const LEAD_TABLES: u64 = 24;
 
 /// The disk space accounting and the write admission of one shard.
 pub(crate) struct Admission {
@@ -156,8 +160,9 @@ impl Admission {
 
     /// Returns how far compaction is behind, in tables of level 0. Merges of runs that lag count as further tables.
     pub(crate) fn backlog(&self, levels: &Levels) -> usize {
-        let step_bytes = self.shared.tunables.merge_step_tables as u64 * disk_space::table_bytes(&self.options);
-        let of_runs = tiers::backlog(&levels.metas(), step_bytes) * self.throttle_threshold() as f64;
+        // A table takes at least a page, however small the memtable is.
+        let table_bytes = disk_space::table_bytes(&self.options).max(DISK_PAGE_BYTES as u64);
+        let of_runs = tiers::backlog(&levels.metas(), LEAD_TABLES * table_bytes) * self.throttle_threshold() as f64;
         levels.level(0).len() + of_runs as usize
     }
 

@@ -69,8 +69,8 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<
 }
 
 /// Returns how far the merges of runs are behind the writers. At 1, that alone justifies throttling them. Writers may
-/// always be ahead by `step_bytes`.
-pub(crate) fn backlog(levels: &[Vec<&TableMeta>], step_bytes: u64) -> f64 {
+/// always be ahead by `lead_bytes`.
+pub(crate) fn backlog(levels: &[Vec<&TableMeta>], lead_bytes: u64) -> f64 {
     let mut backlog = excess_runs(levels) as f64 / EXCESS_RUNS_THROTTLED;
     for runs in unfinished_merges(levels) {
         let output = output_so_far(levels, runs.oldest);
@@ -78,7 +78,7 @@ pub(crate) fn backlog(levels: &[Vec<&TableMeta>], step_bytes: u64) -> f64 {
         let mut newer = levels[1..runs.newest].concat();
         newer.retain(|table| table.id > began_at_id);
         let lead = bytes(&newer).saturating_sub(bytes(&output) / MERGED_PER_FLUSHED_BYTE);
-        let lead_max = step_bytes.max(total_bytes(&levels[runs.newest..=runs.oldest]) / LEAD_DIVISOR);
+        let lead_max = lead_bytes.max(total_bytes(&levels[runs.newest..=runs.oldest]) / LEAD_DIVISOR);
         backlog = backlog.max(lead as f64 / lead_max as f64);
     }
     backlog
