@@ -9,6 +9,8 @@
 mod client;
 #[path = "support/deadline.rs"]
 mod deadline;
+#[path = "support/deadline_tests.rs"]
+mod deadline_tests;
 #[path = "support/nodes.rs"]
 mod nodes;
 #[path = "support/ports.rs"]

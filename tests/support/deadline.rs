@@ -22,7 +22,6 @@ pub(crate) fn set() {
 }
 
 /// Gives the calling test `timeout` from now on, whatever deadline it had.
-#[allow(dead_code, reason = "only the unit tests call it")]
 pub(crate) fn renew(timeout: Duration) {
     WATCHER.with(|watcher| watcher.send(timeout)).expect("the watcher outlives the test");
 }
