@@ -109,7 +109,7 @@ def beside_kvrocks(page: str) -> str:
         f"{mix}, {local_size(page)} of memory, local disk": local.read(page),
         f"{mix}, {cloud_size('ycsb')} of memory, {volume}": cloud.read(page),
     }
-    columns = {name: [rounded(it.get(name), 2) for it in lines.values()] for name in ("kvstore", "Kvrocks")}
+    columns = {name: [rounded(it.get(name)) for it in lines.values()] for name in ("kvstore", "Kvrocks")}
     title = f"Requests per second on one core, with values of {deep.VALUE_BYTES:,} bytes"
     return markdown_table(title, list(lines), columns)
 
@@ -131,7 +131,7 @@ def claim(page: str) -> str:
     reads, writes = (line.read(page).get("kvstore") for line in (READS, WRITES))
     if reads is None or writes is None:
         raise Failed("nothing was published, because GET or PUT has no figure")
-    rates = f"about {rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes per second"
+    rates = f"about {rounded(reads)} reads from memory or {rounded(writes)} durable writes per second"
     headline = f"**One core serves {rates}**, with values of 100 bytes."
     notes = [NOT_MEASURED, losses(page)]
     if len(origins(page)) > 1:

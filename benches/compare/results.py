@@ -53,9 +53,9 @@ def shown(value: float | None) -> str:
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value < 1 else f"{value:#.3g}"
 
 
-def rounded(value: float | None, digits: int = 3) -> str:
-    """Returns a figure for the manual, with few significant digits and with commas between thousands."""
-    return "" if value is None else f"{float(f'{value:.{digits}g}'):,.12g}"
+def rounded(value: float | None) -> str:
+    """Returns a figure for the manual, with three significant digits and with commas between thousands."""
+    return "" if value is None else f"{float(f'{value:.3g}'):,.12g}"
 
 
 class Results:
