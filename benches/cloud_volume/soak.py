@@ -76,6 +76,10 @@ class Soak:
             "most MB of tables": max(it["sstable_bytes"] for it in samples) / 1e6,
             "compactions per member": statistics.mean(it[-1]["compactions"] - it[0]["compactions"] for it in by_member),
         }
+        # Releases before 0.15.0 do not report these.
+        if "sorted_runs" in samples[0]:
+            figures["most sorted runs of a member"] = max(it["sorted_runs"] for it in samples)
+            figures["seconds with slowed writes"] = sum(it["shards_throttled"] > 0 for it in samples)
         self.add(third, figures)
 
     def verify_and_restart(self) -> None:
