@@ -23,10 +23,10 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from cloud_volume.client import TIMEOUT_S
 from cloud_volume.servers import Server
 from members import start_members
 from processes import http_request
+from ycsb_client import TIMEOUT_S
 
 PERIODS = 15
 DOWN_PERIOD = 5

@@ -21,10 +21,10 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from cloud_volume.client import TIMEOUT_S, Client
 from cloud_volume.volume import COMMON, can_mount, mounted
 from members import HOST, start_members
 from processes import Failed, http_request, output_of, rust_program
+from ycsb_client import TIMEOUT_S, Client
 
 MEMBERS = 3
 # Passes skip the rows that are younger than GC_GRACE.

@@ -9,9 +9,9 @@ from kvstore_nodes import wait_for_all_replicas
 from processes import output_of
 from results import say
 from ycsb import WORKLOADS
+from ycsb_client import TIMEOUT_S, Report
 
 from cloud_volume import soak
-from cloud_volume.client import TIMEOUT_S, Report
 from cloud_volume.servers import Setup, Store
 
 # The number of keys in a /mget of benches/ycsb.rs.

@@ -27,8 +27,8 @@ from processes import (
 )
 from results import say
 from ycsb import QUIET_S, VALUE_BYTES
+from ycsb_client import TIMEOUT_S, Client
 
-from cloud_volume.client import TIMEOUT_S, Client
 from cloud_volume.settings import Settings
 from cloud_volume.volume import UNLIMITED, Volume
 

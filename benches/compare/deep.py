@@ -9,13 +9,19 @@ import random
 import statistics
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import kvrocks
 import kvstore_nodes
-from processes import CLIENT_CORE, Skipped, exchange, output_of, rust_program, wait_until_idle
+from processes import (
+    Skipped,
+    exchange,
+    rust_program,
+    wait_until_idle,
+)
 from results import Results, print_table, say
 from settings import Settings
+from ycsb_client import Client, Report
 
 KEY_BYTES, VALUE_BYTES = 20, 1000
 # Compaction counts as finished after this long without a write.
@@ -122,36 +128,24 @@ def bytes_figures(settings: Settings, program: str) -> Iterable[tuple[str, float
         yield SMALL, writer.write(random.choices(tenth, k=len(tenth)))
 
 
-@dataclass(frozen=True)
-class Client:
-    """Runs ycsb.rs against one server."""
+def new_client(settings: Settings, protocol: str, port: int) -> Client:
+    records = settings.deep_mb * 1_000_000 // VALUE_BYTES
+    return Client(rust_program("ycsb", settings.dir), protocol, [port], records, VALUE_BYTES, settings.timeout)
 
-    settings: Settings
-    protocol: str
-    port: int
 
-    @property
-    def records(self) -> int:
-        return self.settings.deep_mb * 1_000_000 // VALUE_BYTES
+def put_random_keys(client: Client, seconds: int) -> Report:
+    return client.run(read_percent=0, options="uniform", seconds=seconds, seed=1)
 
-    def report(self, *words: str | int) -> dict[str, float]:
-        program = rust_program("ycsb", self.settings.dir)
-        arguments = [self.protocol, self.port, self.records, self.settings.timeout, *words]
-        return dict(json.loads(output_of([*CLIENT_CORE, program, *map(str, arguments)])))
 
-    def put(self, seconds: int) -> tuple[float, float]:
-        """Writes random keys. Returns the requests per second, and the longest wait in ms."""
-        read_percent, seed = 0, 1
-        report = self.report("run", read_percent, seconds, seed, "uniform")
-        return report["requests"] / report["seconds"], report["max_ms"]
+def empty_store_rate(settings: Settings, protocol: str, port: int) -> float:
+    return put_random_keys(new_client(settings, protocol, port), settings.seconds).rate
 
-    def empty_store_rate(self) -> float:
-        rate, _ = self.put(self.settings.seconds)
-        return rate
 
-    def large_store_figures(self) -> list[float]:
-        load_rate = self.records / self.report("load")["seconds"]
-        return [self.settings.deep_mb, load_rate, *self.put(self.settings.deep_seconds)]
+def large_store_figures(settings: Settings, protocol: str, port: int) -> list[float]:
+    client = new_client(settings, protocol, port)
+    load_rate = client.records / client.load().seconds
+    puts = put_random_keys(client, settings.deep_seconds)
+    return [settings.deep_mb, load_rate, puts.rate, puts.max_ms]
 
 
 def scan_misses(node: kvstore_nodes.Cluster) -> float:
@@ -172,9 +166,9 @@ def measure_empty_stores(settings: Settings, results: Results) -> None:
         for name, program in settings.builds().items():
             cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
             with results.measuring(name, [EMPTY_PUTS]), cluster as node:
-                results.add(name, EMPTY_PUTS, Client(settings, "http", node.port).empty_store_rate())
+                results.add(name, EMPTY_PUTS, empty_store_rate(settings, "http", node.port))
         with results.measuring("kvrocks", [EMPTY_PUTS]), kvrocks.server(same_memtable, []) as server:
-            results.add("kvrocks", EMPTY_PUTS, Client(settings, "resp", server.port).empty_store_rate())
+            results.add("kvrocks", EMPTY_PUTS, empty_store_rate(settings, "resp", server.port))
 
 
 def measure_large_stores(settings: Settings, results: Results) -> None:
@@ -183,7 +177,7 @@ def measure_large_stores(settings: Settings, results: Results) -> None:
         say(f"loading {settings.deep_mb} MB into {name}")
         cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
         with results.measuring(name, [*LARGE_STORE, SCAN_MISSES]), cluster as node:
-            results.add_all(name, LARGE_STORE, Client(settings, "http", node.port).large_store_figures())
+            results.add_all(name, LARGE_STORE, large_store_figures(settings, "http", node.port))
             results.add(name, SCAN_MISSES, scan_misses(node))
     # The tables and levels of RocksDB shrink with the memtable, as those of kvstore do.
     scaled = [
@@ -194,7 +188,7 @@ def measure_large_stores(settings: Settings, results: Results) -> None:
     ]
     scaled_settings = replace(settings, kvrocks=scaled + settings.kvrocks)
     with results.measuring("kvrocks", LARGE_STORE), kvrocks.server(scaled_settings, []) as server:
-        results.add_all("kvrocks", LARGE_STORE, Client(settings, "resp", server.port).large_store_figures())
+        results.add_all("kvrocks", LARGE_STORE, large_store_figures(settings, "resp", server.port))
 
 
 def run(settings: Settings, results: Results) -> None:

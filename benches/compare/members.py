@@ -4,10 +4,10 @@ import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
-from cloud_volume.client import TIMEOUT_S
 from cloud_volume.servers import Server
 from kvstore_nodes import wait_for_all_replicas
 from processes import free_ports
+from ycsb_client import TIMEOUT_S
 
 HOST = "127.0.0.1"
 

@@ -14,19 +14,17 @@ import cgroup
 import kvrocks
 import kvstore_nodes
 from processes import (
-    CLIENT_CORE,
     Process,
     Skipped,
     bytes_written,
     cpu_seconds,
-    output_of,
     rust_program,
     wait_until_idle,
 )
-from results import Results, Run, print_table, say
+from results import Results, print_table, say
 from settings import Settings
+from ycsb_client import Client
 
-# The default size of a value in benches/ycsb.rs.
 VALUE_BYTES = 1000
 FIXED_RATE = 2000
 # Compaction counts as finished after this long without a write.
@@ -102,12 +100,9 @@ class Store:
     def records(self) -> int:
         return self.settings.ycsb_mb * 1_000_000 // VALUE_BYTES
 
-    def client(self, *work: str | int) -> Run:
-        words = [self.protocol, self.server.port, self.records, self.settings.timeout, *work]
+    def client(self) -> Client:
         program = rust_program("ycsb", self.settings.dir)
-        report = json.loads(output_of([*CLIENT_CORE, program, *map(str, words)]))
-        requests = report["requests"]
-        return Run(requests / report["seconds"], report["p50_ms"], report["p99_ms"], requests=requests)
+        return Client(program, self.protocol, [self.server.port], self.records, VALUE_BYTES, self.settings.timeout)
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[None]:
@@ -121,7 +116,7 @@ class Store:
     def load(self) -> list[float]:
         megabytes = self.settings.ycsb_mb
         began = time.monotonic()
-        self.client("load")
+        self.client().load()
         acknowledged_s = time.monotonic() - began
         wait_until_idle([self.process], QUIET_S)
         compacted_s = time.monotonic() - began - QUIET_S
@@ -137,11 +132,10 @@ class Store:
     def at_full_speed(self, workload: Workload, seed: int) -> Turn:
         compactions_before = self.compactions()
         server_before, client_before = cpu_seconds([self.process]), clients_cpu_seconds()
-        run = self.client("run", workload.read_percent, self.settings.ycsb_seconds, seed)
-        assert run.requests, "the client fails if it has sent nothing"
+        run = self.client().run(workload.read_percent, "", self.settings.ycsb_seconds, seed)
         return Turn(
             requests=run.requests,
-            seconds=run.requests / run.requests_per_s,
+            seconds=run.seconds,
             p99_ms=run.p99_ms,
             server_cpu_s=cpu_seconds([self.process]) - server_before,
             client_cpu_s=clients_cpu_seconds() - client_before,
@@ -177,7 +171,7 @@ class Store:
 
     def at_fixed_rate(self, seed: int) -> dict[str, float]:
         began, written_before = time.monotonic(), bytes_written(self.process)
-        run = self.client("run", WORKLOADS["ycsba"].read_percent, self.settings.ycsb_seconds, seed, FIXED_RATE)
+        run = self.client().run(WORKLOADS["ycsba"].read_percent, str(FIXED_RATE), self.settings.ycsb_seconds, seed)
         written_mb = (bytes_written(self.process) - written_before) / 1e6
         return dict(zip(COMPACTING, [run.p50_ms, run.p99_ms, written_mb / (time.monotonic() - began)]))
 

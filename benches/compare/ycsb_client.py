@@ -1,4 +1,4 @@
-"""Runs benches/ycsb.rs for the rows of cloud.py."""
+"""Runs benches/ycsb.rs, and reads its report."""
 
 import itertools
 import json
@@ -11,7 +11,7 @@ from processes import CLIENT_CORE, Failed
 TIMEOUT_S = 120
 # The length of a run that something else ends.
 UNBOUNDED_S = 1_000_000
-# Each run has a new seed, or it would find the keys of the last one in the cache.
+# By default each run has a new seed, or it would find the keys of the last one in the cache.
 SEEDS = itertools.count(1)
 
 
@@ -45,19 +45,20 @@ class Client:
     ports: list[int]
     records: int
     value_bytes: int
+    timeout_s: int = TIMEOUT_S
 
     def load(self, first: int = 0) -> Report:
         return self.execute(f"load {first}")
 
-    def run(self, read_percent: int, options: str, seconds: int = UNBOUNDED_S) -> Report:
-        return self.execute(f"run {read_percent} {seconds} {next(SEEDS)} {options}")
+    def run(self, read_percent: int, options: str, seconds: int = UNBOUNDED_S, seed: int | None = None) -> Report:
+        return self.execute(f"run {read_percent} {seconds} {next(SEEDS) if seed is None else seed} {options}")
 
     def run_during(self, read_percent: int, options: str, action: Callable[[], object]) -> Report:
         return self.execute(f"run {read_percent} {UNBOUNDED_S} {next(SEEDS)} {options} until-eof", action)
 
     def execute(self, work: str, meanwhile: Callable[[], object] | None = None) -> Report:
         ports = ",".join(map(str, self.ports))
-        words = f"{self.protocol} {ports} {self.records}x{self.value_bytes} {TIMEOUT_S} {work}".split()
+        words = f"{self.protocol} {ports} {self.records}x{self.value_bytes} {self.timeout_s} {work}".split()
         pipe = subprocess.PIPE
         with subprocess.Popen([*CLIENT_CORE, self.program, *words], stdin=pipe, stdout=pipe, stderr=pipe) as process:
             try:
