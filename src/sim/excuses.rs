@@ -127,10 +127,13 @@ mod tests {
         assert!(common_excuse(report(9), 2).unwrap().contains("SlowProposer"));
     }
 
+    /// The clients of this seed write faster than tables of one row can be merged. Throttling is not the cause: without
+    /// it, a shard reaches its limit of runs, and a transaction times out too.
     #[test]
     #[ignore = "long run"]
     fn a_transaction_may_time_out_while_tiny_tables_slow_the_replicas() {
-        crate::sim::run_seed(9_000_823).unwrap_or_else(|violation| panic!("{}", violation.0));
+        let report = crate::sim::run_seed(9_000_823).unwrap_or_else(|violation| panic!("{}", violation.0));
+        assert!(report.excused_short_timeout > 0, "the seed no longer needs the excuse: {report:?}");
     }
 
     /// All of these clusters have transactions, and most have membership changes.
