@@ -7,8 +7,8 @@ The row `local` has values of 200 bytes on the local disk. The row `volume` has 
 volume for each member, which needs root and libfuse3-dev. The data is compacted first, and a pass is timed by the
 member. The clients send quorum requests at a fixed rate, half of them writes. The older build is measured without them.
 
-Runs with and without a repair alternate, and the figures are medians. Writes sometimes stall for 30 ms in either
-kind of run, and one such stall decides its p99.
+Runs with and without a repair alternate, and the figures are medians. In either kind of run, the members sometimes
+fill new log segments with zeros, all at once. On their shared local disk, that decides the p99 of the run.
 """
 
 import argparse
@@ -100,7 +100,7 @@ def main() -> None:
     parser.add_argument("-only", choices=list(ROWS))
     parser.add_argument("-percent", type=int, default=100, help="scales the number of keys")
     parser.add_argument("-seconds", type=int, default=10, help="the least length of each run of the clients")
-    parser.add_argument("-rounds", type=int, default=5, help="the number of quiet and of busy runs")
+    parser.add_argument("-rounds", type=int, default=9, help="the number of quiet and of busy runs")
     parser.add_argument("-rate", type=int, default=1000, help="the requests per second")
     parser.add_argument("-dir", help="where the data directories are created")
     args = parser.parse_args()
