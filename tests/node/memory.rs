@@ -53,8 +53,12 @@ fn run_clients(
 }
 
 fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
+    put_with_query(connection, key, "", value)
+}
+
+fn put_with_query(connection: &mut Connection, key: usize, query: &str, value: &[u8]) -> Answer {
     // The node may close the connection of a rejected request. The response gives the reason.
-    connection.send(&request(&format!("PUT /kv/k{key}"), "", value)).unwrap_or_default();
+    connection.send(&request(&format!("PUT /kv/k{key}{query}"), "", value)).unwrap_or_default();
     connection.answer().expect("an answer")
 }
 
@@ -68,10 +72,7 @@ fn metric(node: &Node, name: &str) -> u64 {
 /// Each write waits for all replicas, because what is queued for a lagging one takes its memory from the cache.
 fn fill_cache(node: &Node) {
     let value = vec![b'c'; MB];
-    run_clients(&[node.port], 1, 150, |client, key| {
-        client.send(&request(&format!("PUT /kv/cached{key}?consistency=all"), "", &value)).expect("the node reads it");
-        client.answer().expect("an answer")
-    });
+    run_clients(&[node.port], 1, 150, |client, key| put_with_query(client, 1000 + key, "?consistency=all", &value));
     // Values enter the cache when their memtable is flushed.
     wait_until("cached", || {
         let bytes = metric(node, "memory_cache_bytes");
