@@ -79,7 +79,7 @@ class Soak:
         # Releases before 0.15.0 do not report these.
         if "sorted_runs" in samples[0]:
             figures["most sorted runs of a member"] = max(it["sorted_runs"] for it in samples)
-            figures["seconds with slowed writes"] = sum(it["shards_throttled"] > 0 for it in samples)
+            figures["seconds throttled, sum of all members"] = sum(it["shards_throttled"] > 0 for it in samples)
         self.add(third, figures)
 
     def verify_and_restart(self) -> None:

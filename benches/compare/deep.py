@@ -13,12 +13,7 @@ from dataclasses import replace
 
 import kvrocks
 import kvstore_nodes
-from processes import (
-    Skipped,
-    exchange,
-    rust_program,
-    wait_until_idle,
-)
+from processes import Skipped, exchange, rust_program, wait_until_idle
 from results import Results, print_table, say
 from settings import Settings
 from ycsb_client import Client, Report
