@@ -18,7 +18,7 @@ jobs:
         uses: actions/cache@v6
         with:
           path: ~/.cache/kvstore-ci
-          key: ci-ubuntu-24.04-${{ hashFiles('Cargo.*', '.cargo/config.toml', '.github/workflows/ci.yml', 'tests/compat/rolling.rs') }}
+          key: ci-ubuntu-24.04-${{ hashFiles('Cargo.*', 'clients/rust/Cargo.lock', '.cargo/config.toml', '.github/workflows/ci.yml', 'tests/compat/rolling.rs') }}
           restore-keys: ci-ubuntu-24.04-
       # As root, the script can install packages, and the tests can create namespaces.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" .ci/run
