@@ -9,6 +9,7 @@ not been applied; otherwise it raises UnknownOutcome. docs/recipes.md shows what
 """
 
 import base64
+import copy
 import inspect
 import json
 import logging
@@ -26,7 +27,7 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
@@ -50,9 +51,14 @@ WATCH_SILENCE_SECONDS = 20.0
 CONNECT_SECONDS = 3.0
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
+# A client may have this many failed retries at once, and then RETRIES_PER_SECOND.
+RETRY_BURST = 100
+RETRIES_PER_SECOND = 10
+# The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
+RESERVED_RETRIES = 50
 IDLE_CONNECTIONS_PER_NODE = 64
-# A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
-IDLE_SECONDS = 60.0
+# Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
+IDLE_SECONDS = 50.0
 # This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
 REBALANCE_SECONDS = 10.0
 # A client moves only to a node that says within this time that it is ready.
@@ -70,11 +76,15 @@ _log = logging.getLogger("kvstore")
 
 
 class Error(Exception):
-    """A request has failed. `code` is one of those in docs/errors.md, or empty if no node has given one."""
+    """A request has failed. `code` is one of those in docs/errors.md, or empty if no node has given one.
+
+    After a transaction, `items` has each item that cannot be applied, with what a read of its key has found.
+    """
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
         self.code = code
+        self.items: list[Json] = []
 
 
 class ConditionFailed(Error):
@@ -128,20 +138,13 @@ class Client:
         retry_for: float = 30,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        if isinstance(nodes, str) or not nodes:
-            raise ValueError('nodes must be a list such as ["localhost:8081"]')
-        self._nodes = [_Node(node, tls) for node in nodes]
-        random.shuffle(self._nodes)
         self._headers = {"Accept": "application/json"}
         if token:
             self._headers["Authorization"] = _authorization(token)
+        self._cluster = _Cluster(nodes, tls, self._headers)
         self._consistency = consistency
         self._timeout = timeout
         self._retry_for = retry_for
-        self._rebalanced_at = time.monotonic()
-        self._rebalanced_in_pid = os.getpid()
-        self._watches: set[_Watch] = set()
-        self._times_closed = 0
 
     def __enter__(self) -> "Client":  # noqa: PYI034, because Python 3.10 lacks typing.Self.
         return self
@@ -151,11 +154,23 @@ class Client:
 
     def close(self) -> None:
         """Ends the watches and retries, and closes the idle connections. A later request opens a new one."""
-        self._times_closed += 1
-        for watch in list(self._watches):
-            watch.end()
-        for node in self._nodes:
-            node.close_idle()
+        self._cluster.close()
+
+    def with_options(
+        self, *, consistency: str | None = None, timeout: float | None = None, retry_for: float | None = None
+    ) -> "Client":
+        """Returns a client with other options. It shares the nodes and connections, so closing either closes both."""
+        if timeout is not None and timeout <= 0:
+            raise ValueError("timeout must be above zero")
+        client = copy.copy(self)
+        client._consistency = self._consistency if consistency is None else consistency
+        client._timeout = self._timeout if timeout is None else timeout
+        client._retry_for = self._retry_for if retry_for is None else retry_for
+        return client
+
+    def set_nodes(self, nodes: Sequence[str]) -> None:
+        """Replaces the nodes. A call uses the new ones from its next attempt, and a watch when it reconnects."""
+        self._cluster.set_nodes(nodes)
 
     def get(self, key: Key) -> Row | None:
         key = _key(key)
@@ -175,7 +190,7 @@ class Client:
         if not wanted:
             return {}
         query = {"format": "ndjson", "consistency": self._consistency}
-        _, body = self._request("POST", "/mget", query, {"keys": list(wanted)})
+        _, body = self._request("POST", "/mget", query, {"keys": list(wanted)}, only_reads=True)
         return {wanted[row.key]: row for row in _rows(body)}
 
     def put(
@@ -244,7 +259,9 @@ class Client:
 
     def transaction(self, *items: Json) -> list[Json]:
         """Applies all items or none, and returns their results. docs/transactions.md describes both."""
-        _, body = self._request("POST", "/txn", {}, {"items": [_transaction_item(item) for item in items]})
+        encoded = [_transaction_item(item) for item in items]
+        only_reads = all(item.keys() <= {"key", "if"} for item in encoded)
+        _, body = self._request("POST", "/txn", {}, {"items": encoded}, only_reads=only_reads)
         results: list[Json] = json.loads(body)["items"]
         return results
 
@@ -257,22 +274,31 @@ class Client:
         end: Key | None = None,
         reverse: bool = False,
         limit: int | None = None,
+        after: Key | None = None,
     ) -> Iterator[Row]:
         """Yields up to `limit` rows with a prefix in key order, and fetches them one page at a time.
 
         `start` is the lowest key and `end` the highest, also with `reverse`. Both are included.
+        `after` continues an earlier scan behind its last key, in either direction.
         """
         if limit is not None and limit < 0:
             raise ValueError("limit cannot be negative")
         keys = _Range(_optional_key(prefix) or "", _optional_key(start) or "", _optional_key(end) or "", reverse)
+        after = _optional_key(after)
+        if after:
+            keys = keys.narrowed_to(after)
         cursor = None
         while limit != 0:
-            rows = page_rows if limit is None else min(page_rows, limit)
+            # A node knows only bounds that are included, so the first page may begin with the key `after`.
+            spare_rows = 1 if after and cursor is None else 0
+            rows = page_rows if limit is None else min(page_rows, limit + spare_rows)
             query = {**keys.query(cursor), "limit": rows, "format": "ndjson", "consistency": self._consistency}
             response, body = self._request("GET", "/scan", query)
             for row in _rows(body):
-                if not keys.contains(row.key):
+                if limit == 0 or not keys.contains(row.key):
                     return
+                if row.key == after:
+                    continue
                 yield row
                 if limit is not None:
                     limit -= 1
@@ -294,15 +320,15 @@ class Client:
         """
         query = {"prefix": _optional_key(prefix), "after": after, "failover": _duration(failover)}
         watch = _Watch(query, self._headers)
-        self._watches.add(watch)
+        self._cluster.watches.add(watch)
         return self._follow(watch, on_break)
 
     def _follow(self, watch: "_Watch", on_break: Callable[[], None]) -> Iterator[Json]:
         reported: set[str] = set()
         try:
             while not watch.has_ended:
-                self._rebalance()
-                node = self._choose_node()
+                self._cluster.rebalance(self._timeout)
+                node = self._cluster.choose_node(self._timeout)
                 try:
                     for line in watch.lines_from(node):
                         reported.clear()
@@ -311,67 +337,141 @@ class Client:
                     if watch.has_ended:
                         return
                     node.mark_failed()
-                    self._check_certificates()
+                    self._cluster.check_certificates()
                     if str(error) not in reported:
                         reported.add(str(error))
                         _log.warning("the watch of %r tries again: %s", watch.query["prefix"], error)
                     on_break()
                     time.sleep(error.retry_after + random.uniform(0, LONGEST_PAUSE_SECONDS))
         finally:
-            self._watches.discard(watch)
+            self._cluster.watches.discard(watch)
 
     def _request(
-        self, method: str, path: str, query: Query, body: Json | None = None, idempotency_key: str | None = None
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        body: Json | None = None,
+        idempotency_key: str | None = None,
+        only_reads: bool = False,
     ) -> tuple[HTTPResponse, bytes]:
-        """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
+        request = _Request(method, _target(path, query), data, headers, is_write=method != "GET" and not only_reads)
+        return self._cluster.send(request, self._timeout, self._retry_for)
+
+    def _at_least_quorum(self) -> str:
+        return "all" if self._consistency == "all" else "quorum"
+
+
+@dataclass(frozen=True)
+class _Request:
+    method: str
+    target: str
+    data: bytes | None
+    headers: Mapping[str, str]
+    is_write: bool = False
+
+
+class _Cluster:
+    """Chooses a node for each attempt, and decides whether and when to try again."""
+
+    def __init__(self, addresses: Sequence[str], tls: ssl.SSLContext | None, headers: Mapping[str, str]) -> None:
+        self.watches: set[_Watch] = set()
+        self._tls = tls
+        self._probe = _Request("GET", "/ready", None, headers)
+        self._nodes: list[_Node] = []
+        self.set_nodes(addresses)
+        self._preferred = self._nodes[0]
+        self._budget = _RetryBudget()
+        self._rebalanced_at = time.monotonic()
+        self._rebalanced_in_pid = os.getpid()
+        self._times_closed = 0
+
+    def set_nodes(self, addresses: Sequence[str]) -> None:
+        """Replaces the nodes. Those that stay keep their connections and their health."""
+        if isinstance(addresses, str) or not addresses:
+            raise ValueError('nodes must be a list such as ["localhost:8081"]')
+        previous = {node.origin: node for node in self._nodes}
+        created = [_Node(address, self._tls) for address in addresses]
+        nodes = [previous.pop(node.origin, node) for node in created]
+        random.shuffle(nodes)
+        self._nodes = nodes
+        for removed in previous.values():
+            removed.close_idle()
+
+    def close(self) -> None:
+        self._times_closed += 1
+        for watch in list(self.watches):
+            watch.end()
+        for node in self._nodes:
+            node.close_idle()
+
+    def send(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
+        """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         times_closed = self._times_closed
-        self._rebalance()
-        deadline = time.monotonic() + self._retry_for
+        self.rebalance(timeout)
+        deadline = time.monotonic() + retry_for
+        try:
+            return self._attempt(request, timeout)
+        except Unavailable as error:
+            failure = error
         backoff = FIRST_PAUSE_SECONDS
         while True:
-            node = self._choose_node()
-            try:
-                return node.request(method, _target(path, query), data, headers, self._timeout)
-            except UnknownOutcome:
-                node.mark_failed()
-                raise
-            except Unavailable as error:
-                node.mark_failed()
-                self._check_certificates()
-                # The random part keeps clients that have failed together from coming back together.
-                pause = error.retry_after + random.uniform(0, backoff)
-                if time.monotonic() + pause > deadline or self._times_closed != times_closed:
-                    raise
-                time.sleep(pause)
-                if self._times_closed != times_closed:
-                    raise
+            self.check_certificates()
+            # The random part keeps clients that have failed together from coming back together.
+            pause = failure.retry_after + random.uniform(0, backoff)
+            if time.monotonic() + pause > deadline or self._times_closed != times_closed:
+                raise failure
+            time.sleep(pause)
+            if self._times_closed != times_closed:
+                raise failure
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
+            if self._budget.take(failure):
+                try:
+                    answer = self._attempt(request, timeout)
+                except Unavailable as error:
+                    failure = error
+                except Error:
+                    self._budget.give_back()
+                    raise
+                else:
+                    self._budget.give_back()
+                    return answer
 
-    def _rebalance(self) -> None:
-        """Moves to a random node from time to time, and after a fork."""
+    def _attempt(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
+        node = self.choose_node(timeout)
+        try:
+            return node.request(request, timeout)
+        except (Unavailable, UnknownOutcome):
+            node.mark_failed()
+            raise
+
+    def rebalance(self, timeout: float) -> None:
+        """Moves to a random node from time to time, and after a fork. It also closes the expired connections."""
         now = time.monotonic()
         if now < self._rebalanced_at + REBALANCE_SECONDS and self._rebalanced_in_pid == os.getpid():
             return
         self._rebalanced_at = now
         self._rebalanced_in_pid = os.getpid()
+        for node in self._nodes:
+            node.close_expired()
         # The module random may give all forks the same numbers.
         node = secrets.choice(self._nodes)
         if node is not self._best_node():
-            self._move_if_ready(node, PROBE_SECONDS)
+            self._move_if_ready(node, min(timeout, PROBE_SECONDS))
 
     def _move_if_ready(self, node: "_Node", timeout: float) -> bool:
         try:
-            node.request("GET", "/ready", None, self._headers, min(self._timeout, timeout))
+            node.request(self._probe, timeout)
         except Error:
             node.mark_failed()
             return False
         node.failed_at = -math.inf
-        self._nodes = [node] + [other for other in self._nodes if other is not node]
+        self._preferred = node
         return True
 
-    def _choose_node(self) -> "_Node":
+    def choose_node(self, timeout: float) -> "_Node":
         """Returns the node for the next attempt. If even the best one is failing, a silent one may be ready again."""
         best = self._best_node()
         if not best.is_failing or len(self._nodes) == 1:
@@ -380,22 +480,44 @@ class Client:
             if node.is_silent and time.monotonic() > node.failed_at + PROBE_INTERVAL_SECONDS:
                 # This keeps other threads from waiting for the same node.
                 node.mark_failed()
-                if self._move_if_ready(node, SILENT_PROBE_SECONDS):
+                if self._move_if_ready(node, min(timeout, SILENT_PROBE_SECONDS)):
                     break
         return self._best_node()
 
     def _best_node(self) -> "_Node":
-        return min(self._nodes, key=lambda node: (node.is_silent, node.failed_at))
+        return min(self._nodes, key=lambda node: (node.is_silent, node.failed_at, node is not self._preferred))
 
-    def _check_certificates(self) -> None:
+    def check_certificates(self) -> None:
         """Gives up if a certificate is untrusted, unless another node is still untried or has answered before."""
         if all(node.certificate_error or (node.is_silent and not node.has_answered) for node in self._nodes):
             for node in self._nodes:
                 if error := node.certificate_error:
                     raise Unavailable(f"cannot connect to {node.name}: {error}") from error
 
-    def _at_least_quorum(self) -> str:
-        return "all" if self._consistency == "all" else "quorum"
+
+class _RetryBudget:
+    """A token bucket. Each retry takes a token, and gives it back unless it finds the node unavailable.
+
+    It has no lock, because a fork could copy one while it is held. Threads that race may miscount a token.
+    """
+
+    def __init__(self) -> None:
+        self._tokens = float(RETRY_BURST)
+        self._filled_at = time.monotonic()
+
+    def take(self, failure: Unavailable) -> bool:
+        now = time.monotonic()
+        earned = max(0, now - self._filled_at) * RETRIES_PER_SECOND
+        self._filled_at = now
+        self._tokens = min(RETRY_BURST, self._tokens + earned)
+        reserved = RESERVED_RETRIES if failure.code in ("damaged", "unavailable") else 0
+        if self._tokens < reserved + 1:
+            return False
+        self._tokens -= 1
+        return True
+
+    def give_back(self) -> None:
+        self._tokens += 1
 
 
 @dataclass(frozen=True)
@@ -406,6 +528,12 @@ class _Range:
     start: str
     end: str
     reverse: bool
+
+    def narrowed_to(self, key: str) -> "_Range":
+        """Returns the part of the range that a scan reads from `key` on."""
+        if self.reverse:
+            return replace(self, end=min(self.end or key, key))
+        return replace(self, start=max(self.start, key))
 
     def query(self, cursor: str | None) -> Json:
         """Returns the parameters of a page. If the bounds are too long for a query, the page may run past the range."""
@@ -450,7 +578,7 @@ class _Watch:
         connection = self._connection = node.connect(silence)
         try:
             with closing(connection):
-                response = connection.send("GET", _target("/watch", query), None, self._headers, silence)
+                response = connection.send(_Request("GET", _target("/watch", query), None, self._headers), silence)
                 node.mark_answered()
                 if response.status != 200:
                     raise _error(response, response.read(), is_write=False)
@@ -483,12 +611,10 @@ class _Connection:
         self._used_at = time.monotonic()
         _sockets.add(self._socket)
 
-    def send(
-        self, method: str, target: str, data: bytes | None, headers: Mapping[str, str], timeout: float
-    ) -> HTTPResponse:
+    def send(self, request: _Request, timeout: float) -> HTTPResponse:
         self._used_at = time.monotonic()
         self._socket.settimeout(timeout)
-        self._http.request(method, target, data, headers)
+        self._http.request(request.method, request.target, request.data, request.headers)
         return self._http.getresponse()
 
     def is_inherited(self) -> bool:
@@ -533,6 +659,7 @@ class _Node:
         self._tls = tls
         self._idle: deque[_Connection] = deque()
         self.name = url.netloc
+        self.origin = (url.scheme, url.netloc)
         self.failed_at = -math.inf
         self.is_failing = False
         self.is_silent = False
@@ -556,13 +683,10 @@ class _Node:
         # After a reboot of the node's host, each idle connection would fail a write.
         self.close_idle()
 
-    def request(
-        self, method: str, target: str, data: bytes | None, headers: Mapping[str, str], timeout: float
-    ) -> tuple[HTTPResponse, bytes]:
-        is_write = method != "GET" and not target.startswith("/mget?")
+    def request(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
         connection = self._take_idle() or self.connect(timeout)
         try:
-            response = connection.send(method, target, data, headers, timeout)
+            response = connection.send(request, timeout)
             body = response.read()
         except BaseException as error:
             # KeyboardInterrupt and the timeouts of web frameworks give up a request too.
@@ -572,12 +696,12 @@ class _Node:
             self.mark_silent()
             if _is_callers_timeout(error):
                 raise
-            kind = UnknownOutcome if is_write else Unavailable
+            kind = UnknownOutcome if request.is_write else Unavailable
             raise kind(f"no answer from {self.name}: {error}") from error
         self.mark_answered()
         self._keep_idle(connection)
         if response.status != 200:
-            raise _error(response, body, is_write)
+            raise _error(response, body, request.is_write)
         return response, body
 
     def connect(self, timeout: float) -> _Connection:
@@ -610,6 +734,14 @@ class _Node:
             self._idle.append(connection)
         else:
             connection.close()
+
+    def close_expired(self) -> None:
+        """Closes the connections that have been idle for too long. The oldest come first."""
+        # Other threads may take the last connection at any moment.
+        with suppress(IndexError):
+            while not (oldest := self._idle.popleft()).is_reusable():
+                oldest.close()
+            self._idle.appendleft(oldest)
 
     def close_idle(self) -> None:
         while connection := self._take_idle():
@@ -740,8 +872,6 @@ def _error(response: HTTPResponse, body: bytes, is_write: bool) -> Error:
         fields = {}
     code = fields.get("error", "")
     message = f"{response.status}: {fields.get('message') or body.decode(errors='replace').strip()}"
-    if response.status == 412:
-        return ConditionFailed(message, code, _seconds(response, "X-KV-TTL"))
     is_declined_by_node = response.status == 503 and response.getheader("Server") == "kvstore"
     is_unexplained = response.status >= 500 and not code and not is_declined_by_node
     is_partial_batch = response.status >= 500 and "failed_items" in fields
@@ -749,4 +879,7 @@ def _error(response: HTTPResponse, body: bytes, is_write: bool) -> Error:
         return UnknownOutcome(message, code)
     if response.status in (429, 502, 503, 504):
         return Unavailable(message, code, _seconds(response, "Retry-After") or 0)
-    return Error(message, code)
+    is_condition = response.status == 412
+    error = ConditionFailed(message, code, _seconds(response, "X-KV-TTL")) if is_condition else Error(message, code)
+    error.items = fields.get("items", [])
+    return error

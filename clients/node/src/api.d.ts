@@ -7,14 +7,17 @@ export type Duration = `${number}${"ms" | "s" | "m" | "h" | "d"}`;
 /** "none" removes an expiry, and "keep" lets a put keep it. */
 export type Ttl = Duration | "none" | "keep";
 
-export interface ClientOptions {
-  token?: string | undefined;
+export interface RequestOptions {
   /** The default is "quorum". */
   consistency?: "one" | "quorum" | "local_quorum" | "all";
   /** The time to wait for one node, by default 10 s. */
   timeoutMs?: number;
   /** The time after which no further attempt begins, by default 30 s. */
   retryForMs?: number;
+}
+
+export interface ClientOptions extends RequestOptions {
+  token?: string | undefined;
   /** The most calls in progress, by default 10,000. Further calls fail at once with `Unavailable`. */
   maxCalls?: number;
   /** Certificates in PEM, for https:// URLs. Only a proxy may ask for `cert` and `key`. */
@@ -53,6 +56,8 @@ export interface ScanOptions extends CallOptions {
   start?: string;
   /** The highest key, which is included. */
   end?: string;
+  /** Continues an earlier scan behind its last key, in either direction. */
+  after?: string | undefined;
   /** Begins at the highest key. */
   reverse?: boolean;
   /** The most rows in all. */
@@ -107,6 +112,10 @@ export interface WatchLine {
 /** Talks to one of `nodes` at a time, each given as host:port or as a URL. */
 export class Client {
   constructor(nodes: readonly string[], options?: ClientOptions);
+  /** Returns a client with other options. It shares the nodes and connections, so closing either closes both. */
+  withOptions(options: RequestOptions): Client;
+  /** Replaces the nodes. A call uses the new ones from its next attempt, and a watch when it reconnects. */
+  setNodes(nodes: readonly string[]): void;
   /** Gets of the same tick share a request. */
   get(key: string, options?: CallOptions): Promise<Row | undefined>;
   /** Reads up to 1,000 keys in one request, and returns the rows of those that have a value. */
@@ -145,6 +154,8 @@ export class KvError extends Error {
   readonly code: string;
   /** The HTTP status, if there was an answer. */
   readonly status: number | undefined;
+  /** After a transaction, each item that cannot be applied, with what a read of its key has found. */
+  readonly items: readonly TransactionResult[];
 }
 
 /** A condition or a bound is false, so nothing was applied. */

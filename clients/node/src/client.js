@@ -4,18 +4,21 @@ import { createSecureContext } from "node:tls";
 
 import { Cluster } from "./cluster.js";
 import * as encoding from "./encoding.js";
-import { hasCode, Unavailable } from "./errors.js";
+import { hasCode } from "./errors.js";
 import { Node } from "./node.js";
 import { Range } from "./range.js";
 import { Reader } from "./reader.js";
 import { watch } from "./watch.js";
 
 /** @import * as api from "./api.js" */
+/** @import { Settings } from "./cluster.js" */
+/** @import { Request } from "./node.js" */
 
 const { base64, checkedKey, checkOptions, duration, target } = encoding;
 
 // Node runs a timer with a longer delay at once.
 const TIMER_MS_MAX = 2 ** 31 - 1;
+const DEFAULT_SETTINGS = { consistency: "quorum", timeoutMs: 10_000, retryForMs: 30_000 };
 
 /** @type {typeof api.unchanged} */
 export function unchanged(row) {
@@ -24,29 +27,43 @@ export function unchanged(row) {
 
 /** @implements {api.Client} */
 export class Client {
-  #calls = 0;
-  #maxCalls;
-  #consistency;
+  /** @type {Settings} */
+  #settings;
+  /** @type {Cluster} */
   #cluster;
+  /** @type {Reader} */
   #reader;
 
-  /** @param {readonly string[]} nodes @param {api.ClientOptions} options */
+  /**
+   * @param {readonly string[] | Client} nodes Only `withOptions` passes a client.
+   * @param {api.ClientOptions} options
+   */
   constructor(nodes, options = {}) {
-    if (!Array.isArray(nodes) || nodes.length === 0) {
-      throw new TypeError('nodes must be an array such as ["localhost:8081"]');
+    if (nodes instanceof Client) {
+      checkOptions(options, "consistency", "timeoutMs", "retryForMs");
+      this.#settings = settingsOf(options, nodes.#settings);
+      this.#cluster = nodes.#cluster;
+      this.#reader = nodes.#reader;
+      return;
     }
     checkOptions(options, "token", "consistency", "timeoutMs", "retryForMs", "maxCalls", "tls");
-    const { token, consistency = "quorum", timeoutMs = 10_000, retryForMs = 30_000, maxCalls = 10_000, tls } = options;
-    checkRange("timeoutMs", timeoutMs, 1);
-    checkRange("retryForMs", retryForMs, 0);
+    const { token, maxCalls = 10_000, tls } = options;
     checkRange("maxCalls", maxCalls, 1);
     const headers = headersFor(token);
     const secureContext = tls && createSecureContext(/** @type {object} */ (tls));
-    const members = nodes.map((address) => new Node(address, headers, secureContext));
-    this.#maxCalls = maxCalls;
-    this.#consistency = consistency;
-    this.#cluster = new Cluster(members, timeoutMs, retryForMs);
-    this.#reader = new Reader(this.#cluster, consistency);
+    this.#settings = settingsOf(options, DEFAULT_SETTINGS);
+    this.#cluster = new Cluster(nodes, (address) => new Node(address, headers, secureContext), maxCalls);
+    this.#reader = new Reader(this.#cluster);
+  }
+
+  /** @type {api.Client["withOptions"]} */
+  withOptions(options) {
+    return new Client(this, options);
+  }
+
+  /** @type {api.Client["setNodes"]} */
+  setNodes(nodes) {
+    this.#cluster.setNodes(nodes);
   }
 
   close() {
@@ -57,7 +74,7 @@ export class Client {
   /** @type {api.Client["get"]} */
   async get(key, options = {}) {
     checkOptions(options, "signal");
-    return this.#call(() => this.#reader.get(checkedKey(key), options.signal));
+    return this.#cluster.call(() => this.#reader.get(checkedKey(key), this.#settings, options.signal));
   }
 
   /** @type {api.Client["mget"]} */
@@ -67,14 +84,19 @@ export class Client {
       throw new TypeError('keys must be an array such as ["a", "b"]');
     }
     const wanted = [...keys].map(checkedKey);
-    return wanted.length === 0 ? new Map() : this.#call(() => this.#reader.readMany(wanted, options.signal));
+    if (wanted.length === 0) {
+      return new Map();
+    }
+    return this.#cluster.call(() => this.#reader.readMany(wanted, this.#settings, options.signal));
   }
 
   /** @type {api.Client["put"]} */
   async put(key, value, options = {}) {
     checkOptions(options, "condition", "ttl", "idempotencyKey", "signal");
     const query = { if: options.condition, ttl: duration(options.ttl), consistency: this.#consistency };
-    const answer = await this.#write(target("/put", query), options, { key: checkedKey(key), base64: base64(value) });
+    const body = { key: checkedKey(key), base64: base64(value) };
+    const isConditional = options.condition !== undefined || options.ttl === "keep";
+    const answer = await this.#write(target("/put", query), options, body, isConditional ? [key] : []);
     return String(answer.headers["x-kv-version"]);
   }
 
@@ -82,7 +104,7 @@ export class Client {
   async delete(key, options = {}) {
     checkOptions(options, "condition", "idempotencyKey", "signal");
     const query = { key: checkedKey(key), if: options.condition, consistency: this.#consistency };
-    await this.#write(target("/delete", query), options);
+    await this.#write(target("/delete", query), options, undefined, options.condition === undefined ? [] : [key]);
   }
 
   /** @type {api.Client["batch"]} */
@@ -107,7 +129,7 @@ export class Client {
     const consistency = this.#atLeastQuorum();
     const query = { key: checkedKey(key), ttl: duration(ttl), if: options.condition, consistency };
     try {
-      const answer = await this.#write(target("/expire", query), options);
+      const answer = await this.#write(target("/expire", query), options, undefined, [key]);
       return String(answer.headers["x-kv-version"]);
     } catch (error) {
       if (hasCode(error, "not_found")) {
@@ -120,13 +142,17 @@ export class Client {
   /** @type {api.Client["transaction"]} */
   async transaction(items, options = {}) {
     checkOptions(options, "signal");
-    const answer = await this.#write("/txn", options, { items: items.map(encoding.transactionItem) });
+    const body = JSON.stringify({ items: items.map(encoding.transactionItem) });
+    const writes = items.filter((item) => "value" in item || "delete" in item || "by" in item);
+    const lockedKeys = writes.map((item) => item.key);
+    const isWrite = writes.length > 0;
+    const answer = await this.#request({ target: "/txn", body, isWrite, lockedKeys, signal: options.signal });
     return JSON.parse(answer.body.toString()).items.map(encoding.withRow);
   }
 
   /** @type {api.Client["scan"]} */
   async *scan(prefix, options = {}) {
-    checkOptions(options, "start", "end", "reverse", "limit", "pageRows", "signal");
+    checkOptions(options, "start", "end", "after", "reverse", "limit", "pageRows", "signal");
     const { limit = Infinity, pageRows = 1000, signal } = options;
     if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
       throw new TypeError(`limit must be a whole number of rows, but got ${limit}`);
@@ -136,16 +162,19 @@ export class Client {
     /** @type {string | undefined} */
     let cursor;
     while (rowsLeft > 0) {
-      const query = { limit: Math.min(pageRows, rowsLeft), format: "ndjson", consistency: this.#consistency };
-      const request = { target: target("/scan", { ...query, ...range.query(cursor) }), signal };
-      const page = await this.#call(() => this.#cluster.request(request));
+      const spareRows = range.after !== "" && cursor === undefined ? 1 : 0;
+      const rows = Math.min(pageRows, rowsLeft + spareRows);
+      const query = { limit: rows, format: "ndjson", consistency: this.#consistency };
+      const page = await this.#request({ target: target("/scan", { ...query, ...range.query(cursor) }), signal });
       for (const row of encoding.rowsOf(page)) {
         signal?.throwIfAborted();
-        if (!range.contains(row.key)) {
+        if (rowsLeft === 0 || !range.contains(row.key)) {
           return;
         }
-        yield row;
-        rowsLeft -= 1;
+        if (row.key !== range.after) {
+          yield row;
+          rowsLeft -= 1;
+        }
       }
       cursor = page.headers["x-kv-cursor"]?.toString();
       if (cursor === undefined) {
@@ -161,28 +190,32 @@ export class Client {
     return watch(this.#cluster, query, this.#cluster.closing, options);
   }
 
-  /** @param {string} target @param {api.WriteOptions} options @param {object} [body] */
-  #write(target, { idempotencyKey, signal }, body) {
-    const request = { target, body: JSON.stringify(body), isWrite: true, idempotencyKey, signal };
-    return this.#call(() => this.#cluster.request(request));
+  /** @param {string} target @param {api.WriteOptions} options @param {object} [body] @param {string[]} [lockedKeys] */
+  #write(target, { idempotencyKey, signal }, body, lockedKeys) {
+    return this.#request({ target, body: JSON.stringify(body), isWrite: true, lockedKeys, idempotencyKey, signal });
   }
 
-  /** @type {<T>(start: () => Promise<T>) => Promise<T>} */
-  async #call(start) {
-    if (this.#calls >= this.#maxCalls) {
-      throw new Unavailable(`the client has ${this.#calls} calls in progress, which is its maxCalls`);
-    }
-    this.#calls += 1;
-    try {
-      return await start();
-    } finally {
-      this.#calls -= 1;
-    }
+  /** @param {Request} request */
+  #request(request) {
+    return this.#cluster.call(() => this.#cluster.request(request, this.#settings));
+  }
+
+  get #consistency() {
+    return this.#settings.consistency;
   }
 
   #atLeastQuorum() {
     return this.#consistency === "all" ? "all" : "quorum";
   }
+}
+
+/** @type {(options: api.RequestOptions, defaults: Settings) => Settings} */
+function settingsOf(options, defaults) {
+  const { consistency = defaults.consistency } = options;
+  const { timeoutMs = defaults.timeoutMs, retryForMs = defaults.retryForMs } = options;
+  checkRange("timeoutMs", timeoutMs, 1);
+  checkRange("retryForMs", retryForMs, 0);
+  return { consistency, timeoutMs, retryForMs };
 }
 
 /** @type {(name: string, number: number, min: number) => void} */

@@ -4,9 +4,10 @@ import { randomInt } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 
 import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
-import { RequestQueue, RetryBudget, sleep } from "./waiting.js";
+import { KeyQueues, RequestQueue, RetryBudget, sleep } from "./waiting.js";
 
 /** @import { Answer, Node, Request } from "./node.js" */
+/** @typedef {{ consistency: string, timeoutMs: number, retryForMs: number }} Settings */
 /**
  * @typedef {object} RetryRules
  * @property {(error: Unavailable) => boolean} [isFinal] Says which further errors are not retried.
@@ -14,6 +15,8 @@ import { RequestQueue, RetryBudget, sleep } from "./waiting.js";
  * @property {AbortSignal} [closing] The value that `Cluster.closing` had at `continuesFrom`.
  */
 
+// This also limits the connections to each node.
+const CONCURRENT_REQUESTS = 64;
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
 // This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
@@ -30,22 +33,55 @@ const RESERVED_RETRIES = 50;
 export class Cluster {
   #closing = new AbortController();
   #budget = new RetryBudget();
-  #queue = new RequestQueue();
+  #queue = new RequestQueue(CONCURRENT_REQUESTS);
+  #keyQueues = new KeyQueues();
   #rebalancedAt = performance.now();
-  #nodes;
-  #timeoutMs;
-  #retryForMs;
+  /** @type {Node[]} */
+  #nodes = [];
+  #calls = 0;
+  #maxCalls;
+  #createNode;
 
-  /** @param {Node[]} nodes @param {number} timeoutMs @param {number} retryForMs */
-  constructor(nodes, timeoutMs, retryForMs) {
-    /** @type {Node[]} */
-    const shuffled = [];
-    for (const node of nodes) {
-      shuffled.splice(randomInt(shuffled.length + 1), 0, node);
+  /** @param {readonly string[]} addresses @param {(address: string) => Node} createNode @param {number} maxCalls */
+  constructor(addresses, createNode, maxCalls) {
+    this.#createNode = createNode;
+    this.#maxCalls = maxCalls;
+    this.setNodes(addresses);
+  }
+
+  /**
+   * Replaces the nodes. Those that stay keep their connections, their health and their order.
+   * @param {readonly string[]} addresses
+   */
+  setNodes(addresses) {
+    if (!Array.isArray(addresses) || addresses.length === 0) {
+      throw new TypeError('nodes must be an array such as ["localhost:8081"]');
     }
-    this.#nodes = shuffled;
-    this.#timeoutMs = timeoutMs;
-    this.#retryForMs = retryForMs;
+    /** @type {Node[]} */
+    const wanted = [];
+    for (const address of addresses) {
+      wanted.splice(randomInt(wanted.length + 1), 0, this.#createNode(address));
+    }
+    const kept = this.#nodes.filter((node) => wanted.some((other) => other.origin === node.origin));
+    const added = wanted.filter((node) => !kept.some((other) => other.origin === node.origin));
+    this.#nodes.filter((node) => !kept.includes(node)).forEach((node) => node.pool.closeIdle());
+    this.#nodes = [...kept, ...added];
+  }
+
+  /**
+   * Runs a call, unless too many are in progress.
+   * @type {<T>(start: () => Promise<T>) => Promise<T>}
+   */
+  async call(start) {
+    if (this.#calls >= this.#maxCalls) {
+      throw new Unavailable(`the client has ${this.#calls} calls in progress, which is its maxCalls`);
+    }
+    this.#calls += 1;
+    try {
+      return await start();
+    } finally {
+      this.#calls -= 1;
+    }
   }
 
   /** A signal that the next `close` aborts. */
@@ -61,9 +97,9 @@ export class Cluster {
 
   /**
    * Sends a request until it succeeds, or until repeating it would be useless or unsafe.
-   * @type {(request: Request, rules?: RetryRules) => Promise<Answer>}
+   * @type {(request: Request, settings: Settings, rules?: RetryRules) => Promise<Answer>}
    */
-  async request(request, { isFinal, continuesFrom, closing = this.closing } = {}) {
+  async request(request, settings, { isFinal, continuesFrom, closing = this.closing } = {}) {
     this.rebalance();
     const startedAt = continuesFrom ?? performance.now();
     /** @type {Unavailable | undefined} */
@@ -74,7 +110,7 @@ export class Cluster {
       if (!isRetry || this.#budget.take(isKeyUnavailable(failure) ? RESERVED_RETRIES : 0)) {
         failure = undefined;
         try {
-          return await this.#attempt(request, startedAt, closing);
+          return await this.#attempt(request, settings, startedAt, closing);
         } catch (error) {
           failure = error instanceof Unavailable ? error : undefined;
           if (failure === undefined || isFinal?.(failure)) {
@@ -90,7 +126,7 @@ export class Cluster {
       }
       // The random part keeps clients that have failed together from coming back together.
       const pause = (failure?.retryAfterMs ?? 0) + Math.random() * backoff;
-      if (performance.now() + pause > startedAt + this.#retryForMs) {
+      if (performance.now() + pause > startedAt + settings.retryForMs) {
         throw failure ?? new Unavailable("the budget for retries is used up");
       }
       await sleep(pause, request.signal, closing);
@@ -101,28 +137,31 @@ export class Cluster {
     }
   }
 
-  /** @param {Request} request @param {number} startedAt @param {AbortSignal} closing */
-  async #attempt(request, startedAt, closing) {
-    const deadline = startedAt + Math.max(this.#retryForMs, this.#timeoutMs);
-    await this.#queue.enter(Math.max(0, deadline - performance.now()), request.signal);
-    try {
-      if (request.isWrite) {
-        // After a whole turn of the event loop, the pool knows which of its connections have been closed.
-        await setImmediate();
-        await setImmediate();
+  /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {AbortSignal} closing */
+  #attempt(request, { timeoutMs, retryForMs }, startedAt, closing) {
+    const deadline = startedAt + Math.max(retryForMs, timeoutMs);
+    // The keys come first, so that a request takes no connection while it waits for a key.
+    return this.#keyQueues.run(request.lockedKeys ?? [], deadline, request.signal, async () => {
+      await this.#queue.enter(deadline, request.signal);
+      try {
+        if (request.isWrite) {
+          // After a whole turn of the event loop, the pool knows which of its connections have been closed.
+          await setImmediate();
+          await setImmediate();
+        }
+        request.signal?.throwIfAborted();
+        return await this.#sendTo(this.bestNode(), request, timeoutMs, closing);
+      } finally {
+        this.#queue.leave();
       }
-      request.signal?.throwIfAborted();
-      return await this.#sendTo(this.bestNode(), request, closing);
-    } finally {
-      this.#queue.leave();
-    }
+    });
   }
 
-  /** @param {Node} node @param {Request} request @param {AbortSignal} closing */
-  async #sendTo(node, request, closing) {
+  /** @param {Node} node @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing */
+  async #sendTo(node, request, timeoutMs, closing) {
     const answersBefore = node.answers;
     try {
-      return await node.request(request, this.#timeoutMs);
+      return await node.request(request, timeoutMs);
     } catch (error) {
       // A caller whose own timeout is shorter than the client's must get away from a frozen node too.
       if (request.signal?.aborted && node.answers === answersBefore && this.#nodes.length > 1) {
@@ -157,7 +196,8 @@ export class Cluster {
     const node = this.#nodes[randomInt(this.#nodes.length)];
     if (node !== this.bestNode() && (await node.probe(PROBE_MS, this.closing))) {
       node.failedAt = -Infinity;
-      this.#nodes = [node, ...this.#nodes.filter((other) => other !== node)];
+      // The node may have been removed during the probe.
+      this.#nodes.sort((a, b) => Number(b === node) - Number(a === node));
     }
   }
 

@@ -1,8 +1,11 @@
 // The errors of the client, and which answer causes which.
 
+import { withRow } from "./encoding.js";
+
 /** @import * as api from "./api.js" */
+/** @import { Line } from "./encoding.js" */
 /** @import { Answer } from "./node.js" */
-/** @typedef {{ code?: string, status?: number, cause?: unknown }} Details */
+/** @typedef {{ code?: string, status?: number, items?: api.TransactionResult[], cause?: unknown }} Details */
 
 /** @implements {api.KvError} */
 export class KvError extends Error {
@@ -13,6 +16,7 @@ export class KvError extends Error {
     super(message, details);
     this.code = details.code ?? "";
     this.status = details.status;
+    this.items = details.items ?? [];
   }
 }
 
@@ -39,7 +43,7 @@ export class UnknownOutcome extends KvError {
  * @type {(answer: Answer, isWrite: boolean) => KvError}
  */
 export function errorOf({ status, headers, body }, isWrite) {
-  /** @type {{ error?: string, message?: string, outcome?: string, failed_items?: number[] }} */
+  /** @type {{ error?: string, message?: string, outcome?: string, failed_items?: number[], items?: Line[] }} */
   let fields = {};
   try {
     fields = JSON.parse(body.toString()) ?? {};
@@ -47,7 +51,7 @@ export function errorOf({ status, headers, body }, isWrite) {
     // The answers of a proxy, and a few of a node, are not JSON.
   }
   const message = `${status}: ${fields.message ?? body.toString().trim()}`;
-  const details = { code: fields.error, status };
+  const details = { code: fields.error, status, items: fields.items?.map(withRow) };
   if (status === 412) {
     return Object.assign(new ConditionFailed(message, details), { ttlSeconds: seconds(headers["x-kv-ttl"]) });
   }

@@ -14,6 +14,7 @@ import { deferred, onAbort, startTimeout } from "./waiting.js";
  * @property {string} target
  * @property {string} [body]
  * @property {boolean} [isWrite]
+ * @property {string[]} [lockedKeys] The keys for which it waits behind other transactions and conditional writes.
  * @property {string} [idempotencyKey]
  * @property {AbortSignal} [signal]
  */
@@ -34,6 +35,7 @@ export class Node {
   constructor(address, headers, secureContext) {
     const url = urlOf(address);
     this.name = url.host;
+    this.origin = url.origin;
     this.pool = new Pool(url, secureContext);
     this.#headers = { ...headers, Host: this.name };
   }

@@ -1,5 +1,6 @@
 // The connections to one node.
 
+import dns from "node:dns";
 import { once } from "node:events";
 import http from "node:http";
 import https from "node:https";
@@ -8,9 +9,10 @@ import tls from "node:tls";
 
 import { startTimeout } from "./waiting.js";
 
+// A node has this long to accept a connection once its name is resolved, and the TLS handshake as long again.
 const CONNECT_MS = 3000;
-// A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
-const IDLE_MS = 60_000;
+// Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
+const IDLE_MS = 50_000;
 
 export class Pool {
   /**
@@ -22,6 +24,8 @@ export class Pool {
   #tcpSockets = new WeakMap();
   /** @type {WeakSet<Error>} */
   #connectErrors = new WeakSet();
+  /** @type {Parameters<net.LookupFunction>[2][]} */
+  #awaitingLookup = [];
   #protocol;
   #address;
   #tlsOptions;
@@ -75,9 +79,20 @@ export class Pool {
     return this.#connectErrors.has(error);
   }
 
+  /**
+   * Lets connections share the lookup that is under way. One that is slower than the timeout thus serves a retry.
+   * @type {net.LookupFunction}
+   */
+  #lookup = (host, options, done) => {
+    this.#awaitingLookup.push(done);
+    if (this.#awaitingLookup.length === 1) {
+      dns.lookup(host, options, (...result) => this.#awaitingLookup.splice(0).forEach((next) => next(...result)));
+    }
+  };
+
   /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */
   async #connect() {
-    const tcp = net.connect({ ...this.#address, noDelay: true });
+    const tcp = net.connect({ ...this.#address, noDelay: true, lookup: this.#lookup });
     let socket = tcp;
     await once(this.#supervise(tcp, "connect"), "connect");
     if (this.#tlsOptions) {
@@ -91,9 +106,9 @@ export class Pool {
   /** Returns a socket that is still connecting. nock and msw replace the agent, and cannot wait for a connection. */
   #connectForInterceptor() {
     if (this.#tlsOptions) {
-      return this.#supervise(tls.connect(this.#tlsOptions), "secureConnect");
+      return this.#supervise(tls.connect({ ...this.#tlsOptions, lookup: this.#lookup }), "secureConnect");
     }
-    return this.#supervise(net.connect(this.#address), "connect");
+    return this.#supervise(net.connect({ ...this.#address, lookup: this.#lookup }), "connect");
   }
 
   /**
@@ -101,7 +116,15 @@ export class Pool {
    * @param {net.Socket} socket @param {string} event
    */
   #supervise(socket, event) {
-    const cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Error("connecting timed out")));
+    let cancelTimeout = () => {};
+    const limitTime = () => {
+      cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Error("connecting timed out")));
+    };
+    if (socket.connecting && this.#awaitingLookup.length > 0) {
+      socket.once("lookup", limitTime);
+    } else {
+      limitTime();
+    }
     const onError = (/** @type {Error} */ error) => {
       cancelTimeout();
       this.#connectErrors.add(error);

@@ -9,14 +9,22 @@ const ENCODED_RANGE_MAX = 10_000;
 
 export class Range {
   /** @param {string} prefix @param {ScanOptions} options */
-  constructor(prefix, { start = "", end = "", reverse = false }) {
+  constructor(prefix, { start = "", end = "", after = "", reverse = false }) {
     if (typeof reverse !== "boolean") {
       throw new TypeError("reverse must be true or false");
     }
     this.prefix = checkedKey(prefix);
     this.start = checkedKey(start);
     this.end = checkedKey(end);
+    this.after = checkedKey(after);
     this.reverse = reverse;
+    // A node knows only bounds that are included, so the first page may begin with the key `after`.
+    if (!reverse && compare(after, start) > 0) {
+      this.start = after;
+    }
+    if (reverse && after !== "" && (end === "" || compare(after, end) < 0)) {
+      this.end = after;
+    }
   }
 
   /**

@@ -6,62 +6,68 @@ import { Row, rowsOf, target } from "./encoding.js";
 import { hasCode, isKeyUnavailable, KvError, seconds } from "./errors.js";
 import { deferred, onAbort } from "./waiting.js";
 
-/** @import { Cluster, RetryRules } from "./cluster.js" */
+/** @import { Cluster, RetryRules, Settings } from "./cluster.js" */
 /** @typedef {ReturnType<typeof deferred> & { key: string, signal: AbortSignal | undefined }} Get */
 
 // Larger requests would save little, and would sooner exceed a node's limit on the size of an answer.
 const MERGED_GETS_MAX = 100;
 
 export class Reader {
-  /** @type {Get[]} */
-  #gets = [];
+  /**
+   * Only gets with the same settings can share a request.
+   * @type {Map<Settings, Get[]>}
+   */
+  #gets = new Map();
   #cluster;
-  #consistency;
 
-  /** @param {Cluster} cluster @param {string} consistency */
-  constructor(cluster, consistency) {
+  /** @param {Cluster} cluster */
+  constructor(cluster) {
     this.#cluster = cluster;
-    this.#consistency = consistency;
   }
 
-  /** @type {(key: string, signal: AbortSignal | undefined) => Promise<Row | undefined>} */
-  get(key, signal) {
-    if (this.#gets.length === 0) {
+  /** @type {(key: string, settings: Settings, signal: AbortSignal | undefined) => Promise<Row | undefined>} */
+  get(key, settings, signal) {
+    if (this.#gets.size === 0) {
       setImmediate(() => this.flush());
     }
     const { promise, resolve, reject } = deferred();
     const row = onAbort(promise, signal, () => reject(signal?.reason));
-    this.#gets.push({ key, signal, promise, resolve, reject });
+    const gets = this.#gets.get(settings) ?? [];
+    gets.push({ key, signal, promise, resolve, reject });
+    this.#gets.set(settings, gets);
     return row;
   }
 
-  /** @type {(keys: string[], signal: AbortSignal | undefined, rules?: RetryRules) => Promise<Map<string, Row>>} */
-  async readMany(keys, signal, rules) {
-    const query = { format: "ndjson", consistency: this.#consistency };
+  /** @param {string[]} keys @param {Settings} settings @param {AbortSignal} [signal] @param {RetryRules} [rules] */
+  async readMany(keys, settings, signal, rules) {
+    const query = { format: "ndjson", consistency: settings.consistency };
     const request = { target: target("/mget", query), body: JSON.stringify({ keys }), signal };
-    const rows = rowsOf(await this.#cluster.request(request, rules));
+    const rows = rowsOf(await this.#cluster.request(request, settings, rules));
     return new Map(rows.map((row) => [row.key, row]));
   }
 
   /** Sends the gets that wait for the end of the tick. */
   flush() {
-    const gets = this.#gets.filter((get) => !get.signal?.aborted);
-    this.#gets = [];
-    while (gets.length > 0) {
-      const group = gets.splice(0, MERGED_GETS_MAX);
-      if (group.length === 1) {
-        this.#serveOne(group[0]);
-      } else {
-        this.#serveMerged(group);
+    const waiting = this.#gets;
+    this.#gets = new Map();
+    for (const [settings, all] of waiting) {
+      const gets = all.filter((get) => !get.signal?.aborted);
+      while (gets.length > 0) {
+        const group = gets.splice(0, MERGED_GETS_MAX);
+        if (group.length === 1) {
+          this.#serveOne(group[0], settings);
+        } else {
+          this.#serveMerged(group, settings);
+        }
       }
     }
   }
 
-  /** @param {Get} get @param {RetryRules} [rules] */
-  async #serveOne({ key, signal, resolve, reject }, rules) {
-    const request = { target: target("/get", { key, consistency: this.#consistency }), signal };
+  /** @param {Get} get @param {Settings} settings @param {RetryRules} [rules] */
+  async #serveOne({ key, signal, resolve, reject }, settings, rules) {
+    const request = { target: target("/get", { key, consistency: settings.consistency }), signal };
     try {
-      const { headers, body } = await this.#cluster.request(request, rules);
+      const { headers, body } = await this.#cluster.request(request, settings, rules);
       resolve(new Row(key, body, String(headers["x-kv-version"]), seconds(headers["x-kv-ttl"])));
     } catch (error) {
       if (hasCode(error, "not_found")) {
@@ -72,13 +78,13 @@ export class Reader {
     }
   }
 
-  /** @param {Get[]} gets */
-  async #serveMerged(gets) {
+  /** @param {Get[]} gets @param {Settings} settings */
+  async #serveMerged(gets, settings) {
     const startedAt = performance.now();
     const { closing } = this.#cluster;
     const keys = gets.map((get) => get.key);
     try {
-      const rows = await this.readMany(keys, whenAllAbort(gets), { isFinal: singleGetsMaySucceed });
+      const rows = await this.readMany(keys, settings, whenAllAbort(gets), { isFinal: singleGetsMaySucceed });
       const served = new Set();
       for (const { key, resolve } of gets) {
         const row = rows.get(key);
@@ -89,7 +95,7 @@ export class Reader {
     } catch (error) {
       for (const get of gets) {
         if (singleGetsMaySucceed(error)) {
-          this.#serveOne(get, { continuesFrom: startedAt, closing });
+          this.#serveOne(get, settings, { continuesFrom: startedAt, closing });
         } else {
           get.reject(error);
         }

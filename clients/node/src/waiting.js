@@ -6,7 +6,8 @@ import { Unavailable } from "./errors.js";
 
 const RETRY_BURST = 100;
 const RETRIES_PER_SECOND = 10;
-const CONCURRENT_REQUESTS = 64;
+// With this many requests for a key under way, the next is waiting at the node when the key becomes free.
+const REQUESTS_PER_KEY = 8;
 
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const abortCallbacks = new WeakMap();
@@ -105,25 +106,36 @@ export class RetryBudget {
   }
 }
 
-/** Limits the requests under way, and thereby the connections. The others wait in the order of their arrival. */
+/** Limits the requests under way. The others wait in the order of their arrival. */
 export class RequestQueue {
-  #free = CONCURRENT_REQUESTS;
+  #limit;
+  #underWay = 0;
   /** @type {Set<() => void>} */
   #waiting = new Set();
 
-  /** @param {number} waitMs @param {AbortSignal | undefined} signal */
-  async enter(waitMs, signal) {
-    if (this.#free > 0) {
-      this.#free -= 1;
+  /** @param {number} limit */
+  constructor(limit) {
+    this.#limit = limit;
+  }
+
+  get isEmpty() {
+    return this.#underWay === 0;
+  }
+
+  /** @param {number} deadline @param {AbortSignal | undefined} signal */
+  async enter(deadline, signal) {
+    if (this.#underWay < this.#limit) {
+      this.#underWay += 1;
       return;
     }
     const { promise, resolve, reject } = deferred();
     const giveUp = () => {
       if (this.#waiting.delete(resolve)) {
-        reject(signal?.aborted ? signal.reason : new Unavailable("the request has waited too long for a connection"));
+        const message = "the request has waited too long behind others of this client";
+        reject(signal?.aborted ? signal.reason : new Unavailable(message));
       }
     };
-    const timer = setTimeout(giveUp, waitMs);
+    const timer = setTimeout(giveUp, Math.max(0, deadline - performance.now()));
     this.#waiting.add(resolve);
     await onAbort(promise, signal, giveUp).finally(() => clearTimeout(timer));
   }
@@ -131,10 +143,45 @@ export class RequestQueue {
   leave() {
     const [next] = this.#waiting;
     if (next === undefined) {
-      this.#free += 1;
+      this.#underWay -= 1;
     } else {
       this.#waiting.delete(next);
       next();
+    }
+  }
+}
+
+/**
+ * Lets the transactions and conditional writes of one key wait in the client. The cluster applies them one after the
+ * other. Sent all at once, they would take every connection, and time out in the node with an unknown outcome.
+ */
+export class KeyQueues {
+  /** @type {Map<string, RequestQueue>} */
+  #queues = new Map();
+
+  /**
+   * Runs `send` in its turn. All requests take their keys in the same order, so they cannot deadlock.
+   * @template T
+   * @param {string[]} keys @param {number} deadline @param {AbortSignal | undefined} signal
+   * @param {() => Promise<T>} send
+   */
+  async run(keys, deadline, signal, send) {
+    const entered = new Map();
+    try {
+      for (const key of new Set(keys.toSorted())) {
+        const queue = this.#queues.get(key) ?? new RequestQueue(REQUESTS_PER_KEY);
+        this.#queues.set(key, queue);
+        await queue.enter(deadline, signal);
+        entered.set(key, queue);
+      }
+      return await send();
+    } finally {
+      for (const [key, queue] of entered) {
+        queue.leave();
+        if (queue.isEmpty) {
+          this.#queues.delete(key);
+        }
+      }
     }
   }
 }

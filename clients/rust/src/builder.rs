@@ -5,18 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-use crate::cluster::{Cluster, Limits};
-use crate::endpoint::Endpoint;
-use crate::node::Node;
+use crate::cluster::{Cluster, Timeouts};
+use crate::node::NodeOptions;
 use crate::{Client, Consistency, Error};
 
-const DEFAULT_LIMITS: Limits =
-    Limits { timeout: Duration::from_secs(10), retry_for: Duration::from_secs(30), max_calls: 10_000 };
+const DEFAULT_TIMEOUTS: Timeouts = Timeouts { timeout: Duration::from_secs(10), retry_for: Duration::from_secs(30) };
+const DEFAULT_MAX_CALLS: usize = 10_000;
 
 /// The options of a [`Client`].
 ///
@@ -36,15 +31,23 @@ pub struct ClientBuilder {
     nodes: Vec<String>,
     token: String,
     consistency: Consistency,
-    limits: Limits,
+    timeouts: Timeouts,
+    max_calls: usize,
     ca_pem: Option<Vec<u8>>,
     identity_pem: Option<Vec<u8>>,
 }
 
 impl ClientBuilder {
     pub(crate) fn new(nodes: Vec<String>) -> Self {
-        let consistency = Consistency::default();
-        Self { nodes, token: String::new(), consistency, limits: DEFAULT_LIMITS, ca_pem: None, identity_pem: None }
+        Self {
+            nodes,
+            token: String::new(),
+            consistency: Consistency::default(),
+            timeouts: DEFAULT_TIMEOUTS,
+            max_calls: DEFAULT_MAX_CALLS,
+            ca_pem: None,
+            identity_pem: None,
+        }
     }
 
     /// Sets the access token. White space around it is removed, and an empty one counts as none.
@@ -61,19 +64,19 @@ impl ClientBuilder {
 
     /// Sets the time to wait for the answer of one node, by default 10 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.limits.timeout = timeout;
+        self.timeouts.timeout = timeout;
         self
     }
 
     /// Sets the time after which a call begins no further attempt, by default 30 s.
     pub fn retry_for(mut self, retry_for: Duration) -> Self {
-        self.limits.retry_for = retry_for;
+        self.timeouts.retry_for = retry_for;
         self
     }
 
     /// Sets the most calls in progress, by default 10,000. Further calls fail at once with [`Error::Unavailable`].
     pub fn max_calls(mut self, max_calls: usize) -> Self {
-        self.limits.max_calls = max_calls;
+        self.max_calls = max_calls;
         self
     }
 
@@ -91,26 +94,12 @@ impl ClientBuilder {
 
     /// Returns the client, or [`Error::InvalidArgument`]. The client connects with its first call.
     pub fn build(self) -> Result<Client, Error> {
-        if self.nodes.is_empty() {
-            return Err(Error::invalid("a client needs at least one node"));
+        if self.timeouts.timeout.is_zero() || self.max_calls == 0 {
+            return Err(Error::invalid_argument("timeout and max_calls must be above zero"));
         }
-        if self.limits.timeout.is_zero() || self.limits.max_calls == 0 {
-            return Err(Error::invalid("timeout and max_calls must be above zero"));
-        }
-        let headers = self.headers()?;
-        let mut tls = None;
-        let mut nodes = Vec::new();
-        for address in &self.nodes {
-            let endpoint = Endpoint::parse(address)?;
-            if !endpoint.is_https && (self.ca_pem.is_some() || self.identity_pem.is_some()) {
-                return Err(Error::invalid(format!("certificates need https:// URLs, but got {address}")));
-            }
-            if endpoint.is_https && tls.is_none() {
-                tls = Some(self.tls()?);
-            }
-            nodes.push(Arc::new(Node::new(endpoint, tls.clone(), headers.clone())?));
-        }
-        Ok(Client { cluster: Arc::new(Cluster::new(nodes, self.limits)), consistency: self.consistency })
+        let options = NodeOptions { headers: self.headers()?, ca_pem: self.ca_pem, identity_pem: self.identity_pem };
+        let cluster = Cluster::new(&self.nodes, options, self.max_calls)?;
+        Ok(Client { cluster: Arc::new(cluster), consistency: self.consistency, timeouts: self.timeouts })
     }
 
     fn headers(&self) -> Result<HeaderMap, Error> {
@@ -118,50 +107,14 @@ impl ClientBuilder {
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         let token = self.token.trim();
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Error::invalid("the token must consist of printable ASCII characters without spaces"));
+            return Err(Error::invalid_argument("the token must consist of printable ASCII characters without spaces"));
         }
         if !token.is_empty() {
-            let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(Error::invalid)?;
+            let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(Error::invalid_argument)?;
             value.set_sensitive(true);
             headers.insert(AUTHORIZATION, value);
         }
         Ok(headers)
-    }
-
-    fn tls(&self) -> Result<TlsConnector, Error> {
-        // rustls has no default provider if another crate of the program enables a second one.
-        #[allow(deprecated, reason = "ring lacks post-quantum algorithms, but the nodes use it too")]
-        let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(Error::invalid)?;
-        let builder = builder.with_root_certificates(self.authorities()?);
-        let config = match &self.identity_pem {
-            Some(pem) => {
-                let chain = certificates("identity_pem", pem)?;
-                let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::invalid("identity_pem has no key"))?;
-                builder.with_client_auth_cert(chain, key).map_err(Error::invalid)?
-            }
-            None => builder.with_no_client_auth(),
-        };
-        Ok(TlsConnector::from(Arc::new(config)))
-    }
-
-    fn authorities(&self) -> Result<RootCertStore, Error> {
-        let mut authorities = RootCertStore::empty();
-        if let Some(pem) = &self.ca_pem {
-            for certificate in certificates("ca_pem", pem)? {
-                authorities.add(certificate).map_err(Error::invalid)?;
-            }
-        } else {
-            authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        Ok(authorities)
-    }
-}
-
-fn certificates(option: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(Error::invalid(format!("{option} must be the content of a PEM file with certificates"))),
     }
 }
 

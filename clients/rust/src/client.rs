@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::request::Request;
+use crate::cluster::{Cluster, Timeouts};
+use crate::request::{Answer, Request};
 use crate::row::rows_of;
 use crate::transaction::{self, Item, ItemResult};
 use crate::{Batch, ClientBuilder, Consistency, Delete, Error, Expire, Incr, Put, Row, Scan, Ttl, Watch};
@@ -19,6 +20,7 @@ use crate::{Batch, ClientBuilder, Consistency, Delete, Error, Expire, Incr, Put,
 pub struct Client {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) consistency: Consistency,
+    pub(crate) timeouts: Timeouts,
 }
 
 impl Client {
@@ -32,11 +34,45 @@ impl Client {
         ClientBuilder::new(nodes.into_iter().map(|node| node.as_ref().to_owned()).collect())
     }
 
+    /// Returns a clone that waits this long for the answer of one node. With zero, its calls fail.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(kv: kvstore_client::Client) -> Result<(), kvstore_client::Error> {
+    /// let impatient = kv.with_timeout(Duration::from_secs(1)).with_retry_for(Duration::from_secs(2));
+    /// impatient.expire("lease", Duration::from_secs(5)).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        Client { timeouts: Timeouts { timeout, ..self.timeouts }, ..self.clone() }
+    }
+
+    /// Returns a clone whose calls begin no further attempt after this time.
+    #[must_use]
+    pub fn with_retry_for(&self, retry_for: Duration) -> Client {
+        Client { timeouts: Timeouts { retry_for, ..self.timeouts }, ..self.clone() }
+    }
+
+    /// Returns a clone that reads and writes at this level. Conditional writes always need at least a quorum.
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Client {
+        Client { consistency, ..self.clone() }
+    }
+
+    /// Gives all clones these nodes instead of their present ones, as after a change of the cluster's members.
+    ///
+    /// Calls in progress use them from their next attempt, and a watch when it reconnects. An error changes nothing.
+    pub fn set_nodes(&self, nodes: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Error> {
+        let addresses: Vec<String> = nodes.into_iter().map(|node| node.as_ref().to_owned()).collect();
+        self.cluster.set_nodes(&addresses)
+    }
+
     /// Reads a key. Returns `None` if it has no value.
     pub async fn get(&self, key: impl AsRef<str>) -> Result<Option<Row>, Error> {
         let key = key.as_ref().to_owned();
         let request = self.read("/get").with("key", &key);
-        let answer = match self.cluster.send(&request).await {
+        let answer = match self.send(&request).await {
             Err(error) if error.code() == Some("not_found") => return Ok(None),
             result => result?,
         };
@@ -50,7 +86,7 @@ impl Client {
             return Ok(HashMap::new());
         }
         let request = self.read("/mget").with("format", "ndjson").with_body(json!({ "keys": keys }));
-        let rows = rows_of(&self.cluster.send(&request).await?)?;
+        let rows = rows_of(&self.send(&request).await?)?;
         Ok(rows.into_iter().map(|row| (row.key.clone(), row)).collect())
     }
 
@@ -110,6 +146,9 @@ impl Client {
 
     /// Applies all items or none, and returns their results in the same order.
     ///
+    /// [`Error::ConditionFailed`] lists the items that have failed. A transaction that only reads is retried like any
+    /// read.
+    ///
     /// ```no_run
     /// # use kvstore_client::{Client, Error, Item};
     /// # async fn example(kv: Client) -> Result<(), Error> {
@@ -117,9 +156,15 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn transaction(&self, items: impl IntoIterator<Item = Item>) -> Result<Vec<ItemResult>, Error> {
-        let request = Request::write("/txn").with_body(transaction::encode(items)?);
-        let answer = self.cluster.send(&request).await?;
-        transaction::decode(&answer).map_err(Error::unknown_outcome)
+        let items: Vec<Item> = items.into_iter().collect();
+        let mut request = Request::read("/txn");
+        request.locked_keys = items.iter().filter_map(Item::written_key).collect();
+        request.is_write = !request.locked_keys.is_empty();
+        let request = request.with_body(transaction::encode(items)?);
+        match transaction::decode(&self.send(&request).await?) {
+            Err(error) if request.is_write => Err(Error::unknown_outcome(error)),
+            result => result,
+        }
     }
 
     /// Reads the rows with a prefix in key order, one page at a time. An empty prefix covers all keys.
@@ -164,6 +209,10 @@ impl Client {
     /// This is optional. Unlike dropping its future, it lets a write that is under way report its outcome.
     pub fn close(&self) {
         self.cluster.close();
+    }
+
+    pub(crate) async fn send(&self, request: &Request) -> Result<Answer, Error> {
+        self.cluster.send(request, self.timeouts).await
     }
 
     pub(crate) fn read(&self, path: &'static str) -> Request {

@@ -10,7 +10,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::Error;
-use crate::node::{Node, lock};
+use crate::key_queues::KeyQueues;
+use crate::node::{Node, NodeOptions, lock};
 use crate::request::{Answer, Request};
 use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF, RetryBudget, pause_after};
 
@@ -26,17 +27,18 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct Timeouts {
     pub(crate) timeout: Duration,
     pub(crate) retry_for: Duration,
-    pub(crate) max_calls: usize,
 }
 
 pub(crate) struct Cluster {
     /// Of nodes with the same rank, the first is chosen.
     nodes: Mutex<Vec<Arc<Node>>>,
-    limits: Limits,
+    node_options: NodeOptions,
+    max_calls: usize,
     calls: Semaphore,
+    key_queues: KeyQueues,
     requests: Semaphore,
     budget: Mutex<RetryBudget>,
     rebalanced_at: Mutex<Instant>,
@@ -44,23 +46,40 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(mut nodes: Vec<Arc<Node>>, limits: Limits) -> Cluster {
-        fastrand::shuffle(&mut nodes);
-        Cluster {
-            nodes: Mutex::new(nodes),
-            limits,
-            calls: Semaphore::new(limits.max_calls.min(Semaphore::MAX_PERMITS)),
+    pub(crate) fn new(addresses: &[String], node_options: NodeOptions, max_calls: usize) -> Result<Cluster, Error> {
+        Ok(Cluster {
+            nodes: Mutex::new(node_options.create_nodes(addresses)?),
+            node_options,
+            max_calls,
+            calls: Semaphore::new(max_calls.min(Semaphore::MAX_PERMITS)),
+            key_queues: KeyQueues::default(),
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             budget: Mutex::new(RetryBudget::new(Instant::now())),
             rebalanced_at: Mutex::new(Instant::now()),
             closing: watch::Sender::new(()),
+        })
+    }
+
+    /// Replaces the nodes. Those that stay keep their connections, their health and their order.
+    pub(crate) fn set_nodes(&self, addresses: &[String]) -> Result<(), Error> {
+        let wanted = self.node_options.create_nodes(addresses)?;
+        let mut nodes = lock(&self.nodes);
+        nodes.retain(|node| wanted.iter().any(|other| other.endpoint == node.endpoint));
+        for node in wanted {
+            if !nodes.iter().any(|other| other.endpoint == node.endpoint) {
+                nodes.push(node);
+            }
         }
+        Ok(())
     }
 
     /// Sends a request until it succeeds, or until repeating it would be useless or unsafe.
-    pub(crate) async fn send(self: &Arc<Self>, request: &Request) -> Result<Answer, Error> {
+    pub(crate) async fn send(self: &Arc<Self>, request: &Request, timeouts: Timeouts) -> Result<Answer, Error> {
+        if timeouts.timeout.is_zero() {
+            return Err(Error::invalid_argument("timeout must be above zero"));
+        }
         let Ok(_call) = self.calls.try_acquire() else {
-            let calls = self.limits.max_calls;
+            let calls = self.max_calls;
             return Err(Error::unavailable(format!(
                 "the client has {calls} calls in progress, which is its max_calls"
             )));
@@ -69,11 +88,11 @@ impl Cluster {
         let mut closing = self.closing();
         let started_at = Instant::now();
         let mut backoff = FIRST_BACKOFF;
-        let mut result = self.attempt(request, started_at).await;
+        let mut result = self.attempt(request, timeouts, started_at).await;
         while let Err(failure @ Error::Unavailable { .. }) = &result {
             self.check_certificates()?;
             let pause = pause_after(failure, backoff);
-            if started_at.elapsed() + pause > self.limits.retry_for {
+            if started_at.elapsed() + pause > timeouts.retry_for {
                 break;
             }
             let is_closed = timeout(pause, closing.changed()).await.is_ok();
@@ -82,7 +101,7 @@ impl Cluster {
             }
             backoff = LONGEST_BACKOFF.min(2 * backoff);
             if lock(&self.budget).take(failure, Instant::now()) {
-                result = self.attempt(request, started_at).await;
+                result = self.attempt(request, timeouts, started_at).await;
                 if !result.as_ref().is_err_and(Error::is_unavailable) {
                     lock(&self.budget).give_back();
                 }
@@ -91,15 +110,17 @@ impl Cluster {
         result
     }
 
-    async fn attempt(&self, request: &Request, started_at: Instant) -> Result<Answer, Error> {
-        let time_left = self.limits.retry_for.max(self.limits.timeout).saturating_sub(started_at.elapsed());
-        let Ok(_permit) = timeout(time_left, self.requests.acquire()).await else {
-            return Err(Error::unavailable("the request has waited too long for a connection"));
+    async fn attempt(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
+        let time_left = timeouts.retry_for.max(timeouts.timeout).saturating_sub(started_at.elapsed());
+        // The keys come first, so that a request takes no connection while it waits for a key.
+        let waiting = async { (self.key_queues.enter(&request.locked_keys).await, self.requests.acquire().await) };
+        let Ok(_permits) = timeout(time_left, waiting).await else {
+            return Err(Error::unavailable("the request has waited too long behind others of this client"));
         };
         let node = self.best_node();
         let answers_before = node.health().answers;
         let mut guard = ProbeIfCancelled { node: &node, answers_before, is_finished: false };
-        let result = node.send(request, self.limits.timeout).await;
+        let result = node.send(request, timeouts.timeout).await;
         guard.is_finished = true;
         if result.as_ref().is_err_and(Error::is_node_failure) {
             self.probe_silent_nodes();

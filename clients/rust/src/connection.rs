@@ -18,14 +18,12 @@ use hyper_util::rt::TokioIo;
 use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, timeout};
-use tokio_rustls::TlsConnector;
 
 use crate::endpoint::Endpoint;
 use crate::request::Answer;
-
-/// A node closes a connection that has been idle for 120 s. A write sent at that moment would have an unknown outcome.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+use crate::tls::Tls;
 
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
@@ -33,13 +31,13 @@ pub(crate) struct Connection {
     driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
     /// A second handle of the socket, because `driver` owns the first.
     socket: Socket,
-    /// `None` while a request is under way.
-    idle_since: Option<Instant>,
+    has_open_request: bool,
+    /// The runtime with which the socket is registered.
+    pub(crate) runtime: runtime::Id,
 }
 
 impl Connection {
-    pub(crate) async fn open(endpoint: &Endpoint, tls: Option<&TlsConnector>) -> io::Result<Connection> {
-        let tcp = TcpStream::connect((&*endpoint.host.to_str(), endpoint.port)).await?;
+    pub(crate) async fn open(tcp: TcpStream, endpoint: &Endpoint, tls: Option<&Tls>) -> io::Result<Connection> {
         tcp.set_nodelay(true)?;
         let socket = SockRef::from(&tcp).try_clone()?;
         socket.set_nonblocking(true)?;
@@ -54,17 +52,23 @@ impl Connection {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Connection { sender, driver: driver.boxed().fuse(), socket, idle_since: Some(Instant::now()) })
+        Ok(Connection {
+            sender,
+            driver: driver.boxed().fuse(),
+            socket,
+            has_open_request: false,
+            runtime: Handle::current().id(),
+        })
     }
 
     /// Sends a request, and waits for the head of its response.
     pub(crate) async fn send(&mut self, request: hyper::Request<Full<Bytes>>) -> io::Result<Response<Incoming>> {
-        self.idle_since = None;
+        self.has_open_request = true;
         let response = self.sender.try_send_request(request);
         self.drive(response).await.map_err(|mut error| {
             // hyper gives a request back if it has sent none of it.
             if error.take_message().is_some() {
-                self.idle_since = Some(Instant::now());
+                self.has_open_request = false;
             }
             io::Error::other(error.into_error())
         })
@@ -72,13 +76,13 @@ impl Connection {
 
     /// Returns true if a request may have been sent, and its response has not been read to the end.
     pub(crate) fn has_open_request(&self) -> bool {
-        self.idle_since.is_none()
+        self.has_open_request
     }
 
     /// Appends the next part of a body to `buffer`. Returns false at the end of the body.
     pub(crate) async fn read(&mut self, body: &mut Incoming, buffer: &mut Vec<u8>) -> io::Result<bool> {
         let Some(frame) = self.drive(body.frame()).await else {
-            self.idle_since = Some(Instant::now());
+            self.has_open_request = false;
             return Ok(false);
         };
         if let Some(data) = frame.map_err(io::Error::other)?.data_ref() {
@@ -95,9 +99,6 @@ impl Connection {
     }
 
     pub(crate) fn is_reusable(&mut self) -> bool {
-        if self.idle_since.is_none_or(|since| since.elapsed() > IDLE_MAX) {
-            return false;
-        }
         let has_ended = self.driver.poll_unpin(&mut Context::from_waker(Waker::noop())).is_ready();
         if has_ended || !self.sender.is_ready() {
             return false;
@@ -121,7 +122,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.has_open_request() {
+        if self.has_open_request {
             // A reset discards unsent bytes, which the kernel would deliver when a partition ends. Asking for one can
             // fail only if the connection is gone already.
             self.socket.set_linger(Some(Duration::ZERO)).ok();

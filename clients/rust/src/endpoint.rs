@@ -5,6 +5,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::Error;
 
+#[derive(PartialEq)]
 pub(crate) struct Endpoint {
     /// The host and port as they were given.
     pub(crate) name: String,
@@ -17,21 +18,23 @@ impl Endpoint {
     /// Parses `host:port` or a URL. To ignore a part of it could send writes to another store.
     pub(crate) fn parse(address: &str) -> Result<Endpoint, Error> {
         if address.contains('@') {
-            return Err(Error::invalid("the URL of a node cannot have a user or a password; pass a token instead"));
+            return Err(Error::invalid_argument(
+                "the URL of a node cannot have a user or a password; pass a token instead",
+            ));
         }
         let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
         let is_https = scheme.eq_ignore_ascii_case("https");
         if !is_https && !scheme.eq_ignore_ascii_case("http") {
-            return Err(Error::invalid(format!("the scheme of {address} must be http or https")));
+            return Err(Error::invalid_argument(format!("the scheme of {address} must be http or https")));
         }
         let name = rest.strip_suffix('/').unwrap_or(rest);
         if name.contains(['/', '?', '#']) {
             let message = format!("the URL of a node cannot have a path, a query or a fragment, but got {address}");
-            return Err(Error::invalid(message));
+            return Err(Error::invalid_argument(message));
         }
         let default_port = if is_https { 443 } else { 80 };
         let Some((host, port)) = host_and_port(name, default_port) else {
-            return Err(Error::invalid(format!("{address:?} has no valid host and port")));
+            return Err(Error::invalid_argument(format!("{address:?} has no valid host and port")));
         };
         Ok(Endpoint { name: name.to_owned(), host, port, is_https })
     }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::request::Answer;
+use crate::transaction::{self, ItemResult};
 
 /// Why a call has failed. Only after [`Error::UnknownOutcome`] is it unknown what a write has done.
 ///
@@ -33,6 +34,9 @@ pub enum Error {
         message: String,
         /// After an increment, the time that the counter has left.
         ttl: Option<Duration>,
+        /// After a transaction, each item that cannot be applied, with the row of its key. The list is empty if the
+        /// node could not read them all, and it lacks the rows that exceed 1 MiB in all.
+        items: Vec<ItemResult>,
     },
     /// The request was refused for a reason that a retry would not change, such as a wrong token.
     #[non_exhaustive]
@@ -43,6 +47,8 @@ pub enum Error {
         code: Option<String>,
         /// A description for people.
         message: String,
+        /// After a transaction that could not increment a value, its items as in [`Error::ConditionFailed`].
+        items: Vec<ItemResult>,
     },
     /// No node could serve the request, or the client has too many calls. Nothing was written.
     #[non_exhaustive]
@@ -103,8 +109,9 @@ impl Error {
         let code = body.error;
         let text = body.message.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned());
         let message = format!("{status}: {}", text.trim());
+        let items = transaction::decode(answer).unwrap_or_default();
         if status == 412 {
-            return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl") };
+            return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl"), items };
         }
         let is_declined_by_node = status == 503 && answer.header("server") == Some("kvstore");
         let is_unexplained = status >= 500 && code.is_none() && !is_declined_by_node;
@@ -115,23 +122,7 @@ impl Error {
         if matches!(status, 429 | 502 | 503 | 504) {
             return Error::Unavailable { code, message, retry_after: answer.seconds("retry-after") };
         }
-        Error::Refused { status, code, message }
-    }
-
-    pub(crate) fn unavailable(message: impl ToString) -> Error {
-        Error::Unavailable { code: None, message: message.to_string(), retry_after: None }
-    }
-
-    pub(crate) fn unknown_outcome(message: impl ToString) -> Error {
-        Error::UnknownOutcome { code: None, message: message.to_string() }
-    }
-
-    pub(crate) fn invalid(message: impl ToString) -> Error {
-        Error::InvalidArgument { message: message.to_string() }
-    }
-
-    pub(crate) fn decode(message: impl ToString) -> Error {
-        Error::Decode { message: message.to_string() }
+        Error::Refused { status, code, message, items }
     }
 
     pub(crate) fn is_unavailable(&self) -> bool {
@@ -141,6 +132,52 @@ impl Error {
     /// Returns true if the next request should go to another node.
     pub(crate) fn is_node_failure(&self) -> bool {
         matches!(self, Error::Unavailable { .. } | Error::UnknownOutcome { .. })
+    }
+}
+
+/// Constructors, with which a fake in your tests can fail as the client does.
+impl Error {
+    /// Returns an [`Error::ConditionFailed`]. Only that of a transaction has `items`.
+    pub fn condition_failed(message: impl ToString, items: Vec<ItemResult>) -> Error {
+        Error::ConditionFailed { code: None, message: message.to_string(), ttl: None, items }
+    }
+
+    /// Returns an [`Error::Refused`].
+    pub fn refused(status: u16, message: impl ToString) -> Error {
+        Error::Refused { status, code: None, message: message.to_string(), items: Vec::new() }
+    }
+
+    /// Returns an [`Error::Unavailable`].
+    pub fn unavailable(message: impl ToString) -> Error {
+        Error::Unavailable { code: None, message: message.to_string(), retry_after: None }
+    }
+
+    /// Returns an [`Error::UnknownOutcome`].
+    pub fn unknown_outcome(message: impl ToString) -> Error {
+        Error::UnknownOutcome { code: None, message: message.to_string() }
+    }
+
+    /// Returns an [`Error::InvalidArgument`].
+    pub fn invalid_argument(message: impl ToString) -> Error {
+        Error::InvalidArgument { message: message.to_string() }
+    }
+
+    /// Returns an [`Error::Decode`].
+    pub fn decode(message: impl ToString) -> Error {
+        Error::Decode { message: message.to_string() }
+    }
+
+    /// Sets the [`code`](Error::code), if this kind of error has one.
+    #[must_use]
+    pub fn with_code(mut self, new_code: impl Into<String>) -> Error {
+        match &mut self {
+            Error::ConditionFailed { code, .. }
+            | Error::Refused { code, .. }
+            | Error::Unavailable { code, .. }
+            | Error::UnknownOutcome { code, .. } => *code = Some(new_code.into()),
+            Error::InvalidArgument { .. } | Error::Decode { .. } => {}
+        }
+        self
     }
 }
 

@@ -19,6 +19,46 @@
 //!
 //! [`Client`] has the calls, and [`Error`] says what a failed write may have done.
 //!
+//! # Concurrent calls
+//!
+//! A write such as [`Client::put`] returns a builder, which `.await` sends. Where a function needs a future, call
+//! `into_future()`. Reads and transactions borrow the client, so move a clone into their task.
+//!
+//! ```no_run
+//! use futures_util::future::try_join_all;
+//! # async fn example(kv: kvstore_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//!
+//! let (version, row) = tokio::try_join!(kv.put("a", "1").into_future(), kv.get("b"))?;
+//! let counts = try_join_all(["x", "y"].map(|key| kv.incr(key, 1).into_future())).await?;
+//!
+//! let write = tokio::spawn(kv.delete("a").into_future());
+//! let clone = kv.clone();
+//! let read = tokio::spawn(async move { clone.get("b").await });
+//! write.await??;
+//! let row = read.await??;
+//! # Ok(()) }
+//! ```
+//!
+//! Several runtimes may share a client, as tests with a static one do. Each gets its own connections.
+//!
+//! # Testing your code
+//!
+//! Put the calls that you use behind a trait of your own. A fake can then return any [`Row`], [`ItemResult`] or
+//! [`Error`]:
+//!
+//! ```
+//! use kvstore_client::{Error, ItemResult, Row};
+//!
+//! let stock = Row::new("stock/book", "0", "version-1");
+//! assert_eq!(stock.json::<i64>()?, 0);
+//!
+//! let failed = ItemResult::new("stock/book", "version-1", Some(stock));
+//! let sold_out = Error::condition_failed("below min", vec![failed]).with_code("out_of_bounds");
+//! assert_eq!(sold_out.code(), Some("out_of_bounds"));
+//! assert!(matches!(Error::unknown_outcome("no answer"), Error::UnknownOutcome { .. }));
+//! # Ok::<(), Error>(())
+//! ```
+//!
 //! # Cancellation
 //!
 //! Any future or stream may be dropped at any time, as `tokio::time::timeout` does. The client then resets the
@@ -31,14 +71,18 @@ mod builder;
 mod client;
 mod cluster;
 mod connection;
+mod dial;
 mod endpoint;
 mod error;
+mod key_queues;
 mod node;
 mod options;
+mod pool;
 mod request;
 mod retry;
 mod row;
 mod scan;
+mod tls;
 mod transaction;
 mod watch;
 mod write;

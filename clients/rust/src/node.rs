@@ -1,28 +1,62 @@
 //! One node of the cluster: its health, its idle connections, and single attempts of requests.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hyper::HeaderMap;
 use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue};
 use tokio::time::Instant;
-use tokio_rustls::{TlsConnector, rustls};
 
 use crate::Error;
 use crate::connection::{Connection, within};
+use crate::dial::{Resolver, connect_to_any};
 use crate::endpoint::Endpoint;
+use crate::pool::{IDLE_TIMEOUT, Pool};
 use crate::request::{Answer, Request};
+use crate::tls::Tls;
 
+/// Each address of a node has this long to accept a connection, and the TLS handshake as long again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What all nodes of a client have in common.
+pub(crate) struct NodeOptions {
+    pub(crate) headers: HeaderMap,
+    pub(crate) ca_pem: Option<Vec<u8>>,
+    pub(crate) identity_pem: Option<Vec<u8>>,
+}
+
+impl NodeOptions {
+    /// Returns a node for each address, in a random order.
+    pub(crate) fn create_nodes(&self, addresses: &[String]) -> Result<Vec<Arc<Node>>, Error> {
+        if addresses.is_empty() {
+            return Err(Error::invalid_argument("a client needs at least one node"));
+        }
+        let mut tls = None;
+        let mut nodes = Vec::new();
+        for address in addresses {
+            let endpoint = Endpoint::parse(address)?;
+            if !endpoint.is_https && (self.ca_pem.is_some() || self.identity_pem.is_some()) {
+                return Err(Error::invalid_argument(format!("certificates need https:// URLs, but got {address}")));
+            }
+            if endpoint.is_https && tls.is_none() {
+                tls = Some(Tls::new(self.ca_pem.as_deref(), self.identity_pem.as_deref())?);
+            }
+            nodes.push(Arc::new(Node::new(endpoint, tls.clone(), self.headers.clone())?));
+        }
+        fastrand::shuffle(&mut nodes);
+        Ok(nodes)
+    }
+}
+
 pub(crate) struct Node {
-    endpoint: Endpoint,
-    tls: Option<TlsConnector>,
+    pub(crate) endpoint: Endpoint,
+    tls: Option<Tls>,
     headers: HeaderMap,
     health: Mutex<Health>,
-    idle: Mutex<Vec<Connection>>,
+    resolver: Resolver,
+    pool: Pool,
 }
 
 #[derive(Default)]
@@ -46,10 +80,17 @@ impl Health {
 }
 
 impl Node {
-    pub(crate) fn new(endpoint: Endpoint, tls: Option<TlsConnector>, mut headers: HeaderMap) -> Result<Node, Error> {
-        headers.insert(HOST, HeaderValue::from_str(&endpoint.name).map_err(Error::invalid)?);
+    fn new(endpoint: Endpoint, tls: Option<Tls>, mut headers: HeaderMap) -> Result<Node, Error> {
+        headers.insert(HOST, HeaderValue::from_str(&endpoint.name).map_err(Error::invalid_argument)?);
         let tls = if endpoint.is_https { tls } else { None };
-        Ok(Node { endpoint, tls, headers, health: Mutex::default(), idle: Mutex::default() })
+        Ok(Node {
+            endpoint,
+            tls,
+            headers,
+            health: Mutex::default(),
+            resolver: Resolver::default(),
+            pool: Pool::new(IDLE_TIMEOUT),
+        })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -62,7 +103,7 @@ impl Node {
 
     pub(crate) async fn send(&self, request: &Request, timeout: Duration) -> Result<Answer, Error> {
         let http = request.to_http(&self.headers)?;
-        let mut connection = match self.take_idle() {
+        let mut connection = match self.pool.take() {
             Some(connection) => connection,
             None => self.connect(timeout).await?,
         };
@@ -74,7 +115,7 @@ impl Node {
         let answer =
             result.map_err(|cause| self.no_answer(cause, request.is_write && connection.has_open_request()))?;
         self.mark_answered();
-        lock(&self.idle).push(connection);
+        self.pool.put(connection);
         if answer.status == 200 {
             return Ok(answer);
         }
@@ -100,7 +141,7 @@ impl Node {
     }
 
     pub(crate) fn close_idle(&self) {
-        lock(&self.idle).clear();
+        self.pool.clear();
     }
 
     /// Ranks the node behind those that have failed before.
@@ -132,24 +173,21 @@ impl Node {
         health.certificate_error = None;
     }
 
-    fn take_idle(&self) -> Option<Connection> {
-        loop {
-            let mut connection = lock(&self.idle).pop()?;
-            if connection.is_reusable() {
-                return Some(connection);
-            }
-        }
-    }
-
     async fn connect(&self, timeout: Duration) -> Result<Connection, Error> {
         // Without the box, the state of a TLS handshake would enlarge the future of every call.
-        let opening = Box::pin(Connection::open(&self.endpoint, self.tls.as_ref()));
-        let cause = match within(timeout.min(CONNECT_TIMEOUT), opening).await {
+        let opening = Box::pin(async {
+            let addresses = self.resolver.resolve(&self.endpoint).await?;
+            let tcp = connect_to_any(addresses, CONNECT_TIMEOUT).await?;
+            within(CONNECT_TIMEOUT, Connection::open(tcp, &self.endpoint, self.tls.as_ref())).await
+        });
+        let cause = match within(timeout, opening).await {
             Ok(connection) => return Ok(connection),
             Err(cause) => cause,
         };
-        let error = Error::unavailable(format!("cannot connect to {}: {cause}", self.name()));
-        let is_untrusted = matches!(cause.downcast(), Ok(rustls::Error::InvalidCertificate(_)));
+        let rejection = self.tls.as_ref().and_then(|tls| tls.explain_rejection(&cause));
+        let is_untrusted = rejection.is_some();
+        let reason = rejection.unwrap_or_else(|| cause.to_string());
+        let error = Error::unavailable(format!("cannot connect to {}: {reason}", self.name()));
         self.mark_silent();
         self.health().certificate_error = is_untrusted.then(|| error.clone());
         Err(error)

@@ -1,6 +1,6 @@
 //! A request that can be sent to any node, and its answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,8 @@ pub(crate) struct Request {
     body: Bytes,
     pub(crate) is_write: bool,
     pub(crate) idempotency_key: Option<String>,
+    /// The keys for which a node makes this request wait behind other transactions and conditional writes.
+    pub(crate) locked_keys: BTreeSet<String>,
 }
 
 impl Request {
@@ -37,6 +39,11 @@ impl Request {
         self
     }
 
+    /// Returns true for a put that a node treats as a conditional write.
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.query.contains_key("if") || self.query.get("ttl").is_some_and(|ttl| ttl == "keep")
+    }
+
     pub(crate) fn with_body(mut self, body: serde_json::Value) -> Request {
         self.body = body.to_string().into();
         self
@@ -55,7 +62,7 @@ impl Request {
         if let Some(key) = &self.idempotency_key {
             http = http.header("idempotency-key", key);
         }
-        http.body(Full::new(self.body.clone())).map_err(Error::invalid)
+        http.body(Full::new(self.body.clone())).map_err(Error::invalid_argument)
     }
 }
 

@@ -24,6 +24,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// Returns a row that does not expire, for a fake in your tests.
+    pub fn new(key: impl Into<String>, value: impl Into<Vec<u8>>, version: impl Into<String>) -> Row {
+        Row { key: key.into(), value: value.into(), version: version.into(), ttl: None }
+    }
+
     /// Returns the value as text, or [`Error::Decode`] if it is not UTF-8.
     pub fn text(&self) -> Result<&str, Error> {
         str::from_utf8(&self.value).map_err(|error| Error::decode(format!("the value of {:?}: {error}", self.key)))

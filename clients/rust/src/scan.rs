@@ -18,6 +18,7 @@ pub struct Scan {
     prefix: String,
     start: String,
     end: String,
+    after: String,
     reverse: bool,
     limit: usize,
     page_rows: usize,
@@ -30,6 +31,7 @@ impl Scan {
             prefix: prefix.to_owned(),
             start: String::new(),
             end: String::new(),
+            after: String::new(),
             reverse: false,
             limit: usize::MAX,
             page_rows: DEFAULT_PAGE_ROWS,
@@ -45,6 +47,13 @@ impl Scan {
     /// Sets the highest key, which is included. An empty one is no bound.
     pub fn end(mut self, key: impl AsRef<str>) -> Self {
         self.end = key.as_ref().to_owned();
+        self
+    }
+
+    /// Continues after this key, which is left out. In a reverse scan, the rows are those below it. Pass the last key
+    /// of one page to get the next, and an empty key for the first.
+    pub fn after(mut self, key: impl AsRef<str>) -> Self {
+        self.after = key.as_ref().to_owned();
         self
     }
 
@@ -68,12 +77,23 @@ impl Scan {
 
     /// Returns the rows. Each page is retried like any read, and the stream ends after an error.
     #[must_use = "a scan does nothing unless its stream is read"]
-    pub fn stream(self) -> impl Stream<Item = Result<Row, Error>> + Send + Unpin {
+    pub fn stream(mut self) -> impl Stream<Item = Result<Row, Error>> + Send + Unpin {
+        self.narrow_to_after();
         let pages = Pages { rows_left: self.limit, scan: self, cursor: None, page: Vec::new().into_iter() };
         Box::pin(stream::try_unfold(pages, |mut pages| async {
             let row = pages.next_row().await?;
             Ok(row.map(|row| (row, pages)))
         }))
+    }
+
+    /// Moves the first bound to the key `after`. A node knows only bounds that are included, so the key may come back.
+    fn narrow_to_after(&mut self) {
+        if !self.reverse && self.after > self.start {
+            self.start = self.after.clone();
+        }
+        if self.reverse && !self.after.is_empty() && (self.end.is_empty() || self.after < self.end) {
+            self.end = self.after.clone();
+        }
     }
 
     /// Returns the request for a page. If the bounds are too long for a query, the page may run past the range.
@@ -111,11 +131,16 @@ struct Pages {
 impl Pages {
     async fn next_row(&mut self) -> Result<Option<Row>, Error> {
         while self.page.len() == 0 && self.rows_left > 0 {
-            let request = self.scan.request(self.cursor.as_deref(), self.rows_left.min(self.scan.page_rows));
-            let answer = self.scan.client.cluster.send(&request).await?;
-            self.page = rows_of(&answer)?.into_iter();
+            let may_repeat_after = self.cursor.is_none() && !self.scan.after.is_empty();
+            let wanted = self.rows_left.saturating_add(may_repeat_after.into());
+            let request = self.scan.request(self.cursor.as_deref(), wanted.min(self.scan.page_rows));
+            let answer = self.scan.client.send(&request).await?;
+            let mut rows = rows_of(&answer)?;
+            rows.retain(|row| row.key != self.scan.after);
+            rows.truncate(self.rows_left);
+            self.page = rows.into_iter();
             self.cursor = answer.header("x-kv-cursor").map(str::to_owned);
-            self.rows_left = if self.cursor.is_some() { self.rows_left.saturating_sub(self.page.len()) } else { 0 };
+            self.rows_left = if self.cursor.is_some() { self.rows_left - self.page.len() } else { 0 };
         }
         Ok(self.page.next().filter(|row| self.scan.contains(row)))
     }

@@ -31,7 +31,9 @@ impl Item {
     pub fn put_json(key: impl AsRef<str>, value: &(impl Serialize + ?Sized)) -> Item {
         match serde_json::to_vec(value) {
             Ok(bytes) => Item::put(key, bytes),
-            Err(error) => Item { json: Err(Error::invalid(format!("the value of {:?}: {error}", key.as_ref()))) },
+            Err(error) => {
+                Item { json: Err(Error::invalid_argument(format!("the value of {:?}: {error}", key.as_ref()))) }
+            }
         }
     }
 
@@ -72,19 +74,28 @@ impl Item {
         self
     }
 
+    /// Returns the key, unless the item only reads or tests it.
+    pub(crate) fn written_key(&self) -> Option<String> {
+        let json = self.json.as_ref().ok()?;
+        let is_write = ["base64", "delete", "by"].iter().any(|action| json.get(action).is_some());
+        json["key"].as_str().filter(|_| is_write).map(str::to_owned)
+    }
+
     /// Refuses what only a transaction can do. A node ignores the fields of a batch that it does not know.
     pub(crate) fn check_for_batch(&self) -> Result<(), Error> {
         let json = self.json.as_ref().map_err(Error::clone)?;
         let has = |name| json.get(name).is_some();
         let is_write = has("base64") || has("delete");
         if !is_write || has("if") || has("min") || has("max") {
-            return Err(Error::invalid("a batch takes only puts and deletions without conditions; use a transaction"));
+            return Err(Error::invalid_argument(
+                "a batch takes only puts and deletions without conditions; use a transaction",
+            ));
         }
         Ok(())
     }
 }
 
-/// The result of one [`Item`] of a transaction.
+/// The result of one [`Item`] of a transaction. In an [`Error`], it is what a read of the item's key has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ItemResult {
@@ -94,6 +105,13 @@ pub struct ItemResult {
     pub version: String,
     /// The value that the item has read, or the result of its increment.
     pub row: Option<Row>,
+}
+
+impl ItemResult {
+    /// Returns a result, for a fake in your tests.
+    pub fn new(key: impl Into<String>, version: impl Into<String>, row: Option<Row>) -> ItemResult {
+        ItemResult { key: key.into(), version: version.into(), row }
+    }
 }
 
 #[derive(Deserialize)]
@@ -106,6 +124,7 @@ pub(crate) fn encode(items: impl IntoIterator<Item = Item>) -> Result<Value, Err
     Ok(Value::from_iter([("items", items)]))
 }
 
+/// Decodes the `items` of an answer, which may be that of an error.
 pub(crate) fn decode(answer: &Answer) -> Result<Vec<ItemResult>, Error> {
     let Results { items } = serde_json::from_slice(&answer.body).map_err(Error::decode)?;
     let now = node_time(answer);

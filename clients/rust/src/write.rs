@@ -50,8 +50,12 @@ impl IntoFuture for Put {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let request = self.request.with_body(self.item.json?);
-            let answer = self.client.cluster.send(&request).await?;
+            let mut request = self.request;
+            if request.is_conditional() {
+                request.locked_keys.extend(self.item.written_key());
+            }
+            let request = request.with_body(self.item.json?);
+            let answer = self.client.send(&request).await?;
             answer.version().map_err(Error::unknown_outcome)
         })
     }
@@ -63,16 +67,18 @@ impl IntoFuture for Put {
 pub struct Delete {
     client: Client,
     request: Request,
+    key: String,
 }
 
 impl Delete {
     pub(crate) fn new(client: &Client, key: &str) -> Self {
         let request = client.write("/delete").with("key", key);
-        Self { client: client.clone(), request }
+        Self { client: client.clone(), request, key: key.to_owned() }
     }
 
     /// Applies the write only if the condition is true.
     pub fn condition(mut self, condition: Condition) -> Self {
+        self.request.locked_keys.insert(self.key.clone());
         self.request.set("if", condition.encode());
         self
     }
@@ -90,7 +96,7 @@ impl IntoFuture for Delete {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.client.cluster.send(&self.request).await?;
+            self.client.send(&self.request).await?;
             Ok(())
         })
     }
@@ -134,7 +140,7 @@ impl IntoFuture for Batch {
                 item.check_for_batch()?;
             }
             let request = self.request.with_body(transaction::encode(self.items)?);
-            self.client.cluster.send(&request).await?;
+            self.client.send(&request).await?;
             Ok(())
         })
     }
@@ -185,7 +191,7 @@ impl IntoFuture for Incr {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let answer = self.client.cluster.send(&self.request).await?;
+            let answer = self.client.send(&self.request).await?;
             serde_json::from_slice(&answer.body).map_err(Error::unknown_outcome)
         })
     }
@@ -201,7 +207,8 @@ pub struct Expire {
 
 impl Expire {
     pub(crate) fn new(client: &Client, key: &str, ttl: Ttl) -> Self {
-        let request = client.conditional_write("/expire").with("key", key).with("ttl", ttl.encode());
+        let mut request = client.conditional_write("/expire").with("key", key).with("ttl", ttl.encode());
+        request.locked_keys.insert(key.to_owned());
         Self { client: client.clone(), request }
     }
 
@@ -224,7 +231,7 @@ impl IntoFuture for Expire {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            match self.client.cluster.send(&self.request).await {
+            match self.client.send(&self.request).await {
                 Ok(answer) => answer.version().map(Some).map_err(Error::unknown_outcome),
                 Err(error) if error.code() == Some("not_found") => Ok(None),
                 Err(error) => Err(error),

@@ -61,6 +61,27 @@ async fn a_write_avoids_a_connection_that_the_node_has_just_closed() -> TestResu
     Ok(())
 }
 
+#[test]
+fn a_second_runtime_gets_its_answers_while_the_first_is_idle() -> TestResult {
+    let new_runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtimes = [new_runtime()?, new_runtime()?];
+    let server = tokio::runtime::Runtime::new()?;
+    let (listener, address) = server.block_on(listen())?;
+    server.spawn(async move {
+        let mut open_sockets = Vec::new();
+        loop {
+            let mut socket = receive(&listener).await.unwrap();
+            socket.write_all(OK).await.unwrap();
+            open_sockets.push(socket);
+        }
+    });
+    let kv = Client::new([address])?;
+    for runtime in &runtimes {
+        runtime.block_on(kv.delete("a").into_future())?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_truncated_value_is_read_again() -> TestResult {
     let (listener, address) = listen().await?;
@@ -102,6 +123,7 @@ async fn wrong_arguments_are_errors() -> TestResult {
         kv.batch([Item::get("a")]).await.err(),
         kv.batch([Item::incr("a", 1)]).await.err(),
         kv.batch([Item::delete("a").condition(Condition::Present)]).await.err(),
+        kv.with_timeout(Duration::ZERO).delete("a").await.err(),
         Client::new([""; 0]).err(),
         Client::builder([&address]).timeout(Duration::ZERO).build().err(),
         Client::builder([&address]).ca_pem("").build().err(),

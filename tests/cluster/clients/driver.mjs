@@ -36,6 +36,7 @@ createInterface({ input: process.stdin }).on("line", async (line) => {
   try {
     console.log(JSON.stringify({ id, result: await objects[object][method](...args) }, encode));
   } catch (error) {
-    console.log(JSON.stringify({ id, error: error.name, message: error.message, code: error.code }));
+    const { name, message, code, items } = error;
+    console.log(JSON.stringify({ id, error: name, message, code, items }, encode));
   }
 });

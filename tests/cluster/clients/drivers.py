@@ -41,7 +41,9 @@ class Driver:
         reply = waiting.result()
         if "error" in reply:
             kind = ERRORS.get(reply["error"]) or getattr(kvstore, reply["error"])
-            raise kind(reply["message"], reply.get("code"))
+            error = kind(reply["message"], reply.get("code"))
+            error.items = with_values(reply.get("items", []))
+            raise error
         return reply.get("result")
 
 
@@ -53,6 +55,10 @@ def decode(fields):
         key, value, version, ttl = fields["$row"]
         return kvstore.Row(key, bytes.fromhex(value), version, ttl)
     return int(fields["$integer"]) if "$integer" in fields else fields
+
+
+def with_values(results):
+    return [{"value": result["row"].value.decode(), **result} if "row" in result else result for result in results]
 
 
 class DrivenClient:
@@ -68,6 +74,16 @@ class DrivenClient:
         renamed = {OPTIONS.get(name, name): value for name, value in options.items()}
         return driver(self.command).call(self.client, method, *arguments, renamed)
 
+    def with_options(self, **options):
+        names = {"timeout": "timeoutMs", "retry_for": "retryForMs"}
+        renamed = {names.get(name, name): value * 1000 if name in names else value for name, value in options.items()}
+        other = object.__new__(type(self))
+        other.client = self.call("withOptions", **renamed)
+        return other
+
+    def set_nodes(self, nodes):
+        self.call("setNodes", nodes)
+
     def __getattr__(self, method):
         return partial(self.call, method)
 
@@ -75,8 +91,8 @@ class DrivenClient:
         return self.call("incr", key, by={"$integer": str(by)}, **options)
 
     def transaction(self, *items):
-        results = self.call("transaction", items)
-        return [{"value": result["row"].value.decode(), **result} if "row" in result else result for result in results]
+        renamed = [{"condition" if name == "if" else name: value for name, value in item.items()} for item in items]
+        return with_values(self.call("transaction", renamed))
 
     def scan(self, prefix, **options):
         return self.iterate(self.call("scan", prefix, **options))

@@ -78,6 +78,19 @@ fn all_clients_outlast_restarts_freezes_and_kills() {
 }
 
 #[test]
+#[ignore = "long run"]
+fn the_rust_examples_place_an_order_once_and_elect_a_leader() {
+    if !has_python() {
+        return;
+    }
+    cargo(format!("{ROOT}/clients/rust")).run("build --locked --example order --example leader").exits(0);
+    let mut nodes = ThreeNodes::start(&[SHORT_TIMEOUT]);
+    let mut python = script("python3", "rust_examples.py");
+    python.args([format!("{RUST_TARGET}/debug/examples"), peer_list(&nodes.ports)]);
+    run_with_faults(&mut python, &mut nodes);
+}
+
+#[test]
 fn the_python_client_takes_pythons_types_signals_and_forks() {
     if !has_python() {
         return;

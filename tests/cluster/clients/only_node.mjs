@@ -3,11 +3,12 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import dns from "node:dns";
 import { getEventListeners, once } from "node:events";
 import http from "node:http";
 import net from "node:net";
 import { test } from "node:test";
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout } from "node:timers/promises";
 
 import { Client, Unavailable } from "../../../clients/node/src/index.js";
 
@@ -272,13 +273,35 @@ test("a write avoids a connection that the node has just closed", async (t) => {
   await client.delete("a");
 });
 
-test("an idle connection is closed before the node's limit", async (t) => {
+test("an idle connection is closed before a proxy would close it", async (t) => {
   const sockets = record(t, "net.client.socket", ({ socket }) => socket);
   await new Client([NODE], { token }).get("own/absent");
   await setImmediate();
-  assert.equal(sockets[0].timeout, 60_000);
+  assert.equal(sockets[0].timeout, 50_000);
   sockets[0].emit("timeout");
   assert.ok(sockets[0].destroyed);
+});
+
+test("a slow lookup is shared, and does not count as connecting", async (t) => {
+  const server = await stub(t, (response) => response.end());
+  let lookups;
+  const lookup = t.mock.method(dns, "lookup");
+  lookup.mock.mockImplementationOnce(async (_host, _options, done) => {
+    // This is longer than a connection may take.
+    await setTimeout(3200);
+    lookups = lookup.mock.callCount();
+    done(null, [{ address: "127.0.0.1", family: 4 }]);
+  });
+  const client = new Client([`localhost:${server.address().port}`], { timeoutMs: 60_000, retryForMs: 0 });
+  await Promise.all([client.delete("a"), client.withOptions({ timeoutMs: 1000, retryForMs: 60_000 }).get("b")]);
+  assert.equal(lookups, 1);
+});
+
+test("only gets with the same options are merged", async (t) => {
+  const paths = recordPaths(t);
+  const other = kv.withOptions({ consistency: "one" });
+  await Promise.all([kv.get("own/a"), other.get("own/b"), kv.get("own/c")]);
+  assert.deepEqual(paths.sort(), ["/get", "/mget"]);
 });
 
 test("an idle client lets the process end", () => {

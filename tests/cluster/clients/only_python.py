@@ -104,6 +104,20 @@ class PythonClient(unittest.TestCase):
             kv.close()
             self.assertEqual(len(relay.connections), 3)
 
+    def test_old_connections_end_without_a_call_to_their_node(self):
+        with stub() as first, stub() as second, Client([first.name]) as kv:
+            connect = socket.create_connection
+            sockets = []
+            with mock.patch("socket.create_connection", lambda *args: sockets.append(connect(*args)) or sockets[-1]):
+                kv.delete("a")
+            kv.set_nodes([first.name, second.name])
+            first.usual_answer = (429, '{"error":"rate_limited"}')
+            kv.delete("a")
+            later = mock.patch("time.monotonic", return_value=time.monotonic() + 51)
+            with later, mock.patch("secrets.choice", lambda nodes: next(n for n in nodes if n.name == second.name)):
+                kv.delete("a")
+            self.assertEqual((len(first.requests), sockets[0].fileno()), (2, -1))
+
     def test_forks_choose_their_own_nodes(self):
         with stub() as first, stub() as second, Client([first.name, second.name]) as kv:
             for _ in range(24):

@@ -31,6 +31,10 @@ class StubHandler(BaseHTTPRequestHandler):
     def do_POST(self):
         self.server.requests.append(self.path.partition("?")[0])
         self.server.last_target = self.path
+        self.server.clients.append(self.client_address)
+        if b"held" in self.path.encode() + self.rfile.read(int(self.headers.get("Content-Length", 0))):
+            self.server.held.put(self.path)
+            self.server.release.wait()
         answer = self.server.answers.pop(0) if self.server.answers else self.server.usual_answer
         self.server.was_asked.set()
         if answer is None:
@@ -45,15 +49,25 @@ class StubHandler(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
 
-def stub(*answers):
+class Stub(ThreadingHTTPServer):
+    request_queue_size = 256
+
+
+def stub(*answers, tls=None):
     """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`.
 
-    For an answer of None, it closes the connection.
+    For an answer of None, it closes the connection. A request with the word "held" is added to `held`, and waits for
+    the event `release`.
     """
-    server = ThreadingHTTPServer(("127.0.0.1", 0), StubHandler)
+    server = Stub(("127.0.0.1", 0), StubHandler)
+    if tls:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
     server.answers = list(answers)
     server.usual_answer = (200, "")
     server.requests = []
+    server.clients = []
+    server.held = SimpleQueue()
+    server.release = threading.Event()
     server.was_asked = threading.Event()
     return running(server)
 
@@ -109,13 +123,19 @@ class RelayHandler(BaseRequestHandler):
                 data = source.recv(65536)
                 if not data or boot != relay.boots:
                     break
+                if source is node and relay.answers_to_lose > 0:
+                    relay.answers_to_lose -= 1
+                    break
                 (node if source is self.request else self.request).sendall(data)
         self.request.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.request.close()
 
 
 class Relay(ThreadingTCPServer):
-    """Forwards to a node. Once `boots` has risen, an older connection is reset when it is used, as by a reboot."""
+    """Forwards to a node. Once `boots` has risen, an older connection is reset when it is used, as by a reboot.
+
+    The next `answers_to_lose` answers are replaced by a reset.
+    """
 
     request_queue_size = 64
 
@@ -123,5 +143,6 @@ class Relay(ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), RelayHandler)
         self.node = node.split(":")
         self.boots = 0
+        self.answers_to_lose = 0
         self.connections = []
         self.barrier = None

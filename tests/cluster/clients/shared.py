@@ -4,15 +4,21 @@ The nodes offer TLS with the files in the folder CERTIFICATES, and require CLIEN
 """
 
 import os
+import re
+import shutil
 import signal
 import ssl
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase
 
@@ -25,14 +31,19 @@ NODES = sys.argv[2].split(",")
 TOKEN = os.environ["CLIENT_TOKEN"]
 CERTIFICATES = os.environ["CERTIFICATES"]
 CA_FILE = f"{CERTIFICATES}/ca.pem"
+DOCS = Path(__file__).parents[3] / "docs"
 TIME_LIMIT_SECONDS = 280
 # A client that wrongly retries for this long exceeds the time limit.
 FOR_EVER = 2 * TIME_LIMIT_SECONDS
 POOLED_CONNECTIONS = 20
+# More calls than a client has connections.
+RUSH = 100
 WRITERS = 3
 WRITES_PER_PHASE = 3
 FROM_NODE = ("Server", "kvstore")
 RATE_LIMITED = (429, '{"error":"rate_limited"}')
+OVERLOADED = (503, '{"error":"overloaded","outcome":"not_applied"}', FROM_NODE, ("Retry-After", "1"))
+NO_ITEMS = (200, '{"items":[]}', ("X-KV-Version", "1"))
 raises = TestCase().assertRaises
 
 
@@ -57,6 +68,20 @@ def settled(write, *arguments, **options):
     while True:
         with suppress(UnknownOutcome):
             return write(*arguments, **options)
+
+
+def start_all(pool, calls):
+    """Returns the futures of the calls, once each has a running thread."""
+    started = threading.Semaphore(0)
+
+    def run(call):
+        started.release()
+        return call()
+
+    futures = [pool.submit(run, call) for call in calls]
+    for _ in calls:
+        started.acquire()
+    return futures
 
 
 def keys_and_values_are_exact(Client, prefix):
@@ -107,6 +132,19 @@ def a_scan_takes_a_range_a_direction_and_a_limit(Client, prefix):
             ({"reverse": True, "limit": 3}, keys[:1:-1]),
             ({"limit": 9}, keys),
             ({"limit": 0}, []),
+            ({"after": keys[1], "limit": 2}, keys[2:4]),
+            ({"after": keys[1] + "x", "limit": 1}, keys[2:3]),
+            ({"after": keys[2], "start": keys[0], "end": keys[3]}, keys[3:4]),
+            ({"after": keys[0], "start": keys[2]}, keys[2:]),
+            ({"after": keys[4]}, []),
+            ({"after": keys[3], "reverse": True}, keys[2::-1]),
+            ({"after": keys[2], "end": keys[3], "reverse": True, "limit": 1}, keys[1:2]),
+            ({"after": keys[4], "end": keys[1], "reverse": True}, keys[1::-1]),
+            ({"after": keys[0], "reverse": True}, []),
+            ({"after": "", "reverse": True}, keys[::-1]),
+            ({"after": "a"}, keys),
+            ({"after": "z"}, []),
+            ({"after": "a", "reverse": True}, []),
         ]:
             assert [row.key for row in kv.scan(f"{prefix}/", page_rows=2, **options)] == expected, list(options)
         settled(kv.batch, dict.fromkeys(keys))
@@ -147,6 +185,158 @@ def conditions_counters_and_expiries_work(Client, key):
     for condition in [version, "present", "any"]:
         kv.put(key, "c", condition=condition, ttl="1h")
     assert kv.get(key).ttl > 3000
+
+
+def a_failed_transaction_has_its_items(Client, key):
+    kv = Client(NODES, TOKEN)
+    stock, receipt, never = f"{key}/stock", f"{key}/receipt", f"{key}/never"
+    settled(kv.put, stock, "0")
+    version = settled(kv.put, receipt, "placed")
+    with raises(ConditionFailed) as failure:
+        kv.transaction(
+            {"key": stock, "by": -1, "min": 0},
+            {"key": key, "value": ""},
+            {"key": receipt, "value": "again", "if": "absent"},
+            {"key": never, "if": "present"},
+        )
+    items = failure.exception.items
+    assert [(item["key"], item.get("value")) for item in items] == [(stock, "0"), (receipt, "placed"), (never, None)]
+    assert items[1]["version"] == version
+    with raises(Error) as failure:
+        kv.transaction({"key": receipt, "by": 1})
+    assert [item["value"] for item in failure.exception.items] == ["placed"]
+    with raises(ConditionFailed) as failure:
+        kv.put(receipt, "", condition="absent")
+    assert failure.exception.items == []
+
+
+def a_transaction_is_repeated_if_it_only_reads(Client, key):
+    reads = [{"key": "a"}, {"key": "b", "if": "present"}]
+    with stub(None, (502, "<html>"), (503, '{"error":"unknown","outcome":"unknown"}'), NO_ITEMS) as server:
+        assert Client([server.name]).transaction(*reads) == []
+    for action in [{"value": ""}, {"value": b""}, {"delete": True}, {"by": 0}]:
+        with stub(None, NO_ITEMS) as server, raises(UnknownOutcome):
+            Client([server.name]).transaction(*reads, {"key": key, **action})
+
+
+def a_popular_key_does_not_hold_up_other_calls(Client, key):
+    writes = [
+        lambda kv, number: kv.transaction({"key": f"order/{number}", "value": ""}, {"key": "held", "by": -1}),
+        lambda kv, _: kv.put("held", "", condition="absent"),
+        lambda kv, _: kv.delete("held", condition="present"),
+        lambda kv, _: kv.expire("held", "1h"),
+    ]
+    for write in writes:
+        with stub() as server, ThreadPoolExecutor(RUSH) as pool:
+            server.usual_answer = NO_ITEMS
+            kv = Client([server.name], timeout=FOR_EVER)
+            try:
+                rush = start_all(pool, [partial(write, kv, number) for number in range(RUSH)])
+                server.held.get()
+                impatient = kv.with_options(timeout=20, retry_for=0)
+                impatient.get(key)
+                impatient.transaction({"key": key, "by": 1})
+            finally:
+                server.release.set()
+            for call in rush:
+                call.result()
+
+
+def transactions_with_keys_in_any_order_do_not_deadlock(Client, key):
+    with stub() as server, ThreadPoolExecutor(RUSH) as pool:
+        server.usual_answer = NO_ITEMS
+        kv = Client([server.name])
+        items = [{"key": "held/a", "by": 1}, {"key": "held/b", "by": 1}]
+        rush = start_all(pool, [partial(kv.transaction, *items[::step]) for step in [1, -1] * (RUSH // 2)])
+        server.release.set()
+        assert [call.result() for call in rush] == [[]] * RUSH
+
+
+def refused_writes_end_as_unavailable_within_a_budget(Client, key):
+    with stub() as server, ThreadPoolExecutor(RUSH) as pool:
+        server.usual_answer = OVERLOADED
+        kv = Client([server.name], timeout=60, retry_for=0)
+        for write in [lambda: kv.incr(key), lambda: kv.batch({key: ""}), lambda: kv.transaction({"key": key, "by": 1})]:
+            with raises(Unavailable) as failure:
+                write()
+            assert failure.exception.code == "overloaded"
+        assert len(server.requests) == 3 and len(set(server.clients)) == 1
+
+        # Without Retry-After and without a budget, each call would be retried about five times.
+        server.usual_answer, server.requests = OVERLOADED[:-1], []
+        began = time.monotonic()
+        for call in start_all(pool, [partial(kv.with_options(retry_for=0.5).delete, key)] * RUSH):
+            assert isinstance(call.exception(), Unavailable)
+        budget = kvstore.RETRY_BURST + kvstore.RETRIES_PER_SECOND * (time.monotonic() - began)
+        # Python's threads may miscount a few tokens.
+        assert server.requests.count("/delete") - RUSH <= 1.1 * budget, len(server.requests)
+
+
+def calls_with_other_options_share_the_connections(Client, key):
+    with stub() as server:
+        server.usual_answer = NO_ITEMS
+        kv = Client([server.name], timeout=FOR_EVER, retry_for=FOR_EVER)
+        for client, level in [(kv.with_options(consistency="one").with_options(timeout=60), "one"), (kv, "quorum")]:
+            for call in [client.get, client.delete]:
+                call(key)
+                assert f"consistency={level}" in server.last_target
+        assert len(set(server.clients)) == 1
+        impatient = kv.with_options(timeout=0.1, retry_for=0)
+        with raises(UnknownOutcome):
+            impatient.delete("held")
+        with raises(Unavailable):
+            impatient.get("held")
+
+
+def a_running_client_takes_new_nodes(Client, key):
+    with stub() as old, stub() as new, down() as address, ThreadPoolExecutor(2) as pool:
+        old.usual_answer = (503, '{"error":"not_member","outcome":"not_applied"}')
+        new.usual_answer = (200, '{"next":"a"}\n')
+        kv = Client([old.name], retry_for=FOR_EVER)
+        calls = start_all(pool, [partial(kv.delete, key), partial(next, kv.watch(key))])
+        old.was_asked.wait()
+        kv.with_options(timeout=60).set_nodes([new.name])
+        assert [call.result() for call in calls] == [None, {"next": "a"}]
+        kv.close()
+
+        kv.delete(key)
+        for wrong in [[], [old.name, "localhost:99999"]]:
+            with raises(ValueError):
+                kv.set_nodes(wrong)
+        kv.set_nodes([address, new.name])
+        kv.delete(key)
+        assert new.clients[-1] == new.clients[-2] and new.requests.count("/delete") == 3
+
+
+def an_idle_connection_is_not_used_after_50_seconds(Client, key):
+    if Client is NodeClient:
+        return  # Its sockets have real timers, which only_node.mjs checks.
+    with stub() as server:
+        kv = Client([server.name])
+        kv.delete(key)
+        Client.skip(51)
+        kv.delete(key)
+        assert len(set(server.clients)) == 2
+
+
+def the_self_signed_certificate_of_the_manual_is_accepted(Client, key):
+    if not shutil.which("openssl"):
+        print("skipped: openssl is not installed", file=sys.stderr)
+        return
+    recipe = re.search(r"^openssl req .*?node\.pem", (DOCS / "tls.md").read_text(), re.DOTALL | re.MULTILINE)[0]
+
+    def delete_with_certificate_of(command):
+        with tempfile.TemporaryDirectory() as folder:
+            subprocess.run(command, shell=True, cwd=folder, check=True, capture_output=True)
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(f"{folder}/node.pem", f"{folder}/node.key")
+            with stub(tls=tls) as server:
+                Client([f"https://{server.name}"], ca=f"{folder}/node.pem").delete(key)
+
+    delete_with_certificate_of(recipe)
+    if Client is RustClient:
+        with TestCase().assertRaisesRegex(Unavailable, "basicConstraints=CA:FALSE"):
+            delete_with_certificate_of(recipe.replace("CA:FALSE", "CA:TRUE"))
 
 
 def only_refused_writes_are_repeated(Client, key):
@@ -332,6 +522,15 @@ def calls():
         a_scan_takes_a_range_a_direction_and_a_limit,
         events_expire_together_and_the_newest_come_first,
         conditions_counters_and_expiries_work,
+        a_failed_transaction_has_its_items,
+        a_transaction_is_repeated_if_it_only_reads,
+        a_popular_key_does_not_hold_up_other_calls,
+        transactions_with_keys_in_any_order_do_not_deadlock,
+        refused_writes_end_as_unavailable_within_a_budget,
+        calls_with_other_options_share_the_connections,
+        a_running_client_takes_new_nodes,
+        an_idle_connection_is_not_used_after_50_seconds,
+        the_self_signed_certificate_of_the_manual_is_accepted,
         only_refused_writes_are_repeated,
         a_write_that_a_node_refuses_in_plain_text_is_repeated,
         a_write_that_times_out_is_reset,

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use kvstore_client::{Client, Condition, Error, Event, Item, ItemResult, Row};
+use kvstore_client::{Client, Condition, Consistency, Error, Event, Item, ItemResult, Row};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::runtime::Handle;
@@ -62,7 +62,7 @@ impl Driver {
         };
         let mut reply = match result {
             Ok(result) => json!({ "result": result }),
-            Err(error) => json!({ "error": error_name(&error), "message": error.to_string(), "code": error.code() }),
+            Err(error) => encode_error(error),
         };
         reply["id"] = request["id"].clone();
         println!("{reply}");
@@ -71,9 +71,13 @@ impl Driver {
     fn open(&self, nodes: &Value, options: &Value) -> Result<Value, Error> {
         let builder = configure!(Client::builder(list(nodes).iter().map(text)), options,
             "token" => token(text), "timeoutMs" => timeout(millis), "retryForMs" => retry_for(millis));
+        Ok(self.add_client(configure!(builder, options["tls"], "ca" => ca_pem(text)).build()?))
+    }
+
+    fn add_client(&self, client: Client) -> Value {
         let mut clients = self.clients.borrow_mut();
-        clients.push(configure!(builder, options["tls"], "ca" => ca_pem(text)).build()?);
-        Ok(json!(clients.len() - 1))
+        clients.push(client);
+        json!(clients.len() - 1)
     }
 
     async fn call(&self, index: usize, method: &str, args: &[Value]) -> Result<Value, Error> {
@@ -107,13 +111,17 @@ impl Driver {
             }
             "scan" => {
                 let scan = configure!(kv.scan(text(first)).reverse(options["reverse"] == true), options,
-                    "start" => start(text), "end" => end(text), "limit" => limit(count), "pageRows" => page_rows(count));
+                    "start" => start(text), "end" => end(text), "after" => after(text),
+                    "limit" => limit(count), "pageRows" => page_rows(count));
                 self.add_stream(scan.stream().map_ok(encode_row))
             }
             "watch" => {
                 let events = kv.watch(text(first)).stream();
                 self.add_stream(events.try_filter_map(|event| async { Ok(encode_event(event)) }))
             }
+            "withOptions" => self.add_client(configure!(kv, options, "consistency" => with_consistency(consistency),
+                "timeoutMs" => with_timeout(millis), "retryForMs" => with_retry_for(millis))),
+            "setNodes" => json!(kv.set_nodes(list(first).iter().map(text))?),
             "close" => json!(kv.close()),
             _ => panic!("unknown method: {method}"),
         })
@@ -187,6 +195,14 @@ fn condition(value: &Value) -> Condition {
     }
 }
 
+fn consistency(value: &Value) -> Consistency {
+    match text(value) {
+        "one" => Consistency::One,
+        "all" => Consistency::All,
+        other => panic!("unknown consistency: {other}"),
+    }
+}
+
 fn batch_item(key: &str, value: &Value) -> Item {
     if value.is_null() { Item::delete(key) } else { Item::put(key, bytes(value)) }
 }
@@ -196,9 +212,10 @@ fn transaction_item(fields: &Value) -> Item {
     let item = match (fields.get("value"), fields.get("by")) {
         (Some(value), _) => Item::put(key, bytes(value)),
         (None, Some(by)) => Item::incr(key, integer(by)),
+        (None, None) if fields["delete"] == true => Item::delete(key),
         (None, None) => Item::get(key),
     };
-    configure!(item, fields, "min" => min(integer), "ttl" => ttl(hours))
+    configure!(item, fields, "condition" => condition(condition), "min" => min(integer), "ttl" => ttl(hours))
 }
 
 fn encode_row(row: Row) -> Value {
@@ -223,6 +240,14 @@ fn encode_event(event: Event) -> Option<Value> {
         Event::Checkpoint { token, .. } => Some(json!({ "next": token })),
         _ => None,
     }
+}
+
+fn encode_error(error: Error) -> Value {
+    let mut fields = json!({ "error": error_name(&error), "message": error.to_string(), "code": error.code() });
+    if let Error::ConditionFailed { items, .. } | Error::Refused { items, .. } = error {
+        fields["items"] = items.into_iter().map(encode_result).collect();
+    }
+    fields
 }
 
 fn error_name(error: &Error) -> &'static str {

@@ -129,9 +129,10 @@ impl MemberTable {
                     "{me} is a member with another data directory: correct its -dir, or kvstore cluster replace {me}"
                 )
             }
-            Role::NotMember => {
-                format!("{me} is no member in epoch {number}; to add it again, {START_EMPTY} and -join")
-            }
+            Role::NotMember => format!(
+                "{me} is no member in epoch {number}, so give its clients the addresses of the members; to add it \
+                 again, {START_EMPTY} and -join"
+            ),
             Role::RolledBack => format!(
                 "{me} runs on an old copy of its data directory: {START_EMPTY}, then kvstore cluster replace {me}"
             ),

@@ -1,0 +1,101 @@
+//! Looks up the addresses of a node, and opens a TCP connection to the first that answers.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use crate::connection::within;
+use crate::endpoint::Endpoint;
+use crate::node::lock;
+
+/// An address that has not answered within this time may drop packets, so the next is tried beside it (RFC 8305).
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
+
+/// Keeps a lookup until an attempt has taken its result. One that is slower than the timeout thus serves a retry.
+#[derive(Default)]
+pub(crate) struct Resolver {
+    pending: Mutex<Option<Lookup>>,
+}
+
+impl Resolver {
+    pub(crate) async fn resolve(&self, endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
+        let host_and_port = (endpoint.host.to_str().into_owned(), endpoint.port);
+        self.join_or_begin(async move { Ok(lookup_host(host_and_port).await?.collect()) }.boxed()).await
+    }
+
+    async fn join_or_begin(
+        &self,
+        lookup: BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let pending = lock(&self.pending).get_or_insert_with(|| lookup.shared()).clone();
+        let result = pending.await;
+        *lock(&self.pending) = None;
+        result.map_err(io::Error::other)
+    }
+}
+
+/// Returns the first connection that succeeds. Each address has `limit` to answer.
+pub(crate) async fn connect_to_any(addresses: Vec<SocketAddr>, limit: Duration) -> io::Result<TcpStream> {
+    let mut failure = io::Error::other("the name has no address");
+    let mut attempts = FuturesUnordered::new();
+    let mut untried = addresses.into_iter();
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.push(within(limit, TcpStream::connect(address)));
+        }
+        match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
+            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Err(cause))) => failure = cause,
+            Ok(None) => return Err(failure),
+            Err(_still_waiting) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn addresses_that_drop_packets_or_refuse_are_passed_over() -> io::Result<()> {
+        let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
+        let [full, refusing] = [TcpSocket::new_v4()?, TcpSocket::new_v4()?];
+        full.bind(loopback)?;
+        refusing.bind(loopback)?;
+        // Linux drops the packets for a listener whose backlog is full, and one connection fills this one.
+        let full = full.listen(0)?;
+        let _queued = TcpStream::connect(full.local_addr()?).await?;
+        let open = TcpListener::bind(loopback).await?;
+
+        let addresses = vec![full.local_addr()?, refusing.local_addr()?, open.local_addr()?];
+        let tcp = timeout(Duration::from_secs(60), connect_to_any(addresses, Duration::MAX)).await??;
+        assert_eq!(tcp.peer_addr()?, open.local_addr()?);
+        let failure = connect_to_any(vec![refusing.local_addr()?], Duration::MAX).await.unwrap_err();
+        assert_eq!(failure.kind(), io::ErrorKind::ConnectionRefused);
+        Ok(())
+    }
+
+    #[test]
+    fn a_lookup_that_was_given_up_serves_one_later_attempt() {
+        let resolver = Resolver::default();
+        let (answer, slow_lookup) = oneshot::channel();
+        assert!(resolver.join_or_begin(slow_lookup.map(Result::unwrap).boxed()).now_or_never().is_none());
+        answer.send(Ok(Vec::new())).unwrap();
+        assert!(resolver.join_or_begin(pending().boxed()).now_or_never().is_some());
+        assert!(resolver.join_or_begin(pending().boxed()).now_or_never().is_none());
+    }
+}

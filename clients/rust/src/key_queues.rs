@@ -1,0 +1,90 @@
+//! Lets the transactions and conditional writes of one key wait in the client.
+//!
+//! The cluster applies them one after the other. Sent all at once, they would take every connection of the client, and
+//! time out in the node with an unknown outcome.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Semaphore;
+
+use crate::node::lock;
+
+/// With this many requests under way, the next is waiting at the node when the key becomes free.
+const REQUESTS_PER_KEY: usize = 8;
+
+/// Has a queue for each key that a request is using or waiting for.
+#[derive(Default)]
+pub(crate) struct KeyQueues {
+    queues: Mutex<HashMap<String, Queue>>,
+}
+
+struct Queue {
+    permits: Arc<Semaphore>,
+    /// The requests that have a permit or wait for one.
+    requests: usize,
+}
+
+/// The place of a request in the queue of one key.
+pub(crate) struct Place<'a> {
+    queues: &'a KeyQueues,
+    key: &'a str,
+    has_permit: bool,
+}
+
+impl KeyQueues {
+    /// Waits until a request may be sent. All requests take their keys in ascending order, so they cannot deadlock.
+    pub(crate) async fn enter<'a>(&'a self, keys: &'a BTreeSet<String>) -> Vec<Place<'a>> {
+        let mut places = Vec::new();
+        for key in keys {
+            let permits = self.join(key);
+            let mut place = Place { queues: self, key, has_permit: false };
+            permits.acquire().await.expect("the semaphore is never closed").forget();
+            place.has_permit = true;
+            places.push(place);
+        }
+        places
+    }
+
+    fn join(&self, key: &str) -> Arc<Semaphore> {
+        let mut queues = lock(&self.queues);
+        let new_queue = || Queue { permits: Arc::new(Semaphore::new(REQUESTS_PER_KEY)), requests: 0 };
+        let queue = queues.entry(key.to_owned()).or_insert_with(new_queue);
+        queue.requests += 1;
+        Arc::clone(&queue.permits)
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.queues.queues);
+        let queue = queues.get_mut(self.key).expect("a queue stays while it has requests");
+        queue.requests -= 1;
+        if queue.requests == 0 {
+            queues.remove(self.key);
+        } else if self.has_permit {
+            queue.permits.add_permits(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn requests_that_end_or_give_up_leave_nothing_behind() {
+        let queues = KeyQueues::default();
+        let popular = BTreeSet::from(["b".to_owned()]);
+        let both = BTreeSet::from(["a".to_owned(), "b".to_owned()]);
+        let mut sent: Vec<_> = (0..20).filter_map(|_| queues.enter(&popular).now_or_never()).collect();
+        assert_eq!(sent.len(), REQUESTS_PER_KEY);
+        assert!(queues.enter(&both).now_or_never().is_none());
+        sent.pop();
+        assert!(queues.enter(&both).now_or_never().is_some());
+        sent.clear();
+        assert!(lock(&queues.queues).is_empty());
+    }
+}
