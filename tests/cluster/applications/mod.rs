@@ -58,6 +58,12 @@ fn a_receipt_makes_an_update_apply_once() {
 
 #[test]
 #[ignore = "long run"]
+fn a_popular_product_is_sold_once_to_each_buyer() {
+    run_scenario("sales", &[SHORT_TIMEOUT]);
+}
+
+#[test]
+#[ignore = "long run"]
 fn a_guard_key_and_quorum_reads_prevent_overlaps() {
     run_scenario("bookings", &[SHORT_TIMEOUT]);
 }

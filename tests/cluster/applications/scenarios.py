@@ -20,6 +20,7 @@ from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import chain, count, pairwise
 from pathlib import Path
+from queue import SimpleQueue
 from types import SimpleNamespace
 from unittest import TestCase, mock
 
@@ -169,6 +170,63 @@ def updates():
 
     check("document", sorted(amid_faults(lambda client, number: append(recipes, client, "document", number))))
     needs_safeguard(lost_answer, {'{"key": receipt, "value": key, "if": "absent", "ttl": "7d"},': ""})
+
+
+def sales():
+    def placed(prefix):
+        return {row.key.removeprefix("purchases/") for row in kv.scan(f"purchases/{prefix}") if row.value == b"placed"}
+
+    def late_attempt(recipes):
+        order = f"late{next(unique)}"
+        assert not recipes.buy(kv, order, order)
+        settled(kv.put, f"stock/{order}", "1")
+        with suppress(ConditionFailed):
+            settled(kv.transaction, *recipes.purchase(order, [order]))
+        require(not placed(order), "a refused order was placed")
+
+    settled(kv.batch, {"stock/book": "50", "stock/last": "1", "stock/rush": "40"})
+    assert recipes.buy(LosesAnswers(NODES), "last", "last") and placed("last")
+    needs_safeguard(late_attempt, {"return settle(kv, order_id)": "return False"})
+
+    orders = amid_faults(lambda client, number: recipes.buy(client, "book", f"book{number}"))
+    assert placed("book") == {f"book{number}" for number, is_placed in orders.items() if is_placed}
+    assert len(placed("book")) == 50 and kv.get("stock/book").value == b"0"
+
+    waiting = SimpleQueue()
+    seller = mock.Mock(wraps=LosesAnswers(NODES, retry_for=120))
+    order_ids = [f"rush{number // 2}" for number in range(120)]
+    with ThreadPoolExecutor(16) as pool:
+        results = pool.map(lambda order_id: recipes.buy_with_others(kv, "rush", order_id, waiting), order_ids)
+        wait_until(lambda: waiting.qsize() == 16)
+        threading.Thread(target=recipes.sell, args=[seller, "rush", waiting], daemon=True).start()
+        results = list(results)
+    assert len(seller.transaction.call_args_list[0].args) == 1 + 8
+    sold = placed("rush")
+    assert results == [order_id in sold for order_id in order_ids]
+    assert len(sold) == 40 and kv.get("stock/rush").value == b"0"
+
+
+def unknown_outcomes_stay_unknown():
+    """Each recipe loses the answer to its first write, and then finds the cluster unavailable."""
+    job = recipes.Job("name", "text", 1, "fence")
+    for recipe, *arguments in [
+        (recipes.log_in, "data"),
+        (recipes.log_out, "id"),
+        (recipes.seconds_to_wait, "user"),
+        (recipes.store_events, "door", [{"id": "a", "time": 1}]),
+        (recipes.update_once, "key", "id", dict),
+        (recipes.buy, "book", "id"),
+        (recipes.settle, "id"),
+        (recipes.book, "room", "id", 0, 1),
+        (recipes.place_order, "id", {}),
+        (recipes.add_job, "id", "text"),
+        (recipes.finish, job),
+    ]:
+        for failures in [[UnknownOutcome(""), Unavailable("")], [Unavailable("")]]:
+            write = mock.Mock(side_effect=failures)
+            writes = dict.fromkeys(["put", "delete", "incr", "batch", "transaction"], write)
+            with raises(type(failures[0])):
+                recipe(SimpleNamespace(get=lambda _: None, scan=lambda _: [], **writes), *arguments)
 
 
 class ScansAtStaleNode(Client):
@@ -456,6 +514,7 @@ def answering(*answers):
 
 
 def client():
+    unknown_outcomes_stay_unknown()
     refusals = [(429, '{"error":"rate_limited"}'), (503, '{"error":"unavailable","outcome":"not_applied"}')]
     with answering(*refusals, (200, "")) as refused, mock.patch("time.sleep") as sleep:
         refused.delete("a")
