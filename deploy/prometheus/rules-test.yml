@@ -285,20 +285,20 @@ tests:
         values: "2x20"
       - series: kvstore_l0_files{instance="b:1"}
         values: "26x20"
-      # Throttling keeps the backlog low.
+      # One of eight shards is throttled all the time.
       - series: kvstore_shards{instance="c:1"}
-        values: "2x20"
+        values: "8x20"
       - series: kvstore_compaction_backlog{instance="c:1"}
         values: "18x20"
       - series: kvstore_throttled_seconds_total{instance="c:1"}
-        values: "0+90x20"
-      # This node would be behind if it had only one shard.
+        values: "0+60x20"
+      # Both shards have a backlog at the limit, and are throttled only now and then.
       - series: kvstore_shards{instance="d:1"}
         values: "2x20"
       - series: kvstore_compaction_backlog{instance="d:1"}
         values: "24x20"
       - series: kvstore_throttled_seconds_total{instance="d:1"}
-        values: "0+45x20"
+        values: "0+20x20"
     alert_rule_test:
       - alertname: KvstoreCompactionBehind
         eval_time: 9m

@@ -90,10 +90,11 @@ groups:
           summary: "the prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its max-size"
 
       # Writers are slowed from a backlog of 8, if MAX_L0_FILES is 4, its default. Older nodes report only level 0.
+      # The throttled time is a sum over the shards, and is not divided by their number, so that one of them suffices.
       - alert: KvstoreCompactionBehind
         expr: >-
           (kvstore_compaction_backlog or kvstore_l0_files) / kvstore_shards > 12
-          or rate(kvstore_throttled_seconds_total[5m]) / kvstore_shards > 0.5
+          or rate(kvstore_throttled_seconds_total[5m]) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
