@@ -41,9 +41,9 @@ impl Store {
             return Err(io::Error::other(why));
         }
         let levels = self.levels();
-        let tables = levels.with_levels();
+        let tables = levels.numbered();
         let edit =
-            Edit { added: tables.map(|(level, table)| (level, table.meta().clone())).collect(), ..self.empty_edit() };
+            Edit { added: tables.map(|(number, table)| (number, table.meta().clone())).collect(), ..self.empty_edit() };
         let mut names: Vec<String> = edit.added.iter().map(|(_, meta)| table_name(meta.id)).collect();
         names.extend(self.state.borrow().blobs.usage().map(|file| blob_name(file.id)));
         for name in names {

@@ -3,10 +3,11 @@
 //! A reader clones the `Rc`, and may keep its snapshot for any length of time. Tables that a compaction has replaced
 //! are closed and unlinked when the last snapshot that contains them is dropped.
 //!
-//! The levels below level 0 are the sorted runs, newest first, and none is empty. The manifest gives each a *number*,
-//! which may be higher than its level here, so that a run can come or go without an edit of all older ones.
+//! A *level* is a position in the tree: level 0 has the flushed tables, and the next ones are the sorted runs, newest
+//! first, of which none is empty. The manifest lists each level under a *number*, which may be higher, so that a run
+//! can come or go without an edit of all older ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::format::edit::TableMeta;
@@ -19,10 +20,44 @@ pub(crate) struct Levels {
     levels: Vec<Vec<Rc<Table>>>,
     /// The key bounds of each table, in the same order as `levels`.
     bounds: Vec<Vec<Bounds>>,
-    /// The total number of entries in each level.
-    entries: Vec<u64>,
+    /// The totals of each level.
+    totals: Vec<Totals>,
+    /// The id of each table, with its level and its position there, by ascending id.
+    places: Vec<(u64, u32, u32)>,
     /// The number of each level in the manifest.
     numbers: Vec<u8>,
+}
+
+/// Sums over some tables. They are computed when the tree changes, so that no frequent question needs every table.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub tables: u64,
+    pub entries: u64,
+    pub tombstones: u64,
+    /// The length of the tables' own files.
+    pub bytes: u64,
+    pub bytes_with_blobs: u64,
+    /// The size of the largest table, with its blobs.
+    pub largest_table_bytes: u64,
+}
+
+impl Totals {
+    fn of(table: &Rc<Table>) -> Totals {
+        let TableMeta { entries, tombstones, bytes, .. } = *table.meta();
+        let bytes_with_blobs = table.meta_with_blobs().bytes;
+        Totals { tables: 1, entries, tombstones, bytes, bytes_with_blobs, largest_table_bytes: bytes_with_blobs }
+    }
+
+    fn plus(self, other: Totals) -> Totals {
+        Totals {
+            tables: self.tables + other.tables,
+            entries: self.entries + other.entries,
+            tombstones: self.tombstones + other.tombstones,
+            bytes: self.bytes + other.bytes,
+            bytes_with_blobs: self.bytes_with_blobs + other.bytes_with_blobs,
+            largest_table_bytes: self.largest_table_bytes.max(other.largest_table_bytes),
+        }
+    }
 }
 
 /// A lookup probes the Bloom filters of this many runs together.
@@ -78,10 +113,16 @@ impl Levels {
                 assert!(disjoint, "tables of level {level} overlap");
             }
         }
-        let entries = |table: &Rc<Table>| table.meta().entries;
+        let mut places = Vec::new();
+        for (level, tables) in (0..).zip(&levels) {
+            places.extend((0..).zip(tables).map(|(at, table)| (table.meta().id, level, at)));
+        }
+        places.sort_unstable();
+        let totals = |tables: &Vec<Rc<Table>>| tables.iter().map(Totals::of).fold(Totals::default(), Totals::plus);
         Levels {
             bounds: levels.iter().map(|tables| tables.iter().map(Bounds::of).collect()).collect(),
-            entries: levels.iter().map(|tables| tables.iter().map(entries).sum()).collect(),
+            totals: levels.iter().map(totals).collect(),
+            places,
             numbers,
             levels,
         }
@@ -89,14 +130,29 @@ impl Levels {
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
     pub(crate) fn with_edit(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Levels {
-        let kept = self.with_levels().filter(|(_, table)| !removed.contains(&table.meta().id));
-        Levels::new(kept.map(|(level, table)| (level, Rc::clone(table))).chain(added))
+        let removed: BTreeSet<u64> = removed.iter().copied().collect();
+        let kept = self.numbered().filter(|(_, table)| !removed.contains(&table.meta().id));
+        Levels::new(kept.map(|(number, table)| (number, Rc::clone(table))).chain(added))
+    }
+
+    /// Returns the table with this id, and the number of its level.
+    pub(crate) fn find(&self, id: u64) -> Option<(u8, &Rc<Table>)> {
+        let (_, level, at) = self.places[self.places.binary_search_by_key(&id, |(id, ..)| *id).ok()?];
+        Some((self.numbers[level as usize], &self.levels[level as usize][at as usize]))
+    }
+
+    /// Returns the totals of all tables.
+    pub(crate) fn totals(&self) -> Totals {
+        self.totals.iter().copied().fold(Totals::default(), Totals::plus)
+    }
+
+    pub(crate) fn totals_of(&self, level: usize) -> Totals {
+        self.totals[level]
     }
 
     /// Bytes of the indexes and filters of all tables.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let tables = self.with_levels().map(|(_, table)| table.memory_bytes());
-        tables.sum()
+        self.tables().map(|table| table.memory_bytes()).sum()
     }
 
     /// Returns how many levels there are, including level 0.
@@ -109,8 +165,13 @@ impl Levels {
         &self.numbers
     }
 
-    /// Every table with the number of its level.
-    pub(crate) fn with_levels(&self) -> impl Iterator<Item = (u8, &Rc<Table>)> {
+    /// Returns every table, level by level.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Rc<Table>> {
+        self.levels.iter().flatten()
+    }
+
+    /// Returns every table with the number of its level.
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u8, &Rc<Table>)> {
         let levels = self.numbers.iter().zip(&self.levels);
         levels.flat_map(|(number, tables)| tables.iter().map(move |table| (*number, table)))
     }
@@ -184,13 +245,13 @@ impl Levels {
     /// Estimates how many of `rows` consecutive rows come from a table or level with this many entries, assuming that
     /// keys are spread evenly.
     pub(crate) fn expected_rows(&self, rows: usize, entries: u64) -> usize {
-        let all = self.entries.iter().sum::<u64>().max(1);
+        let all = self.totals.iter().map(|totals| totals.entries).sum::<u64>().max(1);
         (rows as u64).saturating_mul(entries).div_ceil(all) as usize
     }
 
     /// Entries of all tables of one level.
     pub(crate) fn entries(&self, level: usize) -> u64 {
-        self.entries[level]
+        self.totals[level].entries
     }
 
     /// Tables of one level, in that level's order.
@@ -218,7 +279,7 @@ mod tests {
     /// Returns a tree in which each level has a random subset of `rows`, split into tables at random.
     async fn random_levels(rt: &Rt, rng: &mut Rng, rows: &Rows) -> Levels {
         let mut tables = Vec::new();
-        for level in [0, 2, 3, 4, 6, 9, 10] {
+        for number in [0, 2, 3, 4, 6, 9, 10] {
             let some: Vec<_> = rows.clone().into_iter().filter(|_| rng.bool()).collect();
             for part in some.chunks(rng.usize(1..30)) {
                 let id = tables.len() as u64;
@@ -226,7 +287,7 @@ mod tests {
                 let part = part.iter().cloned();
                 let meta = write(rt, &path, id, SMALL_BLOCKS, &part.collect()).await;
                 let table = Table::open(rt, &path, 0, meta.unwrap()).await;
-                tables.push((level, table.unwrap()));
+                tables.push((number, table.unwrap()));
             }
         }
         Levels::new(tables)
@@ -246,7 +307,7 @@ mod tests {
             rows.append(&mut random_rows(&mut rng, 60));
             let levels = world.run(&rt, random_levels(&rt, &mut rng, &rows));
             for key in rows.keys().chain(random_rows(&mut rng, 60).keys()) {
-                let all = levels.with_levels().map(|(_, table)| table);
+                let all = levels.tables();
                 let has = |table: &&Rc<Table>| (&table.meta().smallest..=&table.meta().largest).contains(&key);
                 let overlapping: Vec<_> = all.filter(has).collect();
                 let hash = KeyHash::of(key);

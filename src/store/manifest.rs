@@ -56,6 +56,8 @@ const PAGE: usize = DISK_PAGE_BYTES;
 const SHORT_PAGES: [usize; 2] = [32, 8];
 /// A manifest is at least this many times as long as its snapshot, so that rolling stays rare.
 const SNAPSHOT_SHARE: usize = 4;
+/// A pass over this many tables takes so long that the core's other tasks run before the next one.
+const TABLES_PER_YIELD: usize = 1024;
 
 /// A callback that frees disk space or waits for some. It returns false if the manifest should give up.
 type SpaceHook = Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
@@ -220,8 +222,10 @@ impl Manifest {
             .contents
             .sum_after(edit)
             .map_err(|why| AppendError::Unknown(io::Error::new(io::ErrorKind::InvalidInput, why)))?;
+        self.yield_after(changed_tables(edit)).await;
         let mut body = Vec::new();
         edit.encode(sum, &mut body);
+        self.yield_after(changed_tables(edit)).await;
         match guard.inner.log.take() {
             Some(mut log) if log.fits(body.len()) && !guard.inner.contents.changes_format(edit, format) => {
                 let written = async {
@@ -248,7 +252,15 @@ impl Manifest {
         }
         guard.inner.contents.apply(edit);
         guard.inner.contents.allow(format);
+        self.yield_after(changed_tables(edit)).await;
         Ok(())
+    }
+
+    /// Lets other tasks run if a pass over this many tables has taken long.
+    async fn yield_after(&self, tables: usize) {
+        if tables >= TABLES_PER_YIELD {
+            self.rt.yield_now().await;
+        }
     }
 
     /// Commits an edit in a new file, after a write to the old one has failed. The old file may hold the edit, so a
@@ -270,7 +282,9 @@ impl Manifest {
     pub(crate) async fn stamps(&self, edit: &Edit) -> [u64; 2] {
         let guard = self.lock().await;
         let contents = &guard.inner.contents;
+        self.yield_after(changed_tables(edit)).await;
         let sum_after = contents.sum_after(edit).unwrap_or(contents.sum);
+        self.yield_after(changed_tables(edit)).await;
         [contents.stamp(), sum_after ^ contents.flushed_seq.max(edit.flushed_seq.unwrap_or(0))]
     }
 
@@ -332,8 +346,10 @@ impl Manifest {
         spare_pages: Option<usize>,
     ) -> io::Result<LogWriter> {
         let mut contents = inner.contents.clone();
+        self.yield_after(contents.tables.len()).await;
         contents.apply(edit);
         contents.allow(format);
+        self.yield_after(changed_tables(edit)).await;
         let id = inner.next_id;
         inner.next_id += 1;
         let name = manifest_name(id);
@@ -561,6 +577,10 @@ impl Contents {
         edit.encode(self.sum, &mut out);
         out
     }
+}
+
+fn changed_tables(edit: &Edit) -> usize {
+    edit.added.len() + edit.removed.len()
 }
 
 /// Removes a file that is not in use. If that fails, the file only costs space until the next open.

@@ -311,6 +311,7 @@ impl Store {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let state = self.state.borrow();
+        let totals = state.levels.totals();
         let mut stats = Stats {
             flushes: self.counters.flushes.get(),
             compactions: self.counters.compactions.get(),
@@ -324,14 +325,10 @@ impl Store {
             room: self.admission.space_state(),
             l0_files: state.levels.level(0).len() as u64,
             index_bytes: state.levels.memory_bytes(),
-            table_bytes: self.blob_stats().bytes,
-            ..Stats::default()
+            tables: totals.tables,
+            table_bytes: totals.bytes + self.blob_stats().bytes,
+            tombstones: totals.tombstones,
         };
-        for (_, table) in state.levels.with_levels() {
-            stats.tables += 1;
-            stats.table_bytes += table.meta().bytes;
-            stats.tombstones += table.meta().tombstones;
-        }
         for memtable in state.memtables() {
             stats.tombstones += memtable.borrow().tombstones();
         }
@@ -341,14 +338,14 @@ impl Store {
     /// Estimates the bytes of tables that a scan reads after `key`, if it needs no timestamp below `since`.
     pub(crate) fn table_bytes_after(&self, key: Option<&[u8]>, since: u64) -> u64 {
         let levels = self.levels();
-        let tables = levels.with_levels().filter(|(_, table)| table.meta().max_version.hlc >= since);
-        tables.map(|(_, table)| table.bytes_after(key.unwrap_or_default())).sum()
+        let tables = levels.tables().filter(|table| table.meta().max_version.hlc >= since);
+        tables.map(|table| table.bytes_after(key.unwrap_or_default())).sum()
     }
 
     /// Counts the values and tombstones, once for each table or memtable that holds them.
     pub(crate) fn stored_rows(&self) -> u64 {
         let state = self.state.borrow();
-        let in_tables: u64 = state.levels.with_levels().map(|(_, table)| table.meta().entries).sum();
+        let in_tables = state.levels.totals().entries;
         let in_memtables: u64 = state.memtables().map(|memtable| memtable.borrow().entries()).sum();
         in_tables + in_memtables
     }

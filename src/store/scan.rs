@@ -228,8 +228,7 @@ impl Store {
     /// Returns the key range that is affected by the corrupt block that `error` names.
     fn corrupt_range(&self, error: &FileError) -> Option<CorruptRange> {
         let state = self.state.borrow();
-        let mut tables = state.levels.with_levels();
-        tables.find_map(|(_, table)| table.corrupt_range(error))
+        state.levels.tables().find_map(|table| table.corrupt_range(error))
     }
 
     /// Fills a page from a merge of the current memtables and tables.

@@ -12,7 +12,7 @@ use super::Store;
 use super::compaction::dispatch::run_job;
 use super::compaction::job::{JobError, Lane, Work};
 use super::compaction::pace::Pace;
-use super::compaction::scheduler;
+use super::compaction::scheduler::{self, Priority};
 use super::completions::Completions;
 use super::format::compress::Compression;
 use super::options::Options;
@@ -66,8 +66,8 @@ pub struct Shared {
 
 /// A job that could run next.
 struct Candidate {
-    urgency: f64,
-    /// The round-robin rank among equally urgent jobs.
+    priority: Priority,
+    /// The round-robin rank among jobs of the same priority.
     rank: (bool, Reverse<u16>),
     store: Rc<Store>,
     work: Work,
@@ -370,13 +370,12 @@ impl Shared {
         stores.retain(|store| store.strong_count() > 0);
         let last = self.last_served[lane as usize].get();
         let jobs = stores.iter().filter_map(Weak::upgrade).filter_map(|store| {
-            let (urgency, work) = store.scheduler.next_work(&store, lane)?;
+            let (priority, work) = store.scheduler.next_work(&store, lane)?;
             let shard = store.options.shard;
             let rank = (shard > last, Reverse(shard));
-            Some(Candidate { urgency, rank, store, work })
+            Some(Candidate { priority, rank, store, work })
         });
-        let order = |a: &Candidate, b: &Candidate| a.urgency.total_cmp(&b.urgency).then(a.rank.cmp(&b.rank));
-        let job = jobs.max_by(order)?;
+        let job = jobs.max_by_key(|job| (job.priority, job.rank))?;
         self.last_served[lane as usize].set(job.store.options.shard);
         Some(job)
     }
@@ -470,5 +469,8 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
         shared.fit_table_memory();
         // A flush can create work for the compaction lane.
         shared.wake();
+        drop(store);
+        // In a large tree, installing a job's output and choosing the next job each take a while.
+        pace.yield_if_due(|| shared.has_stalled_writers()).await;
     }
 }

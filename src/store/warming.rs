@@ -37,7 +37,7 @@ impl Warmer {
         let has_grown = cache.raw_capacity() / 5 * 4 > self.filled_capacity.get();
         let mut cold_bytes = 0;
         for store in self.shared.open_stores() {
-            for (_, table) in store.levels().with_levels() {
+            for table in store.levels().tables() {
                 cold_bytes += table.cold_bytes(cache);
                 if cold_bytes > room {
                     return if has_grown { room } else { 0 };
@@ -52,7 +52,7 @@ impl Warmer {
         let cache = self.shared.cache();
         let mut data_bytes = cache.raw_capacity().saturating_sub(cache.room());
         for store in self.shared.open_stores() {
-            data_bytes += store.levels().with_levels().map(|(_, table)| table.cold_bytes(cache)).sum::<u64>();
+            data_bytes += store.levels().tables().map(|table| table.cold_bytes(cache)).sum::<u64>();
         }
         cache.raw_capacity() > data_bytes / 2
     }
@@ -82,11 +82,11 @@ impl Warmer {
         // The references are weak, so that replaced tables can be unlinked meanwhile.
         let mut tables = Vec::new();
         for store in self.shared.open_stores() {
-            for (level, table) in store.levels().with_levels() {
-                tables.push((level, Rc::downgrade(&store), Rc::downgrade(table)));
+            for (number, table) in store.levels().numbered() {
+                tables.push((number, Rc::downgrade(&store), Rc::downgrade(table)));
             }
         }
-        tables.sort_by_key(|(level, ..)| *level);
+        tables.sort_by_key(|(number, ..)| *number);
         for (_, store, table) in tables {
             let Some(table) = table.upgrade().filter(|table| table.cold_bytes(cache) > 0) else {
                 continue;
@@ -106,5 +106,5 @@ impl Warmer {
 }
 
 fn serves(store: &Store, table: &Rc<Table>) -> bool {
-    !store.closing.get() && store.levels().with_levels().any(|(_, other)| Rc::ptr_eq(other, table))
+    !store.closing.get() && store.levels().find(table.meta().id).is_some_and(|(_, other)| Rc::ptr_eq(other, table))
 }

@@ -53,7 +53,7 @@ pub(crate) struct Tunables {
     /// The size of the cached blocks from which prefetching them pays.
     pub prefetch_cached_bytes_min: u64,
     pub l0_files_wait_min: usize,
-    /// The number of tables that one step of a merge aims at. Each step also copies about half a table of each run.
+    /// A step of a merge aims at this many times its largest table. It also copies about half a table of each run.
     pub merge_step_tables: usize,
     pub runs_max: usize,
     /// Compactions end a table at this size even if a memtable is larger.

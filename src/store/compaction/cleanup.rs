@@ -72,7 +72,7 @@ impl Cleanup {
             return 0;
         };
         let levels = store.levels();
-        let tables = levels.with_levels().map(|(_, table)| table.meta_with_blobs());
+        let tables = levels.tables().map(|table| table.meta_with_blobs());
         tables.filter(|table| clean_from.is_none_or(|id| table.id < id)).map(|table| table.bytes).sum::<u64>().max(1)
     }
 

@@ -2,21 +2,32 @@
 
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::flush::flush_oldest;
+use super::futile::Rewrite;
 use super::gc::Collector;
 use super::job::{Job, JobError, Work};
 use super::numbering::renumber;
 use super::pace::Pace;
-use super::picker::Compaction;
+use super::picker::{Compaction, Goal};
 use super::run::{Compactor, Superseded};
+use super::scheduler::picker_policy;
+use crate::base::bugs::{self, Bug};
+use crate::base::units::show_bytes;
 use crate::store::Store;
+use crate::store::format::edit::TableMeta;
 use crate::store::recovery::scrub::{scrub, verify};
 use crate::store::space::reserve::is_out_of_space;
+
+/// A job that takes longer than this is logged.
+const LONG_JOB: Duration = Duration::from_secs(60);
 
 /// Runs one job, then unlinks replaced tables that are no longer read or, if the job failed, the files it has made.
 pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Result<(), JobError> {
     store.scheduler.job_started();
+    let started_at = store.rt.now();
+    let input_bytes = work.input_bytes(store);
     let job = Job::new(store, pace);
     let mut result = dispatch(&job, work).await;
     if matches!(&result, Err(JobError::Disk(error)) if is_out_of_space(error))
@@ -41,7 +52,19 @@ pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Resu
         store.scheduler.flush_is_blocked.set(full);
     } else if !matches!(work, Work::ReleaseLog(_)) {
         store.counters.compacted_bytes.update(|bytes| bytes + written);
-        store.scheduler.has_just_merged.set(matches!(work, Work::Merge(_)));
+        store.scheduler.end_turn(work);
+    }
+    let time = store.rt.now() - started_at;
+    if time > LONG_JOB {
+        store.shared.log()(&format!(
+            "shard {}: {} {} {} s; its input was {}, and it wrote {} of tables",
+            store.options.shard,
+            work.reason(),
+            if result.is_ok() { "took" } else { "stopped after" },
+            time.as_secs(),
+            show_bytes(input_bytes),
+            show_bytes(written),
+        ));
     }
     store.unlink_later();
     store.scheduler.job_ended();
@@ -59,19 +82,14 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
         Work::Scrub(table) => scrub(job, *table).await,
         Work::Verify(table) => verify(job, *table).await,
         Work::Collect(plan) => {
-            store.scheduler.is_turn_of_compaction.set(true);
             let done = Collector::new(job, plan).run().await;
             store.admission.compaction_pending_bytes.set(0);
             done
         }
-        Work::Survey => {
-            store.scheduler.is_turn_of_compaction.set(false);
-            store.reclaimer.survey(job).await
-        }
+        Work::Survey => store.reclaimer.survey(job).await,
         Work::Merge(plan) => merge(job, plan).await,
-        Work::Renumber(numbers) => renumber(store, numbers).await,
-        Work::Compact(plan) => compact(job, plan, Superseded::Keep).await,
-        Work::Reclaim(plan) => compact(job, plan, Superseded::Drop).await,
+        Work::Renumber(numbers) => renumber(job, numbers).await,
+        Work::Compact(goal, plan) => compact_for(job, *goal, plan).await,
         Work::ExamineBlobs(table) => store.manual_compaction.examine_blobs(job, *table).await,
         Work::Manual { plan, upto } => {
             compact(job, plan, Superseded::Keep).await?;
@@ -85,24 +103,61 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
 async fn merge(job: &Job<'_>, plan: &Compaction) -> Result<(), JobError> {
     let store = job.store;
     let mut input_bytes = 0;
-    for (_, table) in store.levels().with_levels() {
-        if plan.upper.contains(&table.meta().id) || plan.lower.contains(&table.meta().id) {
+    for id in plan.inputs() {
+        if let Some((_, table)) = store.levels().find(id) {
             input_bytes += table.meta_with_blobs().bytes + table.saved_bytes(store.options.keys_per_block_max);
         }
     }
     store.admission.update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
     let done = compact(job, plan, Superseded::Keep).await;
+    let has_merged = done.is_ok() && !matches!(plan, Compaction::Move { .. });
     let more = store.levels().level(0).len() >= store.options.l0_files_max || store.is_compaction_behind();
-    store.admission.update_throttle(|throttle| match done {
-        Ok(()) if !plan.is_trivial_move => throttle.compaction_finished(store.rt.now(), input_bytes, more),
-        _ => throttle.discard_measurement(),
+    store.admission.update_throttle(|throttle| {
+        if has_merged {
+            throttle.compaction_finished(store.rt.now(), input_bytes, more);
+        } else {
+            throttle.discard_measurement();
+        }
     });
-    done
+    done.map(drop)
 }
 
-async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<(), JobError> {
-    job.store.scheduler.is_turn_of_compaction.set(false);
+/// Runs the compaction of a [`Work::Compact`], and records a rewrite that has gained nothing.
+async fn compact_for(job: &Job<'_>, goal: Goal, plan: &Compaction) -> Result<(), JobError> {
+    let store = job.store;
+    let mut rewrite = None;
+    if let Compaction::Rewrite { table, .. } = plan
+        && let Some((_, table)) = store.levels().find(*table)
+        && matches!(goal, Goal::Tombstones | Goal::ExpiredValues | Goal::SupersededRows)
+    {
+        rewrite = Some(Rewrite::new(&store.state.borrow(), goal, table.meta()));
+    }
+    let superseded = if goal == Goal::SupersededRows { Superseded::Drop } else { Superseded::Keep };
+    let outputs = compact(job, plan, superseded).await?;
+    // Tombstones that are kept for watches may be purged later, although nothing has changed in the tree.
+    let delayed = store.feed.delayed_tables(store);
+    let is_delayed = outputs.iter().any(|table| delayed.iter().any(|ids| ids.contains(&table.id)));
+    if let Some(rewrite) = rewrite.filter(|_| goal != Goal::Tombstones || !is_delayed) {
+        store.scheduler.futile_rewrites.record(rewrite, &outputs);
+    }
+    Ok(())
+}
+
+/// Checks a plan and runs it. Returns the tables of its last edit.
+async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<Vec<TableMeta>, JobError> {
+    check_plan(job.store, plan)?;
     let done = Compactor::new(job, plan, superseded).run().await;
     job.store.admission.compaction_pending_bytes.set(0);
     done
+}
+
+/// Refuses an invalid plan. Tests stop at once, while a node logs the failure and goes on serving its intact tree.
+fn check_plan(store: &Store, plan: &Compaction) -> Result<(), JobError> {
+    if bugs::is_active(Bug::StepPassesOlderRows) {
+        return Ok(());
+    }
+    let state = store.state.borrow();
+    let checked = plan.check(&state.levels.metas(), &picker_policy(store, &state));
+    debug_assert_eq!(checked, Ok(()), "{plan:?}");
+    checked.map_err(|why| JobError::Damaged(format!("a plan was refused, because {why}; please report this bug")))
 }

@@ -58,7 +58,7 @@ fn collectable_files(state: &State) -> impl Iterator<Item = FileUsage> {
 }
 
 fn gc_policy(store: &Store, state: &State) -> GcPolicy {
-    let tables = state.levels.with_levels().map(|(_, table)| table);
+    let tables = state.levels.tables();
     let referring = tables.filter(|table| !table.blob_files().is_empty());
     GcPolicy {
         space: store.admission.space_state(),
@@ -88,7 +88,7 @@ impl<'a> Collector<'a> {
         let inputs: Vec<(u8, Rc<Table>)> = self
             .store
             .levels()
-            .with_levels()
+            .numbered()
             .filter(|(_, table)| self.plan.bytes_in(table) > 0)
             .map(|(level, table)| (level, Rc::clone(table)))
             .collect();

@@ -1,6 +1,7 @@
 //! Changes the set of tables: first in the manifest, then for readers, and last on the disk, where a replaced table is
 //! unlinked once nobody reads it.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -70,12 +71,10 @@ impl Store {
     pub(super) async fn replace_tables(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Result<(), JobError> {
         let mut edit = self.empty_edit();
         edit.added.extend(added.iter().map(|(number, table)| (*number, table.meta().clone())));
-        for (number, table) in self.levels().with_levels() {
-            if removed.contains(&table.meta().id) {
-                edit.removed.push((number, table.meta().id));
-            }
+        for &id in removed {
+            let (number, _) = self.state.borrow().levels.find(id).expect("only the compaction lane removes tables");
+            edit.removed.push((number, id));
         }
-        assert_eq!(edit.removed.len(), removed.len(), "only the compaction lane removes tables");
         self.commit_edit(edit).await?;
         self.install_tables(removed, added, |_| {});
         Ok(())
@@ -85,14 +84,14 @@ impl Store {
     /// change.
     pub(crate) fn install_tables(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>, also: impl FnOnce(&mut State)) {
         let mut state = self.state.borrow_mut();
-        let moved: Vec<u64> = added.iter().map(|(_, table)| table.meta().id).collect();
-        let gone = state.levels.with_levels().map(|(_, table)| table);
-        let gone: Vec<Rc<Table>> = gone
-            .filter(|table| removed.contains(&table.meta().id) && !moved.contains(&table.meta().id))
-            .cloned()
-            .collect();
-        for (_, table) in added.iter().filter(|(_, table)| !removed.contains(&table.meta().id)) {
-            state.blobs.add(table);
+        let added_ids: BTreeSet<u64> = added.iter().map(|(_, table)| table.meta().id).collect();
+        let gone = removed.iter().filter(|id| !added_ids.contains(id)).filter_map(|id| state.levels.find(*id));
+        let gone: Vec<Rc<Table>> = gone.map(|(_, table)| Rc::clone(table)).collect();
+        for (_, table) in &added {
+            let is_moved = state.levels.find(table.meta().id).is_some();
+            if !is_moved {
+                state.blobs.add(table);
+            }
         }
         for table in &gone {
             state.blobs.remove(table);
@@ -152,6 +151,8 @@ impl Store {
         for table in free {
             paths.push(self.dir.join("sst").join(table_name(table.meta().id)));
             self.uncache_table(&table, pace).await;
+            drop(table);
+            pace.yield_if_due(|| self.shared.has_stalled_writers()).await;
         }
         let blob_ids = self.state.borrow_mut().blobs.close_unused();
         for id in blob_ids {

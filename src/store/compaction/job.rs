@@ -6,7 +6,7 @@ use std::{fmt, io};
 use super::gc_picker::Collection;
 use super::new_tables::NewTables;
 use super::pace::Pace;
-use super::picker::Compaction;
+use super::picker::{Compaction, Goal};
 use crate::store::Store;
 use crate::store::error::FileError;
 
@@ -19,7 +19,7 @@ pub(crate) enum JobError {
     /// The flush succeeded, but WAL segments that are no longer needed could not be removed. The next flush tries
     /// again.
     Release(io::Error),
-    /// An input is corrupt. The job is retried later, and other work continues.
+    /// An input is corrupt, or the plan is invalid. The job is retried later, and other work continues.
     Damaged(String),
     /// The manifest could not be written, which is fatal for the shard.
     Manifest(String),
@@ -86,14 +86,12 @@ pub(crate) enum Work {
     ReleaseLog(u64),
     /// A compaction of level 0 or a step of a merge of runs, which the sizes of the levels call for.
     Merge(Compaction),
-    /// A compaction that is to free space.
-    Compact(Compaction),
+    /// A compaction that has another goal, which is mostly to free space.
+    Compact(Goal, Compaction),
     /// Give the runs these numbers in the manifest.
     Renumber(Vec<u8>),
     /// Find the blob files of this table that a manual compaction must convert.
     ExamineBlobs(u64),
-    /// A compaction that also drops the rows which other tables supersede.
-    Reclaim(Compaction),
     /// A step of a manual compaction, which covers the oldest run up to a key.
     Manual {
         plan: Compaction,
@@ -106,6 +104,42 @@ pub(crate) enum Work {
     /// Read the table with this id and its blobs, to find corruption before a client does.
     Verify(u64),
     Collect(Collection),
+}
+
+impl Work {
+    /// Returns what the job is for, in words for the operator.
+    pub(super) fn reason(&self) -> &'static str {
+        match self {
+            Work::Flush => "a flush",
+            Work::ReleaseLog(_) => "releasing the log",
+            Work::Merge(_) => "a merge of tables",
+            Work::Compact(Goal::Tombstones, _) => "a compaction for deleted keys",
+            Work::Compact(Goal::ExpiredValues, _) => "a compaction for expired values",
+            Work::Compact(Goal::SupersededRows, _) => "a compaction for overwritten values",
+            Work::Compact(Goal::Cleanup, _) => "a compaction for keys that have moved to other members",
+            Work::Compact(Goal::BlobReferences, _) => "a compaction for values that are to leave their blob files",
+            Work::Compact(Goal::Manual, _) | Work::Manual { .. } | Work::Renumber(_) | Work::ExamineBlobs(_) => {
+                "a step of a manual compaction"
+            }
+            Work::Survey => "a search for overwritten values",
+            Work::Scrub(_) => "the scrub of a suspect table",
+            Work::Verify(_) => "the verification of a table",
+            Work::Collect(_) => "a garbage collection of blob files",
+        }
+    }
+
+    /// Returns the size of the data that the job works on, including blobs.
+    pub(super) fn input_bytes(&self, store: &Store) -> u64 {
+        let state = store.state.borrow();
+        let bytes_of = |id| state.levels.find(id).map_or(0, |(_, table)| table.meta_with_blobs().bytes);
+        match self {
+            Work::Flush => state.frozen.front().map_or(0, |memtable| memtable.borrow().bytes()),
+            Work::Merge(plan) | Work::Compact(_, plan) | Work::Manual { plan, .. } => plan.inputs().map(bytes_of).sum(),
+            Work::Scrub(table) | Work::Verify(table) | Work::ExamineBlobs(table) => bytes_of(*table),
+            Work::Collect(plan) => plan.live_bytes,
+            Work::ReleaseLog(_) | Work::Renumber(_) | Work::Survey => 0,
+        }
+    }
 }
 
 /// The context of one running job.

@@ -18,7 +18,7 @@ use super::gc_picker::FileUsage;
 use super::job::{Job, JobError, Work};
 use super::numbering;
 use super::picker::step::{self, Runs};
-use super::picker::{self, PickerPolicy};
+use super::picker::{self, Goal, PickerPolicy};
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
@@ -174,7 +174,7 @@ impl ManualCompaction {
     /// Runs the job of a [`Work::ExamineBlobs`].
     pub(super) async fn examine_blobs(&self, job: &Job<'_>, id: u64) -> Result<(), JobError> {
         let levels = job.store.levels();
-        let Some((_, table)) = levels.with_levels().find(|(_, table)| table.meta().id == id) else {
+        let Some((_, table)) = levels.find(id) else {
             return Ok(());
         };
         let found = blob_files_to_convert(job, table, self.first_id_of_boot).await?;
@@ -203,7 +203,7 @@ impl ManualCompaction {
         let work = run.next_work(store, state, policy);
         drop(slot);
         if work.is_none() {
-            let is_incomplete = state.levels.with_levels().any(|(_, table)| lacks_space_to_expand(store, table));
+            let is_incomplete = state.levels.tables().any(|table| lacks_space_to_expand(store, table));
             self.end(store, is_incomplete.then_some("its disk has no room to store all tables uncompressed"));
         }
         work
@@ -218,7 +218,7 @@ impl Run {
             self.phase = match self.phase {
                 Phase::Flush(_) | Phase::Level0 => {
                     if levels[0].iter().any(|meta| meta.id < self.first_new_id) {
-                        return picker::oldest_of_level_0(&levels, policy).map(Work::Compact);
+                        return Some(Work::Compact(Goal::Manual, picker::oldest_of_level_0(&levels, policy)?));
                     }
                     Phase::Merge(oldest)
                 }
@@ -236,8 +236,8 @@ impl Run {
                     Phase::ExamineBlobs { next: 0, end: store.next_table_id.get() }
                 }
                 Phase::ExamineBlobs { next, end } => {
-                    let tables = state.levels.with_levels().filter(|(_, table)| has_earlier_blobs(store, table));
-                    let ids = tables.map(|(_, table)| table.meta().id);
+                    let tables = state.levels.tables().filter(|table| has_earlier_blobs(store, table));
+                    let ids = tables.map(|table| table.meta().id);
                     if let Some(id) = ids.filter(|id| (next..end).contains(id)).min() {
                         return Some(Work::ExamineBlobs(id));
                     }
@@ -291,10 +291,9 @@ impl Run {
     }
 
     fn remaining_bytes(&self, state: &State) -> u64 {
-        let tables = state.levels.with_levels();
-        let tables = tables.filter(|(_, table)| self.is_ahead(table.meta()));
+        let tables = state.levels.tables().filter(|table| self.is_ahead(table.meta()));
         let files = state.blobs.usage().filter(|file| self.collects(file));
-        tables.map(|(_, table)| table.meta().bytes).chain(files.map(|file| file.live_bytes)).sum()
+        tables.map(|table| table.meta().bytes).chain(files.map(|file| file.live_bytes)).sum()
     }
 }
 

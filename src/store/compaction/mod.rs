@@ -6,6 +6,7 @@ mod conversion;
 pub(super) mod dispatch;
 pub(super) mod expiry;
 mod flush;
+mod futile;
 mod gc;
 pub(super) mod gc_picker;
 pub(crate) mod in_flight;

@@ -5,18 +5,17 @@
 
 use std::rc::Rc;
 
-use super::job::JobError;
+use super::job::{Job, JobError};
 use crate::base::limits::RUNS_MAX;
-use crate::store::Store;
 use crate::store::format::edit::{GAPS, LEVEL_MAX, LEVELS};
 use crate::store::levels::Levels;
 
 const _: () = assert!(RUNS_MAX < LEVEL_MAX as usize, "each run needs a number, and gaps have one");
 
 /// Returns a number for a new run above all others, and renumbers some of those if none is free.
-pub(super) async fn number_new_run(store: &Store) -> Result<u8, JobError> {
-    let numbers = with_new_run(&store.levels().numbers()[1..]);
-    renumber(store, &numbers[1..]).await?;
+pub(super) async fn number_new_run(job: &Job<'_>) -> Result<u8, JobError> {
+    let numbers = with_new_run(&job.store.levels().numbers()[1..]);
+    renumber(job, &numbers[1..]).await?;
     Ok(numbers[0])
 }
 
@@ -27,7 +26,8 @@ pub(super) fn for_oldest_format(levels: &Levels) -> Option<Vec<u8>> {
 }
 
 /// Gives the runs these numbers, which must ascend.
-pub(super) async fn renumber(store: &Store, numbers: &[u8]) -> Result<(), JobError> {
+pub(super) async fn renumber(job: &Job<'_>, numbers: &[u8]) -> Result<(), JobError> {
+    let store = job.store;
     let levels = store.levels();
     assert_eq!(numbers.len(), levels.depth() - 1, "only the compaction lane changes runs");
     let mut moved = Vec::new();
@@ -40,6 +40,7 @@ pub(super) async fn renumber(store: &Store, numbers: &[u8]) -> Result<(), JobErr
         return Ok(());
     }
     let ids: Vec<u64> = moved.iter().map(|(_, table)| table.meta().id).collect();
+    job.yield_if_due().await?;
     store.replace_tables(&ids, moved).await
 }
 

@@ -4,14 +4,18 @@
 //! key order, of which there is at least one. Newer runs lie above older ones.
 //!
 //! `tiers` decides which runs are merged, and `step` divides such a merge into compactions. `garbage` chooses the
-//! compactions that only free space. This file has what they share.
+//! compactions that only free space. `plan` describes and checks the result. This file has what they share.
 
 pub(crate) mod garbage;
+mod plan;
 pub(crate) mod step;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tiers;
 
+use std::collections::BTreeSet;
+
+pub(crate) use self::plan::Compaction;
 use self::step::Runs;
 use crate::base::version::Version;
 use crate::store::format::edit::TableMeta;
@@ -34,7 +38,7 @@ pub(crate) struct PickerPolicy {
     pub(crate) upper_bytes_max: u64,
     /// The size of MAX_L0_FILES memtables.
     pub(crate) base_bytes: u64,
-    /// The number of tables that one step of a merge aims at.
+    /// One step of a merge aims at this many times the bytes of its largest table.
     pub(crate) step_tables: usize,
     /// The most runs that the tree may have.
     pub(crate) runs_max: usize,
@@ -44,26 +48,28 @@ pub(crate) struct PickerPolicy {
     pub(crate) purge_before: Version,
     /// The ids of the tables whose old tombstones cannot be purged yet.
     pub(crate) delayed_tables: Vec<std::ops::Range<u64>>,
+    /// The ids of the tables whose last rewrite for a goal has gained nothing.
+    pub(crate) futile_rewrites: BTreeSet<(Goal, u64)>,
     /// A table whose versions are all below this one is cold: its last change was long ago.
     pub(crate) cold_before: Version,
     /// Values that have expired by this time may be dropped.
     pub(crate) expired_ms: u64,
 }
 
-/// One compaction, which merges tables of adjacent levels into the lowest of them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Compaction {
-    /// The level of the output, or `None` for a new run directly below level 0.
-    pub(crate) to: Option<usize>,
-    /// The tables whose rows move down, or the one that is rewritten in place.
-    pub(crate) upper: Vec<u64>,
-    /// The tables of level `to` that overlap the rows which move, in key order.
-    pub(crate) lower: Vec<u64>,
-    /// The last key that moves, if there is a limit. The later rows of an upper table are copied to a new table in its
-    /// own level. No lower table has a later key.
-    pub(crate) last_key: Option<Vec<u8>>,
-    /// True if the table overlaps nothing, so that a manifest edit moves it without a merge.
-    pub(crate) is_trivial_move: bool,
+/// What a compaction is for, if the sizes of the levels do not call for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Goal {
+    /// To drop tombstones and the values that they hide.
+    Tombstones,
+    ExpiredValues,
+    /// To drop the rows that have a newer one in another table.
+    SupersededRows,
+    /// To drop the rows of slices that the node no longer replicates.
+    Cleanup,
+    /// To take references to blobs out of level 0, where garbage collection cannot replace them with their values.
+    BlobReferences,
+    /// To empty level 0 for a manual compaction.
+    Manual,
 }
 
 /// Returns the tables that a compaction takes from level 0: the oldest MAX_L0_FILES, or more if they are small.
@@ -96,7 +102,8 @@ pub(super) fn is_small_overlap(tables: usize, step_tables: usize) -> bool {
 }
 
 /// Returns a compaction of the oldest tables of level 0. They join the newest run if `is_cheap` accepts the number of
-/// tables that they overlap there, or if no further run is allowed.
+/// tables that they overlap there, or if no further run is allowed. If that is too much for one job, it returns a step
+/// of a merge that makes room for a run instead.
 fn compact_level_0(
     levels: &[Vec<&TableMeta>],
     policy: &PickerPolicy,
@@ -105,19 +112,15 @@ fn compact_level_0(
     let upper = level_0_inputs(&levels[0], policy);
     let lower = KeyRange::of(upper)?.within(levels, 1);
     let runs = levels.len() - 1;
-    let mut plan = Compaction { upper: ids(upper), ..Compaction::default() };
     let is_free = policy.manual_merge.is_none_or(|runs| runs.newest > 1);
-    if runs > 0 && (is_free && is_cheap(lower.len()) || runs >= policy.runs_max) {
-        plan.to = Some(1);
-        plan.lower = ids(lower);
+    let joins_newest_run = runs > 0 && is_free && is_cheap(lower.len());
+    if !joins_newest_run && runs < policy.runs_max {
+        return Some(Compaction::NewRun { tables: ids(upper) });
     }
-    Some(plan)
-}
-
-/// Merges one table of `from` into the next level, or moves it there if it overlaps nothing.
-fn into_next_level(levels: &[Vec<&TableMeta>], from: usize, table: &TableMeta) -> Compaction {
-    let lower = ids(KeyRange::of_one(table).within(levels, from + 1));
-    Compaction { to: Some(from + 1), upper: vec![table.id], is_trivial_move: lower.is_empty(), lower, last_key: None }
+    if bytes(lower) > step::bytes_max(lower, policy) {
+        return Some(step::next(levels, tiers::merge_for_fewer_runs(levels), policy));
+    }
+    Some(Compaction::Merge { upper: ids(upper), lower: ids(lower), into: 1 })
 }
 
 /// Returns a compaction for the first table, from level 0 downwards, for which `is_due` is true. It rewrites that table
@@ -137,7 +140,7 @@ pub(crate) fn rewrite(
 }
 
 pub(super) fn in_place(level: usize, table: &TableMeta) -> Compaction {
-    Compaction { to: Some(level), upper: vec![table.id], ..Compaction::default() }
+    Compaction::Rewrite { table: table.id, level }
 }
 
 fn ids(tables: &[&TableMeta]) -> Vec<u64> {
@@ -146,6 +149,10 @@ fn ids(tables: &[&TableMeta]) -> Vec<u64> {
 
 fn bytes(tables: &[&TableMeta]) -> u64 {
     tables.iter().map(|table| table.bytes).sum()
+}
+
+fn largest_bytes(tables: &[&TableMeta]) -> u64 {
+    tables.iter().map(|table| table.bytes).max().unwrap_or(0)
 }
 
 /// The key range that a set of tables spans.

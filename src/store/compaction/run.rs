@@ -19,7 +19,7 @@
 //! Until the end, readers search the upper tables first. A tombstone is therefore also kept if one of them has an older
 //! version of its key. An interruption in between leaves a valid tree, and a later compaction does the rest.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::job::{Job, JobError};
@@ -55,17 +55,19 @@ pub(super) struct Compactor<'a> {
     store: &'a Store,
     job: &'a Job<'a>,
     plan: &'a Compaction,
+    /// The ids of all tables of the plan.
+    inputs: BTreeSet<u64>,
     superseded: Superseded,
 }
 
 /// Tables that are ready to be installed, each with the number of its level.
 type Written = Vec<(u8, Rc<Table>)>;
 
-/// The rows of a compaction that go to one level: those that are merged, or the remainder of one upper table.
+/// The rows of a compaction that go to one level: those that are merged, or the remainder of one table.
 #[derive(Clone, Copy)]
 struct Part<'a> {
-    upper: &'a [u64],
-    lower: &'a [u64],
+    upper: &'a BTreeSet<u64>,
+    lower: &'a BTreeSet<u64>,
     first_key: &'a [u8],
     last_key: Option<&'a [u8]>,
     /// The number of the level of the output.
@@ -80,60 +82,60 @@ impl Part<'_> {
 
 impl<'a> Compactor<'a> {
     pub(super) fn new(job: &'a Job<'a>, plan: &'a Compaction, superseded: Superseded) -> Compactor<'a> {
-        let store = job.store;
-        Compactor { store, job, plan, superseded }
+        Compactor { store: job.store, job, plan, inputs: plan.inputs().collect(), superseded }
     }
 
-    /// Runs the compaction to completion. After a failure the tree has the same tables, except for output that was
-    /// installed incrementally.
-    pub(super) async fn run(&self) -> Result<(), JobError> {
-        let Compaction { upper, lower, last_key, .. } = self.plan;
-        let number = match self.plan.to {
+    /// Runs the compaction to completion, and returns the tables of its last edit. After a failure the tree has the
+    /// same tables, except for output that was installed incrementally.
+    pub(super) async fn run(&self) -> Result<Vec<TableMeta>, JobError> {
+        let number = match self.plan.output_level() {
             Some(level) => self.store.levels().numbers()[level],
-            None => number_new_run(self.store).await?,
+            None => number_new_run(self.job).await?,
         };
+        let upper: BTreeSet<u64> = self.plan.upper().iter().copied().collect();
+        let lower: BTreeSet<u64> = self.plan.lower().iter().copied().collect();
         let mut added = Vec::new();
-        if self.plan.is_trivial_move {
-            added.extend(self.tables_of(upper).into_iter().map(|table| (number, table)));
+        if let Compaction::Move { .. } = self.plan {
+            added.extend(self.tables_of(&upper).into_iter().map(|table| (number, table)));
         } else {
-            let may_not_fit = self.claim_output_space();
+            let may_not_fit = self.claim_output_space(&upper, &lower);
             self.inherit_cache();
             // The remainders are written first, because the picker recognises an unfinished merge by its newer output.
             added = self.copy_remainders().await?;
-            let part = Part { upper, lower, first_key: b"", last_key: last_key.as_deref(), number };
+            let part = Part { upper: &upper, lower: &lower, first_key: b"", last_key: self.plan.last_key(), number };
             added.extend(self.write(part, may_not_fit).await?);
         }
-        let mut removed = upper.clone();
-        removed.extend(self.tables_of(lower).iter().map(|table| table.meta().id));
+        let removed: Vec<u64> = self.tables_of(&self.inputs).iter().map(|table| table.meta().id).collect();
+        let outputs = added.iter().map(|(_, table)| table.meta().clone()).collect();
         self.store.replace_tables(&removed, added).await?;
         self.store.counters.compactions.update(|count| count + 1);
-        Ok(())
+        Ok(outputs)
     }
 
     /// Copies the rows after the plan's last key to new tables, each in the level from which it comes.
     async fn copy_remainders(&self) -> Result<Written, JobError> {
         let mut copies = Vec::new();
-        let Some(last_key) = &self.plan.last_key else {
+        let Some(last_key) = self.plan.last_key() else {
             return Ok(copies);
         };
         let first_key = successor_key(last_key);
         let levels = self.store.levels();
-        for (number, table) in levels.with_levels() {
-            let meta = table.meta();
-            if self.plan.upper.contains(&meta.id) && meta.largest > *last_key {
-                assert!(number > 0, "level 0 is ordered by table id, so it cannot take a copy");
-                let part = Part { upper: &[meta.id], lower: &[], first_key: &first_key, last_key: None, number };
+        for (number, table) in self.plan.inputs().filter_map(|id| levels.find(id)) {
+            if *table.meta().largest > *last_key {
+                let upper = &BTreeSet::from([table.meta().id]);
+                let part = Part { upper, lower: &BTreeSet::new(), first_key: &first_key, last_key: None, number };
                 copies.extend(self.write(part, false).await?);
             }
         }
         Ok(copies)
     }
 
-    /// Returns the tables with these ids that are still in the tree, in the order of their level.
-    fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
+    /// Returns the tables with these ids that are still in the tree, in the order of their smallest keys.
+    fn tables_of(&self, ids: &BTreeSet<u64>) -> Vec<Rc<Table>> {
         let levels = self.store.levels();
-        let chosen = levels.with_levels().map(|(_, table)| table);
-        chosen.filter(|table| ids.contains(&table.meta().id)).cloned().collect()
+        let mut tables: Vec<_> = ids.iter().filter_map(|id| levels.find(*id)).map(|(_, table)| table.clone()).collect();
+        tables.sort_by(|a, b| a.meta().smallest.cmp(&b.meta().smallest));
+        tables
     }
 
     /// Writes the rows of `part`, and returns the tables that it has not installed incrementally.
@@ -216,12 +218,12 @@ impl<'a> Compactor<'a> {
 
     /// Accounts for the disk space that the output needs. Returns true if the whole output may not fit beside
     /// the inputs.
-    fn claim_output_space(&self) -> bool {
+    fn claim_output_space(&self, upper: &BTreeSet<u64>, lower: &BTreeSet<u64>) -> bool {
         let bytes = |ids| -> u64 {
             let tables = self.tables_of(ids);
             tables.iter().map(|table| table.meta().bytes).sum()
         };
-        let (upper, lower) = (bytes(&self.plan.upper), bytes(&self.plan.lower));
+        let (upper, lower) = (bytes(upper), bytes(lower));
         let may_not_fit = upper + lower > self.store.admission.spare_bytes(&self.store.state.borrow());
         self.store.admission.compaction_pending_bytes.set(if may_not_fit { upper } else { upper + lower });
         may_not_fit
@@ -230,7 +232,7 @@ impl<'a> Compactor<'a> {
     /// Grants the output the room that the inputs have in the cache.
     fn inherit_cache(&self) {
         if let Some(output) = &self.job.new_tables.cache {
-            for id in self.plan.upper.iter().chain(&self.plan.lower) {
+            for id in &self.inputs {
                 output.inherit_from(*id);
             }
         }
@@ -258,7 +260,7 @@ impl<'a> Compactor<'a> {
     }
 
     fn is_input(&self, id: u64) -> bool {
-        self.plan.upper.contains(&id) || self.plan.lower.contains(&id)
+        self.inputs.contains(&id)
     }
 
     /// Returns a row of `key` above `version` from a table outside the inputs, if there is one.

@@ -8,22 +8,42 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::rc::Rc;
 use std::task::Poll;
 
 use super::backoff::Backoff;
+use super::futile::FutileRewrites;
 use super::gc::next_collection;
 use super::job::{Lane, Work};
 use super::picker;
-use super::picker::{Compaction, PickerPolicy, garbage, tiers};
+use super::picker::{Compaction, Goal, PickerPolicy, garbage, tiers};
 use super::tombstone_flush::IdleDetector;
 use crate::base::notify::Notify;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::store::levels::Totals;
 use crate::store::memtable::Memtable;
 use crate::store::space::disk_space::DiskSpace;
-use crate::store::table::Table;
 use crate::store::{State, Store};
+
+/// Decides which shard of a core gets a lane next. Later variants go first, and equal ones take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// No writer depends on the job.
+    Spare,
+    /// Writers will have to wait unless the job runs. The shard is behind by this many tables or memtables.
+    Backlog(usize),
+    /// A table cannot be read.
+    Scrub,
+}
+
+/// The kind of a shard's last job in the compaction lane. Two kinds that take turns use it to tell whose turn it is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Turn {
+    Merge,
+    Collection,
+    #[default]
+    Other,
+}
 
 /// The scheduling state of one shard. Methods that need the shard's tree borrow its store.
 #[derive(Default)]
@@ -39,10 +59,8 @@ pub(crate) struct Scheduler {
     pub(in crate::store) flush_is_blocked: Cell<bool>,
     /// The ids of the blob files that a paused garbage collection has yet to empty.
     pub(super) paused_collection: RefCell<Vec<u64>>,
-    /// True if no compaction has started since the last garbage collection.
-    pub(super) is_turn_of_compaction: Cell<bool>,
-    /// True if the last job of the compaction lane was a [`Work::Merge`].
-    pub(super) has_just_merged: Cell<bool>,
+    last_turn: Cell<Turn>,
+    pub(super) futile_rewrites: FutileRewrites,
     /// The ids of the tables that are to be verified, with their blobs.
     pub(in crate::store) verification_due: RefCell<BTreeSet<u64>>,
     /// The start of the current interval of verification.
@@ -52,71 +70,93 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
-    /// Returns the next job of this lane, with its urgency for comparison with the core's other shards. Returns `None`
-    /// if there is nothing to do, or if no job may run now.
-    pub(crate) fn next_work(&self, store: &Store, lane: Lane) -> Option<(f64, Work)> {
+    /// Returns the next job of this lane, with its priority among the core's shards. Returns `None` if there is nothing
+    /// to do, or if no job may run now.
+    pub(crate) fn next_work(&self, store: &Store, lane: Lane) -> Option<(Priority, Work)> {
         let state = store.state.borrow();
         let is_idle = store.closing.get() || !store.is_writable.get();
         if is_idle || !self.backoff(lane).borrow().has_elapsed(store.rt.now()) {
             return None;
         }
-        if lane == Lane::Flush {
-            return match state.frozen.len() {
-                0 => Some((1.0, Work::ReleaseLog(self.release_due.get()?))),
-                waiting => Some((waiting as f64, Work::Flush)),
-            };
-        }
-        let mut tables = state.levels.with_levels();
-        if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
-            return Some((f64::INFINITY, Work::Scrub(table.meta().id)));
-        }
-        // Compactions go first, because they may free whole blob files without moving a value. Urgent
-        // collections alternate with them.
-        match (self.next_compaction(store, &state), next_collection(store, &state)) {
-            (compaction, Some(job)) if job.is_urgent && self.is_compaction_working() => {
-                let score = compaction.as_ref().map_or(1.0, |(score, _)| score.max(1.0));
-                match compaction.filter(|_| self.is_turn_of_compaction.get()) {
-                    Some((_, compaction)) => Some((score, compaction)),
-                    None => Some((score, Work::Collect(job))),
-                }
-            }
-            // On a full disk every deletion makes another survey due, so all collections alternate with surveys.
-            (Some((_, Work::Survey)), Some(job)) if !self.is_turn_of_compaction.get() => {
-                Some((0.0, Work::Collect(job)))
-            }
-            (Some(compaction), _) => Some(compaction),
-            (None, Some(job)) => Some((0.0, Work::Collect(job))),
-            (None, None) => {
-                let table = self.verification_due.borrow().first().copied();
-                let verification = table.filter(|_| !store.is_compaction_behind()).map(Work::Verify);
-                Some((0.0, next_to_drain(store, &state).map(Work::Compact).or(verification)?))
-            }
+        match (lane, state.frozen.len()) {
+            (Lane::Flush, 0) => Some((Priority::Backlog(1), Work::ReleaseLog(self.release_due.get()?))),
+            (Lane::Flush, waiting) => Some((Priority::Backlog(waiting), Work::Flush)),
+            (Lane::Compact, _) => self.next_in_compaction_lane(store, &state),
         }
     }
 
-    /// Returns the next compaction or survey, with its urgency.
+    /// Returns the first job that is due, in this order:
     ///
-    /// Merges go first. But while writers are not throttled, the steps of a long one take turns with the jobs that free
-    /// space, and with the jobs of the core's other shards. On a full disk, freeing space goes before those steps.
-    pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(f64, Work)> {
+    /// 1. the scrub of a suspect table;
+    /// 2. a compaction or a survey, which may free whole blob files without moving a value;
+    /// 3. a garbage collection of blob files, which takes turns with those jobs if it is urgent, and with surveys;
+    /// 4. a compaction that takes references to blobs out of level 0;
+    /// 5. a verification.
+    fn next_in_compaction_lane(&self, store: &Store, state: &State) -> Option<(Priority, Work)> {
+        if let Some(table) = state.levels.tables().find(|table| table.is_suspect()) {
+            return Some((Priority::Scrub, Work::Scrub(table.meta().id)));
+        }
+        let compaction = self.next_compaction(store, state);
+        if let Some(collection) = next_collection(store, state) {
+            let is_urgent = collection.is_urgent && self.is_compaction_working();
+            // On a full disk every deletion makes another survey due, so surveys alone could keep a collection waiting.
+            let takes_turns = is_urgent || matches!(compaction, Some((_, Work::Survey)));
+            let mut priority = compaction.as_ref().map_or(Priority::Spare, |(priority, _)| *priority);
+            if is_urgent {
+                priority = priority.max(Priority::Backlog(store.options.l0_files_max));
+            }
+            return match compaction {
+                Some((_, work)) if !takes_turns || self.last_turn.get() == Turn::Collection => Some((priority, work)),
+                _ => Some((priority, Work::Collect(collection))),
+            };
+        }
+        if compaction.is_some() {
+            return compaction;
+        }
+        if let Some(plan) = next_to_drain(store, state) {
+            return Some((Priority::Spare, Work::Compact(Goal::BlobReferences, plan)));
+        }
+        let table = *self.verification_due.borrow().first()?;
+        (!store.is_compaction_behind()).then_some((Priority::Spare, Work::Verify(table)))
+    }
+
+    /// Returns the first compaction or survey that is due, in this order:
+    ///
+    /// 1. a short merge, or a step of a long one while writers are throttled and the disk is not full;
+    /// 2. a job that frees space, which takes turns with the steps of a long merge unless the disk is full;
+    /// 3. a step of a long merge;
+    /// 4. a job of a manual compaction.
+    pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(Priority, Work)> {
         let policy = picker_policy(store, state);
         let levels = state.levels.metas();
-        let cleanup = store.cleanup.next_job(store, state, &policy);
+        let cleanup = store.cleanup.next_job(store, state, &policy).map(|plan| (Goal::Cleanup, plan));
         let to_free_space = || match garbage::pick(&levels, &policy).or(cleanup) {
-            Some(plan) => Some(Work::Compact(plan)),
+            Some((goal, plan)) => Some(Work::Compact(goal, plan)),
             None => store.reclaimer.next_work(store, state, &policy),
         };
         let Some(due) = tiers::pick(&levels, &policy) else {
-            return Some((0.0, to_free_space().or_else(|| store.manual_compaction.next_work(store, state, &policy))?));
+            let work = to_free_space().or_else(|| store.manual_compaction.next_work(store, state, &policy))?;
+            return Some((Priority::Spare, work));
         };
-        let urgency = store.admission.backlog(&state.levels) as f64 / policy.l0_files_max.max(1) as f64;
+        let backlog = store.admission.backlog(&state.levels);
+        let awaited = Priority::Backlog(backlog.max(store.options.l0_files_max));
         let is_full = store.admission.space_state() == DiskSpace::Full;
         if !due.is_long || store.is_compaction_behind() && !is_full {
-            return Some((urgency.max(1.0), Work::Merge(due.plan)));
+            return Some((awaited, Work::Merge(due.plan)));
         }
-        let gives_way = self.has_just_merged.get() || is_full;
+        let priority = if backlog < policy.l0_files_max.max(1) { Priority::Spare } else { awaited };
+        let gives_way = self.last_turn.get() == Turn::Merge || is_full;
         let other_work = if gives_way { to_free_space() } else { None };
-        Some((if urgency < 1.0 { 0.0 } else { urgency }, other_work.unwrap_or(Work::Merge(due.plan))))
+        Some((priority, other_work.unwrap_or(Work::Merge(due.plan))))
+    }
+
+    /// Records that a job of the compaction lane has ended.
+    pub(super) fn end_turn(&self, work: &Work) {
+        self.last_turn.set(match work {
+            Work::Merge(_) => Turn::Merge,
+            Work::Collect(_) => Turn::Collection,
+            _ => Turn::Other,
+        });
     }
 
     /// Chooses a table with blobs for verification, if one is due. The choice is random, so that restarts do not keep
@@ -127,8 +167,8 @@ impl Scheduler {
         let is_due = now - since >= store.shared.tunables.verification_interval;
         self.verified_at.set(Some(if is_due { now } else { since }));
         let levels = store.levels();
-        let tables = levels.with_levels().filter(|(_, table)| is_due && !table.blob_files().is_empty());
-        let ids: Vec<u64> = tables.map(|(_, table)| table.meta().id).collect();
+        let tables = levels.tables().filter(|table| is_due && !table.blob_files().is_empty());
+        let ids: Vec<u64> = tables.map(|table| table.meta().id).collect();
         if !ids.is_empty() && self.verification_due.borrow().is_empty() {
             self.verification_due.borrow_mut().insert(ids[store.rt.entropy() as usize % ids.len()]);
         }
@@ -223,15 +263,13 @@ pub(crate) fn has_short_compaction(store: &Store, state: &State) -> bool {
 /// Returns true if a job is due that frees space in blob files. That is a garbage collection or, if most of the data is
 /// in blob files, a compaction, which finds the values that have been overwritten.
 pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
-    let tables = state.levels.with_levels().map(|(_, table)| table);
-    blob_factor(tables) > 1 && has_short_compaction(store, state) || next_collection(store, state).is_some()
+    let is_mostly_blobs = blob_factor(state.levels.totals()) > 1;
+    is_mostly_blobs && has_short_compaction(store, state) || next_collection(store, state).is_some()
 }
 
-/// Returns how many times larger these tables are with their blobs than without them, rounded down.
-fn blob_factor<'a>(tables: impl Iterator<Item = &'a Rc<Table>>) -> u64 {
-    let (with, without) = tables
-        .fold((0, 0), |(with, without), table| (with + table.meta_with_blobs().bytes, without + table.meta().bytes));
-    with.checked_div(without).unwrap_or(1)
+/// Returns how many times larger some tables are with their blobs than without them, rounded down.
+fn blob_factor(totals: Totals) -> u64 {
+    totals.bytes_with_blobs.checked_div(totals.bytes).unwrap_or(1)
 }
 
 /// If separation is turned off, returns a compaction that moves references out of level 0, where garbage collection
@@ -243,11 +281,11 @@ fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
 }
 
 /// Returns the inputs of the compaction picker other than the tables.
-fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
+pub(super) fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().min_version());
     let is_full = store.admission.space_state() == DiskSpace::Full;
-    let upper_levels = (0..state.levels.depth().max(2) - 1).map(|level| state.levels.level(level));
-    let blob_factors = upper_levels.filter(|tables| !tables.is_empty()).map(|tables| blob_factor(tables.iter()));
+    let upper_levels = (0..state.levels.depth().max(2) - 1).map(|level| state.levels.totals_of(level));
+    let blob_factors = upper_levels.filter(|totals| totals.tables > 0).map(blob_factor);
     PickerPolicy {
         step_tables: store.shared.tunables.merge_step_tables,
         runs_max: store.shared.tunables.runs_max,
@@ -255,6 +293,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
         delayed_tables: store.feed.delayed_tables(store),
+        futile_rewrites: store.scheduler.futile_rewrites.tables(state),
         // On a full disk, even a compaction that frees little is worthwhile.
         cold_before: if is_full {
             Version::at_ms(u64::MAX)

@@ -8,7 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::gaps::Gaps;
@@ -18,6 +18,7 @@ use crate::store::blob::BlobDir;
 use crate::store::blob::live::LiveBlobs;
 use crate::store::cached_rows::CachedRows;
 use crate::store::compaction::cleanup::Cleanup;
+use crate::store::compaction::in_flight::InFlight;
 use crate::store::compaction::manual::ManualCompaction;
 use crate::store::compaction::reclaim::Reclaimer;
 use crate::store::compaction::scheduler::Scheduler;
@@ -43,6 +44,9 @@ use crate::store::space::reserve::Reserve;
 use crate::store::table::Table;
 use crate::store::wal::Wal;
 use crate::store::{Counters, OpenError, Opened, State, Store};
+
+/// A shard opens this many tables at once. Each holds its index and filter twice meanwhile, which limits the number.
+const TABLES_OPENED_AT_ONCE: usize = 8;
 
 impl Store {
     /// Recovers the shard and starts its commit loop. `shared.completions()` gets the outcomes of its writes.
@@ -77,7 +81,7 @@ impl Store {
         let replayed = state.replay(rt, &wal_dir, owner, &found.contents, options.memtable_bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
         let opened = Opened {
-            tables: state.levels.with_levels().count() as u64,
+            tables: state.levels.totals().tables,
             tables_time: tables_done - started_at,
             wal_entries: replayed.entries,
             wal_time: rt.now() - tables_done,
@@ -125,9 +129,9 @@ impl Store {
 
 impl State {
     fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState, history: &History) -> State {
-        let in_tables = levels.with_levels().map(|(_, table)| table.meta().max_version).max();
+        let in_tables = levels.tables().map(|table| table.meta().max_version).max();
         let mut blobs = LiveBlobs::default();
-        levels.with_levels().for_each(|(_, table)| blobs.add(table));
+        levels.tables().for_each(|table| blobs.add(table));
         State {
             blobs,
             active: Rc::new(RefCell::new(Memtable::default())),
@@ -149,8 +153,7 @@ impl State {
 
     /// Returns true if the table is in the tree, or has been replaced and still awaits its unlinking.
     pub(crate) fn references_table(&self, id: u64) -> bool {
-        let in_levels = self.levels.with_levels().any(|(_, table)| table.meta().id == id);
-        in_levels || self.obsolete.iter().any(|table| table.meta().id == id)
+        self.levels.find(id).is_some() || self.obsolete.iter().any(|table| table.meta().id == id)
     }
 }
 
@@ -174,18 +177,41 @@ async fn open_tables(
     dir: &Path,
     blob_dir: &Rc<BlobDir>,
     listed: &BTreeMap<u64, (u8, TableMeta)>,
-    shared: &Shared,
+    shared: &Rc<Shared>,
 ) -> Result<Vec<(u8, Rc<Table>)>, LoadError> {
     check_levels_disjoint(dir, listed)?;
+    let listed: Vec<&(u8, TableMeta)> = listed.values().collect();
     let mut tables = Vec::new();
-    for (level, meta) in listed.values() {
-        let path = dir.join("sst").join(table_name(meta.id));
-        let table = Table::open_sharing(rt, &path, blob_dir, meta.clone(), &shared.tunables).await?;
-        shared.table_memory.admit(&table);
-        table.open_blob_files().await?;
-        tables.push((*level, table));
+    for batch in listed.chunks(TABLES_OPENED_AT_ONCE) {
+        let mut tasks = Vec::new();
+        for (_, meta) in batch {
+            let path = dir.join("sst").join(table_name(meta.id));
+            let open = open_table(rt.clone(), path, Rc::clone(blob_dir), meta.clone(), Rc::clone(shared));
+            tasks.push(InFlight::start(rt, open));
+        }
+        // All tasks end before an error is returned, because the caller may then replace the shard's files.
+        let mut results = Vec::new();
+        for task in tasks {
+            results.push(task.join().await);
+        }
+        for ((number, _), table) in batch.iter().zip(results) {
+            tables.push((*number, table?));
+        }
     }
     Ok(tables)
+}
+
+async fn open_table(
+    rt: Rt,
+    path: PathBuf,
+    blob_dir: Rc<BlobDir>,
+    meta: TableMeta,
+    shared: Rc<Shared>,
+) -> Result<Rc<Table>, LoadError> {
+    let table = Table::open_sharing(&rt, &path, &blob_dir, meta, &shared.tunables).await?;
+    shared.table_memory.admit(&table);
+    table.open_blob_files().await?;
+    Ok(table)
 }
 
 /// Rejects a manifest in which tables of one level below level 0 overlap. With valid checksums, that can result only
@@ -194,8 +220,8 @@ pub(in crate::store) fn check_levels_disjoint(
     dir: &Path,
     listed: &BTreeMap<u64, (u8, TableMeta)>,
 ) -> Result<(), FileError> {
-    let below_0 = listed.values().filter(|(level, _)| *level > 0);
-    let mut ranges: Vec<_> = below_0.map(|(level, meta)| (level, &meta.smallest, &meta.largest)).collect();
+    let below_0 = listed.values().filter(|(number, _)| *number > 0);
+    let mut ranges: Vec<_> = below_0.map(|(number, meta)| (number, &meta.smallest, &meta.largest)).collect();
     ranges.sort_unstable();
     let disjoint = ranges.is_sorted_by(|a, b| a.0 < b.0 || a.2 < b.1);
     if disjoint {

@@ -28,8 +28,7 @@ impl Store {
     /// Fails if the shard has a gap or a suspect table.
     pub(crate) fn ensure_intact(&self) -> Result<(), ReadError> {
         let state = self.state.borrow();
-        let mut tables = state.levels.with_levels();
-        if state.gaps.is_empty() && !tables.any(|(_, table)| table.is_suspect()) {
+        if state.gaps.is_empty() && !state.levels.tables().any(|table| table.is_suspect()) {
             Ok(())
         } else {
             Err(gaps::gap_error(self.options.shard, None))

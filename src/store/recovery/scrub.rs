@@ -49,6 +49,8 @@ const CONFIRMING_READS: usize = 3;
 const CONFIRMING_READ_DELAY: Duration = Duration::from_millis(100);
 /// How long a block that fails with an I/O error may take to become readable before it is given up.
 const IO_ERROR_TIMEOUT: Duration = Duration::from_secs(60);
+/// A verification begins no further table after this long.
+const VERIFICATION_STEP: Duration = Duration::from_millis(100);
 /// The log names the keys of at most this many gaps of one table.
 const LOGGED_GAPS_MAX: usize = 10;
 
@@ -97,15 +99,25 @@ pub(in crate::store) async fn scrub(job: &Job<'_>, id: u64) -> Result<(), JobErr
 }
 
 /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
-/// verification ends early if level 0 needs a compaction, and is then due again.
-pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobError> {
-    job.store.scheduler.verification_due.borrow_mut().remove(&id);
-    let levels = job.store.levels();
-    if let Some(scrub) = Scrub::of(job, &levels, id) {
-        scrub.find_bad_parts(|| !job.store.is_compaction_behind()).await?;
-        if job.store.is_compaction_behind() {
-            job.store.scheduler.verification_due.borrow_mut().insert(id);
+/// verification ends early if compaction is behind, and is then due again.
+///
+/// Further tables that are due follow while the job is short, because choosing a job can cost more than a small table.
+pub(in crate::store) async fn verify(job: &Job<'_>, first: u64) -> Result<(), JobError> {
+    let store = job.store;
+    let due = &store.scheduler.verification_due;
+    let until = store.rt.now() + VERIFICATION_STEP;
+    let mut next = Some(first);
+    while let Some(id) = next {
+        due.borrow_mut().remove(&id);
+        let levels = store.levels();
+        if let Some(scrub) = Scrub::of(job, &levels, id) {
+            scrub.find_bad_parts(|| !store.is_compaction_behind()).await?;
+            if store.is_compaction_behind() {
+                due.borrow_mut().insert(id);
+                break;
+            }
         }
+        next = due.borrow().first().copied().filter(|_| store.rt.now() < until);
     }
     Ok(())
 }
@@ -113,9 +125,7 @@ pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobEr
 impl Store {
     /// Has all tables verified in the background, while no compaction is due.
     pub(crate) fn verify_tables(&self) {
-        self.scheduler
-            .verification_due
-            .replace(self.levels().with_levels().map(|(_, table)| table.meta().id).collect());
+        self.scheduler.verification_due.replace(self.levels().tables().map(|table| table.meta().id).collect());
         self.shared.wake();
     }
 }
@@ -125,14 +135,15 @@ struct Scrub<'a> {
     store: &'a Store,
     job: &'a Job<'a>,
     table: &'a Rc<Table>,
-    level: u8,
+    /// The number of the table's level.
+    number: u8,
 }
 
 impl<'a> Scrub<'a> {
     /// Returns `None` if the table has left the tree.
     fn of(job: &'a Job<'a>, levels: &'a Levels, id: u64) -> Option<Scrub<'a>> {
-        let (level, table) = levels.with_levels().find(|(_, table)| table.meta().id == id)?;
-        Some(Scrub { store: job.store, job, table, level })
+        let (number, table) = levels.find(id)?;
+        Some(Scrub { store: job.store, job, table, number })
     }
 
     async fn run(&self) -> Result<(), JobError> {
@@ -332,11 +343,11 @@ impl<'a> Scrub<'a> {
                 }
                 let writer = match &mut writer {
                     Some(writer) => writer,
-                    none => none.insert(self.job.new_tables.create(self.level.into()).await?),
+                    none => none.insert(self.job.new_tables.create(self.number.into()).await?),
                 };
                 // Level 0 is searched from the newest file to the oldest. The copy has a higher id than tables that
                 // were written after the original, so none of its entries may end a search.
-                let late = stored.late || self.level == 0;
+                let late = stored.late || self.number == 0;
                 if entries.is_reference() {
                     writer.add_reference(key, stored.entry, late)
                 } else {
@@ -371,16 +382,16 @@ impl<'a> Scrub<'a> {
             id = self.store.next_table_id.get();
             self.store.next_table_id.set(id + 1);
         }
-        let copied = copy.iter().map(|copy| (self.level, copy.meta().clone()));
+        let copied = copy.iter().map(|copy| (self.number, copy.meta().clone()));
         let edit = Edit {
             added: copied.chain(gaps.iter().map(|gap| (GAPS, gap.clone()))).collect(),
-            removed: vec![(self.level, meta.id)],
+            removed: vec![(self.number, meta.id)],
             ..self.store.empty_edit()
         };
         self.store.commit_edit(edit).await?;
         let lost = meta.entries.saturating_sub(rows);
         let keys = describe_keys(&gaps);
-        let added = copy.into_iter().map(|copy| (self.level, copy)).collect();
+        let added = copy.into_iter().map(|copy| (self.number, copy)).collect();
         self.store.install_tables(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
             gaps.into_iter().for_each(|gap| state.gaps.add(gap));

@@ -6,9 +6,9 @@
 //! space. While space is low, writes wait for the jobs that free space in blob files, so that garbage does not fill
 //! the disk.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::disk_space::{self, DiskSpace, SpaceNeeds};
@@ -26,7 +26,7 @@ use crate::store::compaction::job::Lane;
 use crate::store::compaction::picker::tiers;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::format::shard_dir;
-use crate::store::levels::Levels;
+use crate::store::levels::{Levels, Totals};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::wal::Wal;
@@ -64,6 +64,8 @@ pub(crate) struct Admission {
     /// True while an edit of the manifest waits for disk space, so that no background job can finish.
     pub(in crate::store) is_manifest_blocked: Cell<bool>,
     pub(in crate::store) throttle: Cell<Throttle>,
+    /// The tree whose backlog was computed last, and the result.
+    last_backlog: RefCell<(Weak<Levels>, usize)>,
     /// Held while writes are near a stall.
     urgency: Cell<Option<Urgency>>,
     /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
@@ -92,6 +94,7 @@ impl Admission {
             is_disk_read_only: Cell::default(),
             is_manifest_blocked: Cell::default(),
             throttle: Cell::default(),
+            last_backlog: RefCell::default(),
             last_space_check: Cell::default(),
         }
     }
@@ -138,14 +141,15 @@ impl Admission {
         // A shard that has never held a row preallocates no segment. Its reserve holds the space for the next start.
         let is_unused = state.max_version() == Version::ZERO && needs.reserve > 0;
         self.wal.set_space_limits(puts, space_state == DiskSpace::Full || is_unused);
+        let has_room = space_state == DiskSpace::Ample;
+        self.wal.set_recycled_bytes(if has_room { self.options.wal_flush_threshold() } else { 0 });
         needs
     }
 
     /// Returns the sizes of the WAL and the reserve that suit the amount of data in the shard.
     pub(crate) fn footprint(&self, state: &State) -> Footprint {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state.levels.with_levels().map(|(_, table)| table.meta_with_blobs().bytes);
-        let data_bytes = memtables.chain(tables).sum();
+        let data_bytes = memtables.sum::<u64>() + state.levels.totals().bytes_with_blobs;
         Footprint::of(data_bytes, self.options.wal_segment_bytes)
     }
 
@@ -159,7 +163,15 @@ impl Admission {
     }
 
     /// Returns how far compaction is behind, in tables of level 0. Merges of runs that lag count as further tables.
-    pub(crate) fn backlog(&self, levels: &Levels) -> usize {
+    pub(crate) fn backlog(&self, levels: &Rc<Levels>) -> usize {
+        let mut last = self.last_backlog.borrow_mut();
+        if last.0.as_ptr() != Rc::as_ptr(levels) {
+            *last = (Rc::downgrade(levels), self.compute_backlog(levels));
+        }
+        last.1
+    }
+
+    fn compute_backlog(&self, levels: &Levels) -> usize {
         // A table takes at least a page, however small the memtable is.
         let table_bytes = disk_space::table_bytes(&self.options).max(DISK_PAGE_BYTES as u64);
         let of_runs = tiers::backlog(&levels.metas(), LEAD_TABLES * table_bytes) * self.throttle_threshold() as f64;
@@ -267,9 +279,8 @@ impl Admission {
             ),
         };
         (self.shared.log())(&format!("shard {shard}: {text}"));
-        let tables = || state.levels.with_levels().map(|(_, table)| table.meta());
-        let tombstones: u64 = tables().map(|table| table.tombstones).sum();
-        if space_state != DiskSpace::Ample && 2 * tombstones > tables().map(|table| table.entries).sum() {
+        let Totals { entries, tombstones, .. } = state.levels.totals();
+        if space_state != DiskSpace::Ample && 2 * tombstones > entries {
             (self.shared.log())(&format!(
                 "shard {shard}: most of its rows ({tombstones}) are tombstones of deleted or expired keys, which take \
                  space until GC_GRACE has passed; a lower GC_GRACE frees it sooner"
@@ -280,11 +291,10 @@ impl Admission {
     /// Returns the amounts of data that this shard must be able to write.
     pub(crate) fn space_needs(&self, state: &State) -> SpaceNeeds {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state.levels.with_levels().map(|(_, table)| table.meta_with_blobs().bytes);
         SpaceNeeds {
             in_memory: memtables.sum::<u64>() + self.wal.queued_bytes() as u64,
             compaction_pending: self.compaction_pending_bytes.get(),
-            table: tables.fold(disk_space::table_bytes(&self.options), u64::max),
+            table: disk_space::table_bytes(&self.options).max(state.levels.totals().largest_table_bytes),
             reserve: self.reserve.bytes(),
         }
     }

@@ -51,7 +51,7 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
         // Counts the entries and tombstones in tables.
         let count = || {
             let levels = shard.store.levels();
-            let metas = levels.with_levels().map(|(_, table)| table.meta());
+            let metas = levels.tables().map(|table| table.meta());
             metas.fold((0, 0), |(entries, tombstones), meta| (entries + meta.entries, tombstones + meta.tombstones))
         };
         if deleted == 10 {

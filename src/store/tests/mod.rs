@@ -19,6 +19,7 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 
+mod background_work;
 mod cache;
 mod chunked_replay;
 mod cleanup;
@@ -314,12 +315,9 @@ fn tombstones_outlive_the_grace_period_only_while_they_hide_a_value() {
         assert!(shard.store.stats().compactions > 0);
         assert_eq!(shard.store.stats().tombstones, 0);
         assert_eq!(shard.get("a").await, None);
-        let metas = shard.store.levels();
-        let (entries, tombstones) = metas.with_levels().fold((0, 0), |(entries, tombstones), (_, table)| {
-            (entries + table.meta().entries, tombstones + table.meta().tombstones)
-        });
+        let totals = shard.store.levels().totals();
         // This test's versions date from 1970, so the grace period is over and the tombstone is purged with its value.
-        assert_eq!((entries, tombstones), (1, 0));
+        assert_eq!((totals.entries, totals.tombstones), (1, 0));
         shard.store.close().await;
     });
 }

@@ -19,7 +19,7 @@ use crate::store::feed::FeedMemory;
 const MINUTE: Duration = Duration::from_secs(60);
 
 impl TestShard {
-    async fn write_expiring(&mut self, rt: &Rt, key: &str, ttl: Duration) {
+    pub(super) async fn write_expiring(&mut self, rt: &Rt, key: &str, ttl: Duration) {
         let value = "x".repeat(2000);
         let state = State::text(&value);
         let entry = Metadata::with_ttl(Some(ttl), state, rt.wall_ms()).wrap(Version::at_ms(rt.wall_ms()), state);
@@ -30,7 +30,7 @@ impl TestShard {
         self.wait_for_writes(0).await;
     }
 
-    async fn is_live(&self, rt: &Rt, key: &str) -> bool {
+    pub(super) async fn is_live(&self, rt: &Rt, key: &str) -> bool {
         let found = self.store.get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes())).await;
         found.unwrap().is_some_and(|entry| entry.as_entry().is_live(rt.wall_ms()))
     }

@@ -594,6 +594,11 @@ impl Wal {
         self.pool.set_low_space(is_low_space);
     }
 
+    /// Sets how many bytes of released segments are kept for reuse ([`SegmentPool::set_recycled_bytes`]).
+    pub(crate) fn set_recycled_bytes(&self, bytes: u64) {
+        self.pool.set_recycled_bytes(bytes);
+    }
+
     /// Returns true if no further segment can be prepared.
     pub(crate) fn is_out_of_segments(&self) -> bool {
         self.pool.is_refusing()

@@ -45,8 +45,9 @@ const SLOW_CHUNK_BYTES: u64 = 256 << 10;
 const SLOW_SEGMENT_BYTES: u64 = 16 << 20;
 /// One segment is always kept ready. More are kept only if they can be recycled, which costs just a rename.
 const READY_MIN: usize = 1;
-/// The ready segments take at most the space of this many of the configured size.
-const READY_MAX: u64 = 2;
+/// Beyond the log of one memtable, the pool keeps this many segments of the configured size: the one that is always
+/// ready, and one because a memtable's log begins and ends within a segment.
+const READY_EXTRA: u64 = 2;
 /// The delay before the first retry after a failure. It doubles with each further failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -102,6 +103,8 @@ struct PoolState {
     has_freed_space: bool,
     /// True in low-space mode; see [`SegmentPool::set_low_space`].
     is_low_space: bool,
+    /// See [`SegmentPool::set_recycled_bytes`].
+    recycled_bytes: u64,
     closed: bool,
 }
 
@@ -161,6 +164,7 @@ impl SegmentPool {
                 retry_now: false,
                 has_freed_space: false,
                 is_low_space: false,
+                recycled_bytes: 0,
                 closed: false,
             }),
             work_available: Notify::default(),
@@ -283,6 +287,14 @@ impl SegmentPool {
     /// leaves one more.
     pub(crate) fn set_low_space(&self, is_low_space: bool) {
         if std::mem::replace(&mut self.state.borrow_mut().is_low_space, is_low_space) != is_low_space {
+            self.work_available.notify();
+        }
+    }
+
+    /// Sets how much log a flush may release without a segment being removed. If the pool kept less, a steady load
+    /// would write the zeros of those segments again for each memtable. Ready segments beyond a new limit are removed.
+    pub(crate) fn set_recycled_bytes(&self, bytes: u64) {
+        if std::mem::replace(&mut self.state.borrow_mut().recycled_bytes, bytes) > bytes {
             self.work_available.notify();
         }
     }
@@ -480,7 +492,12 @@ impl PoolState {
     /// Returns true if a released segment of this size is worth keeping beside `stock` others.
     fn recycles(&self, bytes: u64, stock: usize, sizes: SegmentSizes) -> bool {
         let is_full_size = bytes == sizes.configured || (bytes == sizes.full() && !self.is_low_space);
-        is_full_size && (stock as u64 + 1) * bytes <= READY_MAX * sizes.configured && !self.is_shrunk
+        is_full_size && self.may_keep(stock + 1, bytes, sizes) && !self.is_shrunk
+    }
+
+    /// Returns true if the pool may keep this many segments of `bytes` each.
+    fn may_keep(&self, segments: usize, bytes: u64, sizes: SegmentSizes) -> bool {
+        segments as u64 * bytes <= self.recycled_bytes + READY_EXTRA * sizes.configured
     }
 
     fn job(&mut self, sizes: SegmentSizes) -> Option<PoolJob> {
@@ -493,6 +510,10 @@ impl PoolState {
         if let Some(spare) = self.spare.pop() {
             let recycle = self.recycles(spare.bytes, self.ready.len(), sizes);
             return Some(if recycle { PoolJob::Recycle(spare) } else { PoolJob::Remove(spare) });
+        }
+        let bytes_each = self.ready.back().map_or(0, |last| last.bytes.min(sizes.configured));
+        if !self.may_keep(self.ready.len(), bytes_each, sizes) {
+            return self.ready.pop_back().map(|last| PoolJob::Remove(last.into()));
         }
         if self.ready.len() < READY_MIN || !self.is_satisfied() {
             if self.is_low_space {

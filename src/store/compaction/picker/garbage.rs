@@ -5,14 +5,13 @@
 //! are rewritten in place once nothing lies below them and all may be purged. This is worthwhile if enough of the
 //! rewritten entries or bytes can be expected to disappear: a quarter, or only a few in cold tables, which nothing else
 //! would clean up. Without new writes the process terminates, because a table can move down only a limited number of
-//! times, and is rewritten in place only if it loses all its tombstones.
+//! times, and a rewrite in place that has gained nothing is not repeated.
 //!
 //! A memtable that does not fill up is flushed for the same reason. A table is also rewritten when enough of its values
 //! have expired (see `ExpiryStats`). These estimates assume values of equal size; `reclaim` measures what they miss.
 
-use super::{
-    Compaction, KeyRange, PickerPolicy, in_place, into_next_level, is_small_overlap, oldest_of_level_0, rewrite,
-};
+use super::step::into_next_level;
+use super::{Compaction, Goal, KeyRange, PickerPolicy, in_place, is_small_overlap, oldest_of_level_0, rewrite};
 use crate::store::format::edit::TableMeta;
 
 /// A compaction for tombstones may rewrite at most this many entries or bytes for each one that it removes.
@@ -21,9 +20,12 @@ const REWRITTEN_PER_GAIN: u64 = 4;
 const REWRITTEN_PER_GAIN_COLD: u64 = 64;
 
 /// Returns a compaction that is worthwhile for the deleted or expired values that it drops.
-pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
-    let is_free = |plan: &Compaction| policy.manual_merge.is_none_or(|runs| plan.to != Some(runs.newest));
-    for_tombstones(levels, policy).filter(is_free).or_else(|| for_expired_values(levels, policy))
+pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<(Goal, Compaction)> {
+    let is_free = |plan: &Compaction| policy.manual_merge.is_none_or(|runs| plan.output_level() != Some(runs.newest));
+    if let Some(plan) = for_tombstones(levels, policy).filter(is_free) {
+        return Some((Goal::Tombstones, plan));
+    }
+    Some((Goal::ExpiredValues, for_expired_values(levels, policy)?))
 }
 
 /// Returns true if the tombstones of a memtable alone justify flushing it and then compacting level 0.
@@ -49,7 +51,7 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<C
         let table = tables.find(|table| is_worth_compacting(levels, level, &[table], policy))?;
         let range = KeyRange::of_one(table);
         if range.below(levels, level).is_some() {
-            return Some(into_next_level(levels, level, table));
+            return Some(into_next_level(levels, level, table, policy));
         }
         // Older versions in higher levels would prevent purging the tombstones, so those tables must move down first.
         let blocks = |above: &&&TableMeta| range.overlaps(above) && above.min_version < table.max_version;
@@ -58,7 +60,7 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<C
         }
         let above = (1..level).find_map(|above| {
             let table = range.within(levels, above).iter().find(blocks)?;
-            Some(into_next_level(levels, above, table))
+            Some(into_next_level(levels, above, table, policy))
         });
         Some(above.unwrap_or_else(|| in_place(level, table)))
     })
@@ -66,7 +68,10 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<C
 
 /// Returns the first compaction, from level 0 downwards, that drops enough expired values.
 fn for_expired_values(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
-    rewrite(levels, policy, |table| table.thins_ms.is_some_and(|ms| ms <= policy.expired_ms))
+    rewrite(levels, policy, |table| {
+        let is_due = table.thins_ms.is_some_and(|ms| ms <= policy.expired_ms);
+        is_due && !policy.futile_rewrites.contains(&(Goal::ExpiredValues, table.id))
+    })
 }
 
 /// Returns true if merging `upper`, tables of `level` given newest first, with the tables below them would remove
@@ -95,8 +100,11 @@ fn is_worth_compacting(levels: &[Vec<&TableMeta>], level: usize, upper: &[&Table
 fn removes_enough(upper: &[&TableMeta], below: &[&TableMeta], policy: &PickerPolicy) -> bool {
     let last_change = upper.iter().map(|table| table.max_version).max().unwrap_or_default();
     let mut gain = hidden_values(upper, below);
-    let is_delayed = |table: &&TableMeta| policy.delayed_tables.iter().any(|ids| ids.contains(&table.id));
-    if last_change < policy.purge_before && !upper.iter().any(is_delayed) {
+    let keeps_tombstones = |table: &&TableMeta| {
+        let is_delayed = policy.delayed_tables.iter().any(|ids| ids.contains(&table.id));
+        is_delayed || policy.futile_rewrites.contains(&(Goal::Tombstones, table.id))
+    };
+    if last_change < policy.purge_before && !upper.iter().any(keeps_tombstones) {
         gain.entries = upper.iter().map(|table| table.tombstones).sum();
     }
     let rewritten_per_gain =

@@ -57,15 +57,22 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<
     let free_levels = unfinished.map_or(levels.len(), |runs| runs.newest);
     let mut urgent = due_runs(levels, 1, free_levels);
     if levels.len() > policy.runs_max || excess_runs(levels) > 0 {
-        urgent = urgent.or(unfinished).or_else(|| cheapest_pair(levels, policy));
+        // Unless the runs count as backlog, no pair is merged while merging level 0 into the newest is cheaper still.
+        let ratio_min = if excess_runs(levels) > 0 { 0.0 } else { policy.base_bytes as f64 / bytes(&levels[1]) as f64 };
+        urgent = urgent.or(unfinished).or_else(|| cheapest_pair(levels, ratio_min));
     }
     let l0_files_max = policy.l0_files_max.max(1) * if urgent.is_some() { 2 } else { 1 };
     if levels[0].len() >= l0_files_max {
         return Some(Due { plan: for_level_0(levels, free_levels, policy)?, is_long: false });
     }
     let runs = urgent.or(unfinished)?;
-    let tables: usize = levels[runs.newest..=runs.oldest].iter().map(Vec::len).sum();
-    Some(Due { plan: step::next(levels, runs, policy), is_long: tables > step::tables_max(policy) })
+    let tables = levels[runs.newest..=runs.oldest].concat();
+    Some(Due { plan: step::next(levels, runs, policy), is_long: bytes(&tables) > step::bytes_max(&tables, policy) })
+}
+
+/// Returns the merge to work on in a tree that must lose a run, whatever that costs.
+pub(super) fn merge_for_fewer_runs(levels: &[Vec<&TableMeta>]) -> Runs {
+    unfinished_merges(levels).pop().or_else(|| cheapest_pair(levels, 0.0)).expect("at least two runs are allowed")
 }
 
 /// Returns how far the merges of runs are behind the writers. At 1, that alone justifies throttling them. Writers may
@@ -97,8 +104,7 @@ fn for_level_0(levels: &[Vec<&TableMeta>], free_levels: usize, policy: &PickerPo
         let lower = KeyRange::of(&upper)?.within(levels, runs.oldest);
         let is_short = upper.len() + lower.len() <= step::tables_max(policy) && bytes(&upper) <= policy.upper_bytes_max;
         if is_short && !has_table_to_keep([&upper, lower].concat(), &inputs[0]) {
-            let to = Some(runs.oldest);
-            return Some(Compaction { to, upper: ids(&upper), lower: ids(lower), ..Compaction::default() });
+            return Some(Compaction::Merge { upper: ids(&upper), lower: ids(lower), into: runs.oldest });
         }
     }
     compact_level_0(levels, policy, |tables| tables <= policy.step_tables / TINY_OVERLAP_DIVISOR)
@@ -128,11 +134,10 @@ fn due_runs(levels: &[Vec<&TableMeta>], newest: usize, free_levels: usize) -> Op
     None
 }
 
-/// For a tree with too many runs, returns the two adjacent ones whose merge rewrites the least for each byte that it
-/// moves. Unless the runs count as backlog, it returns `None` while merging level 0 into the newest is cheaper still.
-fn cheapest_pair(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Runs> {
-    let mut best_ratio =
-        if excess_runs(levels) > 0 { 0.0 } else { policy.base_bytes as f64 / bytes(&levels[1]) as f64 };
+/// Returns the two adjacent runs whose merge rewrites the least for each byte that it moves, if their [`size_ratio`]
+/// is above `ratio_min`.
+fn cheapest_pair(levels: &[Vec<&TableMeta>], ratio_min: f64) -> Option<Runs> {
+    let mut best_ratio = ratio_min;
     let mut best = None;
     for oldest in 2..levels.len() {
         let runs = Runs { newest: oldest - 1, oldest };

@@ -20,7 +20,7 @@ use std::time::Duration;
 use self::plan::{Estimate, Policy, Pressure, Superseded};
 use self::sample::Sample;
 use super::job::{Job, JobError, Work};
-use super::picker::{self, PickerPolicy};
+use super::picker::{self, Goal, PickerPolicy};
 use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
 use crate::store::space::disk_space::DiskSpace;
@@ -137,7 +137,7 @@ impl Reclaimer {
             return self.needs_survey(store).then_some(Work::Survey);
         }
         let is_planned = |table: &TableMeta| planned.contains_key(&table.id);
-        picker::rewrite(&state.levels.metas(), policy, is_planned).map(Work::Reclaim)
+        Some(Work::Compact(Goal::SupersededRows, picker::rewrite(&state.levels.metas(), policy, is_planned)?))
     }
 
     /// Runs one step of a survey. The last step plans the rewrites.
@@ -145,7 +145,7 @@ impl Reclaimer {
         let store = job.store;
         let levels = job.store.levels();
         if self.unvisited.borrow().is_empty() {
-            let ids: BTreeSet<u64> = levels.with_levels().map(|(_, table)| table.meta().id).collect();
+            let ids: BTreeSet<u64> = levels.tables().map(|table| table.meta().id).collect();
             self.may_survey.set(false);
             self.surveyed_under.set(Some(self.pressure(store)));
             self.unvisited.replace(ids.clone());
@@ -153,7 +153,7 @@ impl Reclaimer {
         }
         let ids = Rc::clone(&self.surveyed_ids.borrow());
         let until = store.rt.now() + SURVEY_STEP;
-        for (_, table) in levels.with_levels() {
+        for table in levels.tables() {
             if !self.unvisited.borrow().contains(&table.meta().id) {
                 continue;
             }
@@ -209,7 +209,9 @@ impl Reclaimer {
             memtable_bytes: (!store.scheduler.flush_is_blocked.get()).then_some(memtable_bytes),
             gain_min: (store.table_bytes_target() / GAIN_MIN_DIVISOR).max(SAMPLED_BYTES_MIN),
         };
-        let plan = plan::plan(&self.estimates(store), &policy);
+        let mut plan = plan::plan(&self.estimates(store), &policy);
+        let futile = store.scheduler.futile_rewrites.tables(&store.state.borrow());
+        plan.tables.retain(|id, _| !futile.contains(&(Goal::SupersededRows, *id)));
         if !plan.tables.is_empty() {
             // Another compaction may take a planned table first, and copy its superseded rows.
             self.may_survey.set(true);
@@ -231,7 +233,7 @@ impl Reclaimer {
         let joins_newest_run = picker::is_small_overlap(overlapped.len(), store.shared.tunables.merge_step_tables);
         let tables = self.tables.borrow();
         let unknown = SurveyedTable::default();
-        let estimates = levels.with_levels().map(|(level, table)| {
+        let estimates = levels.numbered().map(|(level, table)| {
             let meta = table.meta();
             let found = tables.get(&meta.id).unwrap_or(&unknown);
             Estimate {

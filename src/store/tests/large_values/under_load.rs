@@ -75,7 +75,7 @@ fn a_compaction_of_references_needs_little_spare_space() {
         let Some((_, Work::Merge(job))) = store.scheduler.next_compaction(&store, &store.state.borrow()) else {
             panic!("level 0 is due");
         };
-        assert!(job.upper.len() > 4, "{job:?}");
+        assert!(job.upper().len() > 4, "{job:?}");
     });
 }
 
