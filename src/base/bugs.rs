@@ -235,6 +235,8 @@ pub(crate) enum Bug {
     ReferenceCachedAsRow,
     /// Every cached row has a wrong version, which shows whether a run uses any.
     CachedRowLosesVersion,
+    /// A table's filter lacks the prefixes that only tombstones have, so a scan returns the values that they hide.
+    TombstonePrefixesOmitted,
 }
 
 thread_local! {

@@ -1,5 +1,6 @@
 //! The released methods of `Store` that now belong to its acceptor and its cleanup, and the released `salvage`.
 
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -16,7 +17,7 @@ pub async fn salvage(
     layout: Layout,
     on_damage: &mut dyn FnMut(Damage),
 ) -> Result<u64, FileError> {
-    salvage_shard(rt, tree, to, layout, RowFormat::of, on_damage).await
+    salvage_shard(rt, tree, to, layout, Partitioner::UNGROUPED, RowFormat::of, on_damage).await
 }
 
 impl Store {

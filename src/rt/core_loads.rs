@@ -26,6 +26,10 @@ impl CoreLoads {
         CoreLoads((0..cores).map(|_| CoreLoad::default()).collect())
     }
 
+    pub(crate) fn cores(&self) -> usize {
+        self.0.len()
+    }
+
     #[inline]
     pub(crate) fn of(&self, core: usize) -> &CoreLoad {
         &self.0[core]

@@ -230,7 +230,10 @@ impl Limit {
         let tunables = &mut config.tunables;
         match self {
             Limit::PageEntries => tunables.page_entries_max = 1,
-            Limit::ScanPageBytes => tunables.scan_page_bytes = 1,
+            Limit::ScanPageBytes => {
+                tunables.scan_page_bytes = 1;
+                tunables.long_read_bytes = 512;
+            }
             Limit::SkipDistance => tunables.skip_after_min = 1,
             Limit::DeletionRound => tunables.prefix_delete_round_keys = 1,
             Limit::FulfilledPromises => tunables.promises_fulfilled_max = 1,

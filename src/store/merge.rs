@@ -20,12 +20,13 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-pub(crate) use self::level_cursor::{LevelCursor, TableFilter};
+pub(crate) use self::level_cursor::LevelCursor;
 use super::error::FileError;
 use super::format::block::StoredEntry;
 use super::key_order::{Prefix, compare_keys, prefix};
 use super::memtable::MemtableCursor;
 use super::table::cursor::TableCursor;
+pub(crate) use super::table::scan_filter::TableFilter;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::scan::Direction;

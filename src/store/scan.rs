@@ -80,17 +80,6 @@ impl DeadRun {
     }
 }
 
-impl TableFilter {
-    /// Excludes a corrupt table, and ends the page before the first key that the corruption can affect.
-    fn exclude(&mut self, damage: &CorruptRange) {
-        self.excluded.push(damage.table);
-        let before = predecessor_key(&damage.from);
-        if self.last.as_ref().is_none_or(|last| before < *last) {
-            self.last = Some(before);
-        }
-    }
-}
-
 /// Visits the newest row of each key in `slices`, including tombstones, but without the values in blob files. It skips
 /// gaps and corrupt blocks, and ends early if the store is closing.
 pub(crate) async fn visit_rows(
@@ -170,20 +159,20 @@ impl Store {
             Direction::Forward => &range.to,
             Direction::Reverse => &range.from,
         };
-        let mut bounds = Rc::new(TableFilter {
-            direction: range.direction,
-            last: self.last_before_gap(request)?.or_else(|| last.clone()),
-            excluded: Vec::new(),
-            since: range.since,
-        });
+        let reachable = self.last_before_gap(request)?.or_else(|| last.clone());
+        // A table that is skipped for its prefixes would lose its buffer, which a later page needs.
+        let start = if request.buffers.is_some() { &[] } else { &*request.start };
+        let mut bounds = TableFilter::between(range.direction, start, reachable);
+        bounds.since = range.since;
+        let mut bounds = Rc::new(bounds);
         let mut page = Page::default();
         loop {
             let filled = self.fill_page(&mut page, blobs, request, &bounds).await;
             let Err(error) = filled else {
-                if page.resume.is_none() && bounds.last != *last {
+                if page.resume.is_none() && bounds.last() != last.as_deref() {
                     // If the page was cut short before corruption, the next page resumes there and reports it. The end
                     // of the requested range needs no resume key.
-                    page.resume.clone_from(&bounds.last);
+                    page.resume = bounds.last().map(Box::from);
                 }
                 return Ok(page);
             };
@@ -201,7 +190,8 @@ impl Store {
                 let upto = Some(damage.upto);
                 return Err(ReadError { upto, ..self.on_read_error(error) });
             }
-            Rc::make_mut(&mut bounds).exclude(&damage);
+            // The page ends before the first key that the corruption can affect.
+            Rc::make_mut(&mut bounds).exclude(damage.table, predecessor_key(&damage.from));
         }
     }
 
@@ -271,7 +261,7 @@ impl Store {
                 return Ok(());
             }
             if let Some(now_ms) = range.live_at_ms.filter(|_| !is_wanted && dead_run.extend()) {
-                let end = SkipTarget::beyond(range.direction, bounds.last.as_deref(), now_ms);
+                let end = SkipTarget::beyond(range.direction, bounds.last(), now_ms);
                 let mut target = end.clone();
                 examined += SKIP_COST + merge.limit_skip(&mut target) / SKIPPED_PER_EXAMINED;
                 if target == end {
@@ -307,7 +297,7 @@ impl Store {
                 Direction::Forward => *meta.largest >= *request.start,
                 Direction::Reverse => *meta.smallest < *request.start,
             };
-            is_ahead && bounds.accepts(meta)
+            is_ahead && bounds.accepts(table)
         };
         let state = self.state.borrow();
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
@@ -319,8 +309,10 @@ impl Store {
                 buffers.begin_page(count);
                 CacheUse::Buffered(Rc::clone(buffers))
             }
-            None if request.range.is_background => CacheUse::Bypass,
-            None => CacheUse::Fill(Rc::clone(self.shared.cache())),
+            None => CacheUse::Page {
+                cache: (!request.range.is_background).then(|| Rc::clone(self.shared.cache())),
+                long_scans: Rc::clone(&self.shared.long_scans),
+            },
         };
         let mut sources = Vec::with_capacity(count);
         sources.extend(
@@ -331,8 +323,7 @@ impl Store {
         );
         sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {
             let rows = state.levels.expected_rows(rows_max, table.meta().entries);
-            let cursor = table.cursor(cache.clone()).with_direction(direction);
-            Source::Table(cursor.with_expected_rows(rows))
+            Source::Table(table.cursor(cache.clone()).within(bounds).with_expected_rows(rows))
         }));
         for level in 1..state.levels.depth() {
             let rows = state.levels.expected_rows(rows_max, state.levels.entries(level));

@@ -15,10 +15,12 @@ use super::compaction::pace::Pace;
 use super::compaction::scheduler::{self, Priority};
 use super::completions::Completions;
 use super::format::compress::Compression;
+use super::format::prefixes::PrefixRule;
 use super::options::Options;
 use super::sizes::SizeSamples;
 use super::space::disk_space;
 use super::table::cache::Cache;
+use super::table::long_scans::LongScans;
 use super::table::memory::TableMemory;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::history::windows::Windows;
@@ -35,6 +37,7 @@ pub struct Shared {
     completions: Completions,
     pub(crate) sizes: SizeSamples,
     pub(crate) table_memory: Rc<TableMemory>,
+    pub(super) long_scans: Rc<LongScans>,
     /// The bytes that have been written since the memtables were last measured.
     unmeasured_bytes: Cell<usize>,
     /// True once the operator has been warned that the tables exceed their memory.
@@ -43,6 +46,7 @@ pub struct Shared {
     /// Identifies the placement of the replicas by which this core routes. It is 0 without a cluster.
     pub(crate) placement: Cell<u64>,
     compression: Cell<Compression>,
+    filters_prefixes: Cell<bool>,
     blob_threshold: Cell<Option<usize>>,
     /// `None` outside a node, where a shard's history is left as it is.
     history_windows: RefCell<Option<Rc<Windows>>>,
@@ -87,11 +91,13 @@ impl Shared {
             completions: Completions::default(),
             sizes: SizeSamples::default(),
             table_memory: TableMemory::new(rt, cache_bytes),
+            long_scans: Rc::new(LongScans::new(rt, tunables.long_read_bytes)),
             unmeasured_bytes: Cell::new(0),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
             placement: Cell::new(0),
             compression: Cell::default(),
+            filters_prefixes: Cell::new(true),
             blob_threshold: Cell::new(None),
             history_windows: RefCell::default(),
             active_histories: Cell::new(0),
@@ -159,6 +165,15 @@ impl Shared {
 
     pub(crate) fn compression(&self) -> Compression {
         self.compression.get()
+    }
+
+    /// Sets whether the Bloom filters of new tables get the prefixes of their keys, which is initially the case.
+    pub(crate) fn filter_prefixes(&self, is_on: bool) {
+        self.filters_prefixes.set(is_on);
+    }
+
+    pub(super) fn prefix_rule(&self) -> PrefixRule {
+        if self.filters_prefixes.get() { PrefixRule::all(self.partitioner()) } else { PrefixRule::NONE }
     }
 
     /// Sets the length from which values are written to blob files. With `None`, which is the initial setting, all
@@ -430,6 +445,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
         let Some(shared) = shared.upgrade() else {
             return;
         };
+        shared.long_scans.forget_idle();
         let is_stale_check_due = rt.now() - last_stale_check >= tunables.stale_memtable_interval;
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {

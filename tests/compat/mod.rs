@@ -5,6 +5,7 @@
 //! intact, and `tests/scripts/released_tests.sh` checks that the tests of those releases still work.
 
 mod api;
+mod prefix_filters;
 pub(crate) mod rolling;
 mod stored;
 mod watch;

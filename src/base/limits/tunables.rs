@@ -46,6 +46,8 @@ pub(crate) struct Tunables {
     pub memtable_bytes_large: u64,
     pub transaction_keys_in_flight_max: usize,
     pub scan_page_bytes: usize,
+    /// The length of the reads of a long scan. A scan counts as long after half as many bytes of one table.
+    pub long_read_bytes: u64,
     pub prefix_delete_round_keys: u64,
     pub rows_per_apply_step: usize,
     /// A memtable with fewer keys stays in the processor's caches, where prefetching costs more than it saves.
@@ -88,6 +90,7 @@ impl Default for Tunables {
             expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,
             transaction_keys_in_flight_max: TRANSACTION_KEYS_IN_FLIGHT_MAX,
             scan_page_bytes: SCAN_PAGE_BYTES,
+            long_read_bytes: 256 << 10,
             prefix_delete_round_keys: PREFIX_DELETE_ROUND_KEYS,
             rows_per_apply_step: ROWS_PER_APPLY_STEP,
             prefetch_entries_min: 16 << 10,

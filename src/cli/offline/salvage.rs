@@ -129,7 +129,7 @@ async fn copy(
             owner: Owner { node: identity.node_uuid, shard: tree.owner.shard },
         };
         let format_of = if tree.below.as_os_str().is_empty() { RowFormat::of } else { hint_format };
-        entries += offline::salvage_shard(rt, tree, &to, layout, format_of, &mut on_damage).await?;
+        entries += offline::salvage_shard(rt, tree, &to, layout, partitioner, format_of, &mut on_damage).await?;
     }
     Ok(Copied { identity, entries, losses })
 }

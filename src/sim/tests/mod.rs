@@ -36,13 +36,14 @@ use self::scenario::Report;
 use crate::base::test_size::sized;
 
 /// The bugs that can be observed on a single node.
-const STORE_BUGS: [Bug; 6] = [
+const STORE_BUGS: [Bug; 7] = [
     Bug::AckBeforeSync,
     Bug::GroupUnchecked,
     Bug::BlockUnchecked,
     Bug::ReplaySkips,
     Bug::FirstHitWins,
     Bug::ReserveSpent,
+    Bug::TombstonePrefixesOmitted,
 ];
 
 /// The bugs that can be observed only in a cluster.

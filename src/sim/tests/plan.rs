@@ -71,6 +71,7 @@ impl Plan {
             lie: None,
             tunables: match seed % 3 {
                 1 => Tunables { merge_step_tables: 2, table_bytes_max: 500, ..Tunables::default() },
+                2 => Tunables { long_read_bytes: 1 << 10, ..Tunables::default() },
                 _ => Tunables::default(),
             },
             options: Options {

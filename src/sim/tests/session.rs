@@ -33,6 +33,9 @@ use super::plan::Plan;
 /// Virtual time after which a wait is a failure.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The number of keys that differ only after their last separator.
+const KEYS_PER_PREFIX: usize = 3;
+
 /// Why a session ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SessionError {
@@ -373,6 +376,11 @@ impl Workload {
     async fn scan_some(&self, rng: &mut fastrand::Rng) -> Result<(), SessionError> {
         let mut ends = [rng.usize(..=self.plan.keys), rng.usize(..=self.plan.keys)];
         ends.sort_unstable();
+        if (ends[0] + ends[1]) % 3 == 1 {
+            // Within one prefix, a scan skips tables by their filters.
+            let first = ends[0] - ends[0] % KEYS_PER_PREFIX;
+            ends = [first, first + KEYS_PER_PREFIX - 1];
+        }
         let range = ScanRange {
             from: (ends[0] > 0).then(|| key_of(ends[0])),
             after: None,
@@ -434,7 +442,7 @@ fn describe_failure(why: WriteFailure) -> String {
 }
 
 fn key_of(index: usize) -> Key {
-    format!("key:{index:03}").into_bytes().into()
+    format!("k:{:03}/{}", index / KEYS_PER_PREFIX, index % KEYS_PER_PREFIX).into_bytes().into()
 }
 
 /// Returns a value that consists of the ticket, so that no two writes look alike, and filler.

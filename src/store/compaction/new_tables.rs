@@ -111,6 +111,7 @@ impl<'a> NewTables<'a> {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: if is_last { bloom } else { bloom.for_upper_level() },
+            prefixes: self.store.shared.prefix_rule(),
             compression: if compresses { self.store.shared.compression() } else { Compression::Off },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);

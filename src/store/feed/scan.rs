@@ -11,11 +11,12 @@ use crate::base::bugs::{self, Bug};
 use crate::base::changefeed::FeedRequest;
 use crate::base::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::Entry;
+use crate::base::scan::Direction;
 use crate::store::Store;
 use crate::store::compaction::pace::Pace;
 use crate::store::error::FileError;
 use crate::store::memtable::MemtableCursor;
-use crate::store::merge::{Merge, Source};
+use crate::store::merge::{Merge, Source, TableFilter};
 use crate::store::table::cursor::CacheUse;
 use crate::store::table::{Table, successor_key};
 
@@ -145,19 +146,20 @@ pub(super) async fn read_changed_keys(
 /// cover is returned too.
 fn sources(store: &Store, from: &[u8], last: &[u8], since_ms: u64) -> (Vec<Source>, Box<[u8]>) {
     let state = store.state.borrow();
+    let filter = Rc::new(TableFilter::between(Direction::Forward, from, Some(last.into())));
     let is_needed = |table: &&Rc<Table>| {
         let meta = table.meta();
         let has_row_meta = meta.thins_ms.is_some();
         let has_rows = has_row_meta || meta.max_version.wall_ms() >= since_ms;
-        has_rows && *meta.largest >= *from && *meta.smallest <= *last
+        has_rows && *meta.largest >= *from && filter.accepts(table)
     };
     let first_of = |level| state.levels.level(level).iter().find(is_needed);
     let sorted: Vec<_> = (1..state.levels.depth()).filter_map(first_of).collect();
     let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
     let to = largest_keys.fold(last, Ord::min).into();
     let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
-    let tables = tables.map(|table| Source::Table(table.cursor(CacheUse::Bypass).with_expected_rows(READ_AHEAD)));
+    let cursors = tables.map(|table| table.cursor(CacheUse::Bypass).within(&filter).with_expected_rows(READ_AHEAD));
     let memtables = state.memtables();
     let memtables = memtables.map(|memtable| Source::Memtable(MemtableCursor::new(memtable, READ_AHEAD)));
-    (memtables.chain(tables).collect(), to)
+    (memtables.chain(cursors.map(Source::Table)).collect(), to)
 }

@@ -4,7 +4,7 @@
 //! payload = lines u32, line *
 //! line    = 64 bytes: bit b is bit b%8 of byte b/8
 //!
-//! hash    = KeyHash::bloom(key)
+//! hash    = KeyHash::bloom(key), or that of a prefix (prefixes.rs)
 //! line    = (hash * lines) >> 64                         128 bit product: the top bits of the hash choose
 //! bit i   = (mixed >> (55 - 9*i)) & 511, i = 0..6        mixed = hash * 0xd6e8_feb8_6659_fd93: its top 54 bits
 //! ```
@@ -103,13 +103,22 @@ impl Filter {
     #[must_use]
     #[inline]
     pub fn may_hold(&self, hash: KeyHash) -> bool {
-        let hash = hash.bloom();
+        self.may_hold_hash(hash.bloom())
+    }
+
+    /// Like [`Filter::may_hold`], for the 64 bits that stand for a key or a prefix.
+    #[inline]
+    pub(crate) fn may_hold_hash(&self, hash: u64) -> bool {
         self.lines.get(line_of(hash, self.lines.len())).is_none_or(|line| line.may_hold(hash))
     }
 
     /// Adds a key.
     pub fn insert(&mut self, hash: KeyHash) {
-        let hash = hash.bloom();
+        self.insert_hash(hash.bloom());
+    }
+
+    /// Adds the 64 bits that stand for a key or a prefix.
+    pub(crate) fn insert_hash(&mut self, hash: u64) {
         let line = line_of(hash, self.lines.len());
         if let Some(CacheLine(words)) = self.lines.get_mut(line) {
             for (word, mask) in probes(hash) {

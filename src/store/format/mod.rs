@@ -26,6 +26,7 @@ pub(crate) mod history;
 pub mod index;
 pub mod log_reader;
 pub(crate) mod partitions;
+pub(crate) mod prefixes;
 pub mod record;
 pub(crate) mod row_format;
 pub mod table;

@@ -13,7 +13,8 @@
 //!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has row metadata
 //!              5 to 8 like 1 to 4, if any value is in a blob file
 //!  68 file list, only in versions 5 to 8
-//!  80 zeros ...   4092 crc32 of the 4092 bytes before
+//!  80 the prefixes that the filter has (prefixes.rs); releases up to 0.15.0 write zeros, and ignore them
+//!     zeros ...   4092 crc32 of the 4092 bytes before
 //! ```
 //!
 //! The file ends on a page boundary because it is written with direct I/O. Block checksums also cover the table id and
@@ -25,6 +26,7 @@ use std::borrow::Cow;
 use super::Corrupt;
 use super::compress::{Compressor, decompress};
 use super::edit::TableMeta;
+use super::prefixes::PrefixRule;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::codec::Cursor;
@@ -153,6 +155,7 @@ pub struct Footer {
 }
 
 pub const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
+const PREFIX_RULE_OFFSET: usize = 80;
 const MAGIC: &[u8; 8] = b"KVTABLE\0";
 /// Each format version, with whether its tables have compressed blocks and whether they have rows with row metadata.
 const FORMATS: [(u64, (bool, bool)); 4] =
@@ -165,11 +168,11 @@ pub const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does no
 impl Footer {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(None)
+        self.encode_with(None, PrefixRule::NONE)
     }
 
-    /// Encodes the footer of a table that may have a list of blob files.
-    pub(crate) fn encode_with(&self, file_list: Option<BlockHandle>) -> Vec<u8> {
+    /// Encodes the footer of a table that may have a list of blob files, and prefixes in its filter.
+    pub(crate) fn encode_with(&self, file_list: Option<BlockHandle>, prefixes: PrefixRule) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(MAGIC);
         let format = FORMATS.iter().find(|(_, has)| *has == (self.compressed, self.has_fields));
@@ -182,6 +185,8 @@ impl Footer {
             out.extend_from_slice(&handle.offset.to_le_bytes());
             out.extend_from_slice(&handle.bytes.to_le_bytes());
         }
+        out.resize(PREFIX_RULE_OFFSET, 0);
+        prefixes.encode(&mut out);
         out.resize(FOOTER_BYTES - 4, 0);
         let crc = crc32fast::hash(&out);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -247,6 +252,11 @@ impl Footer {
     }
 }
 
+/// Returns the prefix rule of a footer that has been verified. A table can always be read as if it had none.
+pub(crate) fn decode_prefix_rule(page: &[u8]) -> PrefixRule {
+    page.get(PREFIX_RULE_OFFSET..).and_then(PrefixRule::decode).unwrap_or(PrefixRule::NONE)
+}
+
 fn handle(cursor: &mut Cursor<'_>) -> Result<BlockHandle, Corrupt> {
     Ok(BlockHandle { offset: cursor.u64()?, bytes: cursor.u32()? })
 }
@@ -297,6 +307,18 @@ mod tests {
             corrupt(&mut footer);
             assert!(Footer::decode(&footer.encode(), 7, 8192).is_err(), "{i}");
         }
+    }
+
+    #[test]
+    fn the_prefix_rule_changes_only_bytes_that_older_releases_ignore() {
+        let rule = PrefixRule::all("->".parse().unwrap());
+        let [plain, mut page] = [PrefixRule::NONE, rule].map(|rule| footer().encode_with(None, rule));
+        assert_eq!((&page[..80], &page[80..85]), (&plain[..80], &b"\x20\x02->\0"[..]));
+        assert!(plain[80..FOOTER_BYTES - 4].iter().all(|byte| *byte == 0));
+        assert_eq!(Footer::decode(&page, 7, 8192), Ok(footer()));
+        assert_eq!([decode_prefix_rule(&plain), decode_prefix_rule(&page)], [PrefixRule::NONE, rule]);
+        page[81] = 9;
+        assert_eq!(decode_prefix_rule(&page), PrefixRule::NONE, "no separator is so long");
     }
 
     #[test]

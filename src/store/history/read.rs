@@ -164,12 +164,13 @@ impl Reader<'_> {
 
     async fn read_tree(&self) -> Result<Page, FileError> {
         let direction = self.range.direction;
-        let filter = TableFilter::up_to(direction, self.last_key().map(Box::from));
+        let start = self.range.start();
+        let filter = Rc::new(TableFilter::between(direction, &start, self.last_key().map(Box::from)));
         let sources = match self.only_key() {
             Some(key) => self.sources_of_key(key),
             None => self.store.sources_of_range(self.range, self.rows_max, &filter),
         };
-        let mut merge = Merge::seek_in_direction(sources, &self.range.start(), direction).await?;
+        let mut merge = Merge::seek_in_direction(sources, &start, direction).await?;
         let mut page = Page::default();
         let mut examined = 0;
         while let Some((key, newest)) = merge.head().filter(|(key, _)| !filter.ends_before(key)) {

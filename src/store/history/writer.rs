@@ -11,6 +11,7 @@ use crate::store::Store;
 use crate::store::compaction::new_tables::BLOCK_BYTES_MAX;
 use crate::store::format::bloom::BloomSize;
 use crate::store::format::history::{HistoryKey, RunTimes};
+use crate::store::format::prefixes::PrefixRule;
 use crate::store::format::table_name;
 use crate::store::table::Table;
 use crate::store::table::writer::{TablePolicy, TableWriter};
@@ -80,6 +81,7 @@ impl<'a> RunWriter<'a> {
             block_bytes_max: BLOCK_BYTES_MAX,
             // Readers seek, and never know a whole key.
             bloom: BloomSize::new(1),
+            prefixes: PrefixRule::NONE,
             compression: store.shared.compression(),
         };
         self.writer = Some(TableWriter::create(&store.rt, &store.history.dir.join(table_name(id)), id, policy).await?);

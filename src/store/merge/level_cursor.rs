@@ -6,10 +6,10 @@ use std::rc::Rc;
 use crate::base::scan::Direction;
 use crate::store::boundary::{SkipTarget, start_of_keys};
 use crate::store::error::FileError;
-use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
 use crate::store::table::Table;
 use crate::store::table::cursor::{CacheUse, TableCursor};
+use crate::store::table::scan_filter::{TableFilter, first_key};
 
 /// A cursor over the disjoint tables of one level, which it reads one after the other.
 pub(crate) struct LevelCursor {
@@ -29,47 +29,6 @@ enum RemainingTables {
     /// The tables of a snapshot that pass the filter, from index `at` on or, in reverse, below that index. Nothing is
     /// copied, however many there are.
     Snapshot { levels: Rc<Levels>, level: usize, at: usize, filter: Rc<TableFilter> },
-}
-
-/// The filter that selects the tables of a scan.
-#[derive(Clone)]
-pub(crate) struct TableFilter {
-    pub(crate) direction: Direction,
-    /// The last key that the scan may reach.
-    pub(crate) last: Option<Box<[u8]>>,
-    /// The ids of the tables that the scan skips.
-    pub(crate) excluded: Vec<u64>,
-    /// The scan also skips the tables whose rows all have an earlier timestamp.
-    pub(crate) since: u64,
-}
-
-impl TableFilter {
-    /// Returns a filter that accepts every table up to the key `last`.
-    pub(crate) fn up_to(direction: Direction, last: Option<Box<[u8]>>) -> Rc<TableFilter> {
-        Rc::new(TableFilter { direction, last, excluded: Vec::new(), since: 0 })
-    }
-
-    /// Returns true if the scan reaches `table` before it ends, and the table is not excluded.
-    pub(crate) fn accepts(&self, table: &TableMeta) -> bool {
-        !self.ends_before(first_key(table, self.direction))
-            && !self.excluded.contains(&table.id)
-            && table.max_version.hlc >= self.since
-    }
-
-    /// Returns true if the scan ends before it reaches `key`.
-    #[inline]
-    pub(crate) fn ends_before(&self, key: &[u8]) -> bool {
-        let is_before = |last| self.direction.order(last, key).is_lt();
-        self.last.as_deref().is_some_and(is_before)
-    }
-}
-
-/// Returns the key at which a scan enters a table.
-fn first_key(table: &TableMeta, direction: Direction) -> &[u8] {
-    match direction {
-        Direction::Forward => &table.smallest,
-        Direction::Reverse => &table.largest,
-    }
 }
 
 impl RemainingTables {
@@ -119,7 +78,7 @@ impl RemainingTables {
                         Direction::Forward => *at += 1,
                         Direction::Reverse => *at -= 1,
                     }
-                    if filter.accepts(table.meta()) {
+                    if filter.accepts(&table) {
                         return Some(table);
                     }
                     if filter.ends_before(first_key(table.meta(), filter.direction)) {
@@ -198,6 +157,10 @@ impl LevelCursor {
 
     fn next_cursor(&mut self) -> Option<TableCursor> {
         let table = self.next.take()?;
-        Some(table.cursor(self.cache.clone()).with_direction(self.next.direction()).with_expected_rows(self.rows))
+        let cursor = table.cursor(self.cache.clone()).with_expected_rows(self.rows);
+        match &self.next {
+            RemainingTables::Owned(_) => Some(cursor),
+            RemainingTables::Snapshot { filter, .. } => Some(cursor.within(filter)),
+        }
     }
 }

@@ -24,7 +24,7 @@ use crate::store::table::{Table, successor_key};
 
 /// A table of the new shard is finished when it reaches this size.
 const TABLE_BYTES: u64 = 64 << 20;
-/// A table is also finished at this many entries, because its writer keeps 16 bytes per entry in memory until then.
+/// A table is also finished at this many entries, because its writer keeps up to 24 bytes for each until then.
 const TABLE_ENTRIES: u64 = 1 << 18;
 
 /// Creates new tables in one directory, and assigns their ids.

@@ -36,7 +36,9 @@ pub(crate) use self::shard_salvage::salvage_shard;
 use super::error::FileError;
 use super::format::edit::TableMeta;
 use super::format::frame::{BadHeader, Header, Log};
+use super::format::prefixes::PrefixRule;
 use super::format::{Owner, manifest_id, segment_id, shard_dir, table_name};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
 pub use crate::compat::store::salvage;
@@ -141,6 +143,11 @@ impl KeyRange {
 }
 
 impl ShardFiles {
+    /// Returns the prefixes that the filters of new tables get. A store of hints gets none.
+    fn prefix_rule(&self, partitioner: Partitioner) -> PrefixRule {
+        if self.below.as_os_str().is_empty() { PrefixRule::all(partitioner) } else { PrefixRule::NONE }
+    }
+
     /// Returns the full path of a file in the shard's directory, or of that directory if `name` is empty.
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(self.name(name))

@@ -27,6 +27,7 @@ use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, OpenPromises};
+use crate::store::format::prefixes::PrefixRule;
 use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, NO_MANIFEST, current_line};
 use crate::store::manifest::{AppendError, RecoveredManifest};
@@ -46,7 +47,6 @@ pub(crate) struct OldShards {
     partitioner: Partitioner,
     /// Indexed by shard number.
     shards: Vec<OldShard>,
-    layout: Layout,
     scratch: TableFactory,
 }
 
@@ -97,11 +97,10 @@ impl OldShards {
         Ok(OldShards {
             partitioner,
             shards: (0..count).map(|_| OldShard::default()).collect(),
-            layout,
             scratch: TableFactory {
                 rt: rt.clone(),
                 sst: scratch.to_owned(),
-                policy: layout.policy(Compression::Off),
+                policy: layout.policy(PrefixRule::NONE),
                 next_id: TEMPORARY_IDS_FROM,
             },
         })
@@ -116,10 +115,11 @@ impl OldShards {
         let listing = Listing::certain(tree, &contents, &mut damages);
         fail_on_damage(tree, &damages)?;
         let mut inputs = MergeInputs::new(tree, self.scratch.clone());
+        inputs.factory.policy.prefixes = tree.prefix_rule(self.partitioner);
         for listed in &listing.tables {
             let path = tree.path(&tree.table(listed.id));
             if tables::footer(rt, &path, listed.id).await?.1.compressed {
-                inputs.factory.policy = self.layout.policy(Compression::Lz4);
+                inputs.factory.policy.compression = Compression::Lz4;
             }
             inputs.add(listed, &mut damages).await?;
         }

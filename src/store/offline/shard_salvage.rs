@@ -17,6 +17,7 @@ use super::listing::{self, Listing};
 use super::log::WalScanner;
 use super::merge_inputs::{MergeInputs, MergeOutput, TableFactory};
 use super::{Damage, ShardFiles, tables};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -25,6 +26,7 @@ use crate::store::error::FileError;
 use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, LEVELS};
+use crate::store::format::prefixes::PrefixRule;
 use crate::store::format::row_format::RowFormat;
 use crate::store::format::{COUNTER_MAX, CURRENT, NO_MANIFEST, TMP_SUFFIX, current_line};
 use crate::store::manifest::{AppendError, RecoveredManifest};
@@ -46,12 +48,13 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub(super) fn policy(self, compression: Compression) -> TablePolicy {
+    pub(super) fn policy(self, prefixes: PrefixRule) -> TablePolicy {
         TablePolicy {
             keys_per_block_max: self.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: BloomSize::new(self.bloom),
-            compression,
+            prefixes,
+            compression: Compression::Off,
         }
     }
 }
@@ -66,6 +69,7 @@ pub(crate) async fn salvage_shard(
     tree: &ShardFiles,
     to: &ShardFiles,
     layout: Layout,
+    partitioner: Partitioner,
     format_of: fn(&Row<'_>) -> RowFormat,
     on_damage: &mut dyn FnMut(Damage),
 ) -> Result<u64, FileError> {
@@ -85,7 +89,7 @@ pub(crate) async fn salvage_shard(
     let factory = TableFactory {
         rt: rt.clone(),
         sst: sst.clone(),
-        policy: layout.policy(Compression::Off),
+        policy: layout.policy(tree.prefix_rule(partitioner)),
         next_id: last_id.unwrap_or(0) + 1,
     };
     let mut inputs = MergeInputs::new(tree, factory);
@@ -93,7 +97,7 @@ pub(crate) async fn salvage_shard(
         // The copy of a compressed shard must not need more space than the original.
         let footer = tables::footer(rt, &tree.path(&tree.table(listed.id)), listed.id).await;
         if footer.is_ok_and(|(_, footer)| footer.compressed) {
-            inputs.factory.policy = layout.policy(Compression::Lz4);
+            inputs.factory.policy.compression = Compression::Lz4;
         }
         inputs.add(listed, &mut damages).await?;
     }

@@ -316,8 +316,19 @@ impl Cache {
 
     /// Caches a block that a request has read and verified.
     pub(super) fn insert(&self, id: BlockId, bytes: &[u8], decoded: Cached) {
-        self.row_share.borrow_mut().on_miss(bytes.len() as u64);
         self.decoded.borrow_mut().insert(id, decoded);
+        self.admit_raw(id, bytes);
+    }
+
+    /// Counts a miss of a block that a long scan has read and verified. The decoded tier does not get it, because the
+    /// scan's next page may use it again, which would make it look popular.
+    pub(super) fn on_long_scan(&self, id: BlockId, bytes: &[u8]) {
+        self.misses.update(|misses| misses + 1);
+        self.admit_raw(id, bytes);
+    }
+
+    fn admit_raw(&self, id: BlockId, bytes: &[u8]) {
+        self.row_share.borrow_mut().on_miss(bytes.len() as u64);
         let mut raw = self.raw.borrow_mut();
         if raw.has_room() || self.admission.borrow_mut().admits(id, bytes.len() as u64, raw.entries()) {
             raw.insert(id, bytes, 0, Evict::LeastUsed);

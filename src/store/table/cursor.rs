@@ -3,6 +3,8 @@
 //! The first read covers only the expected rows, because many scans are short. Later reads fetch whole blocks: 32 KiB
 //! at first, doubling with every read up to 256 KiB. Most pages of a scan end within the first read of that size. From
 //! the second one on, a forward cursor has the next read in flight while the previous one is consumed.
+//! No read goes beyond the block in which the scan's range ends. For a scan of many pages, `long_scans` takes over.
+//!
 //! `advance_in_block` never waits, so a merge steps through most entries without suspending:
 //!
 //! ```text
@@ -18,8 +20,10 @@ use super::Table;
 use super::blobs::Blob;
 use super::cache::{BLOCK_BYTES_TYPICAL, Cache, Cached};
 use super::index_range::IndexRange;
+use super::long_scans::{LongScans, Sequence};
 use super::lookup::Part;
 use super::scan_buffers::ScanBuffers;
+use super::scan_filter::TableFilter;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::rt::disk::IoClass;
@@ -42,6 +46,9 @@ pub(crate) enum CacheUse {
     Peek(Rc<Cache>),
     /// It serves a request, and caches what it reads.
     Fill(Rc<Cache>),
+    /// It reads a page of a scan, like `Fill` or, without a cache, like `Bypass`. If the scan turns out to be long, the
+    /// cursor shares buffers with those of the other pages.
+    Page { cache: Option<Rc<Cache>>, long_scans: Rc<LongScans> },
 }
 
 impl CacheUse {
@@ -49,9 +56,10 @@ impl CacheUse {
         if self.to_fill().is_some() { IoClass::Read } else { IoClass::Background }
     }
 
-    fn to_fill(&self) -> Option<&Cache> {
+    fn to_fill(&self) -> Option<&Rc<Cache>> {
         match self {
             CacheUse::Fill(cache) => Some(cache),
+            CacheUse::Page { cache, .. } => cache.as_ref(),
             CacheUse::Bypass | CacheUse::Buffered(_) | CacheUse::Peek(_) => None,
         }
     }
@@ -66,6 +74,8 @@ pub(crate) struct TableCursor {
     at: Option<BlockCursor>,
     /// Present if the cursor moves in reverse.
     preceding: Option<PrecedingEntries>,
+    /// Says where the scan ends.
+    bounds: Option<Rc<TableFilter>>,
     /// The index of the current block and its neighbours. It is `None` until a seek has found it.
     index: Option<Rc<IndexRange>>,
     /// The number of the current block in `index`.
@@ -75,6 +85,8 @@ pub(crate) struct TableCursor {
     ahead: ReadAhead,
     /// The read that follows `ahead`, if it has been started.
     next: Option<PendingRead>,
+    /// The sequence of the last block that was not cached, if the cursor reads a page.
+    sequence: Option<Rc<Sequence>>,
     verifies_blocks: bool,
 }
 
@@ -106,11 +118,13 @@ impl TableCursor {
             is_hot: false,
             at: None,
             preceding: None,
+            bounds: None,
             index: None,
             number: 0,
             first_bytes: 0,
             ahead: ReadAhead { start: 0, bytes: Vec::new(), next_bytes: 0, has_read_max: false },
             next: None,
+            sequence: None,
             verifies_blocks: false,
         }
     }
@@ -126,6 +140,12 @@ impl TableCursor {
     pub(in crate::store) fn with_direction(mut self, direction: Direction) -> TableCursor {
         self.preceding = (direction == Direction::Reverse).then(PrecedingEntries::default);
         self
+    }
+
+    /// Sets the direction and the end of a scan. The cursor then ends where it would have to read beyond that.
+    pub(in crate::store) fn within(mut self, bounds: &Rc<TableFilter>) -> TableCursor {
+        self.bounds = Some(Rc::clone(bounds));
+        self.with_direction(bounds.direction)
     }
 
     /// Sizes the first read for about this many rows, wherever in the first block they start. A second read would cost
@@ -146,7 +166,7 @@ impl TableCursor {
         self.ahead.next_bytes = self.first_bytes;
         self.ahead.has_read_max = self.first_bytes == AHEAD_BYTES_MAX;
         self.next = None;
-        self.index = self.table.index_in_memory(self.cache.to_fill(), key, self.direction());
+        self.index = self.table.index_in_memory(self.cache.to_fill().map(Rc::as_ref), key, self.direction());
         self.number = self.index.as_ref().map_or(0, |index| index.find(key, self.direction()));
         self.at = self.cached().map(BlockCursor::new);
     }
@@ -155,7 +175,7 @@ impl TableCursor {
     async fn load_index(&mut self, key: &[u8]) -> Result<(), FileError> {
         let index = match &self.cache {
             CacheUse::Buffered(buffers) => Box::pin(buffers.index_at(&self.table, key)).await?,
-            cache => self.table.index_at(cache.to_fill(), key, self.direction()).await?,
+            cache => self.table.index_at(cache.to_fill().map(Rc::as_ref), key, self.direction()).await?,
         };
         self.number = index.find(key, self.direction());
         self.index = Some(index);
@@ -238,6 +258,7 @@ impl TableCursor {
             self.number = number;
         } else if let Some(index) = self.index.take()
             && let Some(boundary) = index.exit(self.direction())
+            && !self.bounds.as_ref().is_some_and(|bounds| bounds.ends_before_boundary(boundary))
         {
             self.load_index(boundary).await?;
         } else {
@@ -296,6 +317,21 @@ impl TableCursor {
         }
     }
 
+    /// Returns block `number` and the following ones, as far as they are in `index` and may have keys of the scan.
+    fn blocks_from(&self, number: usize) -> impl Iterator<Item = BlockHandle> + use<> {
+        let index = self.index.clone();
+        let direction = self.direction();
+        let last_key = self.bounds.as_ref().and_then(|bounds| bounds.last());
+        let last = index.as_ref().zip(last_key).map(|(index, key)| index.find(key, Direction::Forward));
+        (0..).map_while(move |ahead| {
+            let number = match direction {
+                Direction::Forward => Some(number + ahead).filter(|number| last.is_none_or(|last| *number <= last)),
+                Direction::Reverse => number.checked_sub(ahead).filter(|number| *number >= last.unwrap_or(0)),
+            };
+            index.as_ref()?.handle(number?)
+        })
+    }
+
     /// The current key and entry. `None` at the end.
     #[inline]
     pub(crate) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
@@ -325,8 +361,10 @@ impl TableCursor {
     fn cached(&mut self) -> Option<Rc<Block>> {
         let handle = self.handle(self.number)?;
         match &self.cache {
-            CacheUse::Bypass | CacheUse::Buffered(_) => None,
-            CacheUse::Fill(cache) => self.table.cached(cache, Part::Block(handle))?.into_block(),
+            CacheUse::Bypass | CacheUse::Buffered(_) | CacheUse::Page { cache: None, .. } => None,
+            CacheUse::Fill(cache) | CacheUse::Page { cache: Some(cache), .. } => {
+                self.table.cached(cache, Part::Block(handle))?.into_block()
+            }
             CacheUse::Peek(cache) => {
                 let id = self.table.block_id(handle.offset);
                 self.is_hot = cache.is_hot(id);
@@ -337,19 +375,36 @@ impl TableCursor {
 
     /// Loads the current block from the read-ahead buffer or from the file. Returns `None` after the last block.
     async fn load(&mut self) -> Result<Option<Rc<Block>>, FileError> {
-        let Some(handle) = self.handle(self.number) else {
+        let Some(handle) = self.blocks_from(self.number).next() else {
             return Ok(None);
         };
         if let CacheUse::Buffered(buffers) = &self.cache {
+            // The next page may have a later end, so these buffers are filled beyond the present one.
             let following = (self.number + 1..).map_while(|number| self.handle(number));
             return buffers.block(&self.table, handle, following).await.map(Some);
         }
-        let CacheUse::Fill(cache) = self.cache.clone() else {
+        if let Some(block) = self.load_for_long_scan(handle).await? {
+            return Ok(Some(block));
+        }
+        let Some(cache) = self.cache.to_fill().cloned() else {
             return self.load_block(handle).await.map(Some);
         };
         let id = self.table.block_id(handle.offset);
         let loaded = cache.on_miss(id, async || self.load_block(handle).await.map(Cached::Block)).await?;
         loaded.into_block().map(Some).ok_or_else(|| self.damaged(Corrupt("a block of another kind")))
+    }
+
+    /// Returns the current block, unless the cursor is not part of a long scan or there is no buffer for the block.
+    async fn load_for_long_scan(&mut self, handle: BlockHandle) -> Result<Option<Rc<Block>>, FileError> {
+        let CacheUse::Page { cache, long_scans } = &self.cache else {
+            return Ok(None);
+        };
+        let sequence = match self.sequence.take() {
+            Some(sequence) if long_scans.belongs_to(&sequence, handle) => sequence,
+            _ => long_scans.join(&self.table, self.direction(), self.cache.io_class(), handle),
+        };
+        let blocks = self.blocks_from(self.number);
+        long_scans.block(&self.table, self.sequence.insert(sequence), handle, blocks, cache.as_deref()).await
     }
 
     async fn load_block(&mut self, handle: BlockHandle) -> Result<Rc<Block>, FileError> {
@@ -401,7 +456,7 @@ impl TableCursor {
         while self.handle(number).is_some_and(|block| block.offset < start) {
             number += 1;
         }
-        let next = self.handle(number);
+        let next = self.blocks_from(number).next();
         if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
             let (_, len) = self.window(number, block);
             let bytes = self.table.begin_read(self.cache.io_class(), start, len);
@@ -411,13 +466,12 @@ impl TableCursor {
 
     /// Returns the offset and the length of block `number` together with as many of the following blocks as fit the
     /// window.
-    fn window(&self, mut number: usize, first: BlockHandle) -> (u64, usize) {
+    fn window(&self, number: usize, first: BlockHandle) -> (u64, usize) {
         let (mut start, mut len) = (first.offset, u64::from(first.bytes));
-        while let Some(next) = self.block_after(number)
-            && let Some(block) = self.handle(next)
-            && len + u64::from(block.bytes) <= self.ahead.next_bytes
-        {
-            number = next;
+        for block in self.blocks_from(number).skip(1) {
+            if len + u64::from(block.bytes) > self.ahead.next_bytes {
+                break;
+            }
             start = start.min(block.offset);
             len += u64::from(block.bytes);
         }
@@ -447,6 +501,7 @@ mod tests {
     use crate::rt::sim::World;
     use crate::store::format::bloom::BloomSize;
     use crate::store::format::compress::Compression;
+    use crate::store::format::prefixes::PrefixRule;
     use crate::store::table::writer::TablePolicy;
     use crate::store::table::writer::fixture::{Rows, write};
 
@@ -454,6 +509,7 @@ mod tests {
         keys_per_block_max: 64,
         block_bytes_max: 16 << 10,
         bloom: BloomSize::new(10),
+        prefixes: PrefixRule::NONE,
         compression: Compression::Off,
     };
 

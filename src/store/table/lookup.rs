@@ -36,6 +36,14 @@ impl Table {
         self.pinned.filter.borrow().as_ref().is_none_or(|filter| filter.may_hold(hash))
     }
 
+    /// Probes the Bloom filter if it is pinned. Returns false if certainly no key starts with `beginning`.
+    pub(super) fn may_hold_beginning(&self, beginning: &[u8]) -> bool {
+        let Some(filter) = &*self.pinned.filter.borrow() else {
+            return true;
+        };
+        self.prefixes.hash_of(beginning).is_none_or(|hash| filter.may_hold_hash(hash))
+    }
+
     /// Like [`Table::may_hold`], for a filter that is not pinned. It returns the partition if that must be read first.
     pub(crate) fn probe_filter(&self, cache: &Cache, loaded: &LoadedParts, hash: KeyHash) -> Result<bool, Part> {
         let Some(partition) = self.filter_partitions.find(hash) else {

@@ -12,11 +12,13 @@ pub(crate) mod cache;
 pub(super) mod cursor;
 pub(super) mod extents;
 pub(super) mod index_range;
+pub(super) mod long_scans;
 pub(super) mod lookup;
 pub(super) mod memory;
 pub(super) mod newer_rows;
 pub(super) mod pinned;
 pub(super) mod scan_buffers;
+pub(super) mod scan_filter;
 pub(super) mod warm;
 pub(super) mod writer;
 
@@ -38,6 +40,7 @@ use super::format::bloom::Filter;
 use super::format::edit::TableMeta;
 use super::format::index::SparseIndex;
 use super::format::partitions::{FilterPartitions, IndexPartitions};
+use super::format::prefixes::PrefixRule;
 use super::format::table::{self, BlockHandle, BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT};
 use super::format::{Corrupt, shard_dir, table_name};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
@@ -69,6 +72,8 @@ pub(crate) struct Table {
     shard: u16,
     meta: TableMeta,
     footer: Footer,
+    /// The prefixes that the Bloom filter has.
+    prefixes: PrefixRule,
     /// The number of data blocks.
     blocks: u64,
     /// An upper bound for the length on disk of a data block or blob.
@@ -101,6 +106,7 @@ const TAIL_BYTES: u64 = 64 << 10;
 struct Tail {
     footer: Footer,
     file_list: Option<BlockHandle>,
+    prefixes: PrefixRule,
     start: u64,
     bytes: Vec<u8>,
 }
@@ -128,7 +134,7 @@ impl Tail {
             head.append(&mut tail);
             tail = head;
         }
-        Ok(Tail { footer, file_list, start, bytes: tail })
+        Ok(Tail { footer, file_list, prefixes: table::decode_prefix_rule(&page), start, bytes: tail })
     }
 }
 
@@ -159,7 +165,7 @@ impl Table {
         let shard = blob_dir.shard;
         let name = relative_path(shard, meta.id);
         let file = rt.open_reader(path).await.map_err(FileError::io(&name))?;
-        let Tail { footer, file_list, start, bytes: tail } = Tail::read(&file, &meta, &name).await?;
+        let Tail { footer, file_list, prefixes, start, bytes: tail } = Tail::read(&file, &meta, &name).await?;
         let damaged = |offset, why| damaged_file(&name, offset, why).found_in(&tail);
         let payload = |handle: BlockHandle, kind| {
             let from = (handle.offset - start) as usize;
@@ -198,6 +204,7 @@ impl Table {
             file,
             shard,
             footer,
+            prefixes,
             blocks: index.blocks() as u64,
             pinned: Pinned::new(IndexRange::new(&meta, index, [None, None]), filter, base_bytes),
             meta,

@@ -4,7 +4,7 @@
 //! add ─▶ block being built ─cut─▶ extent being filled ─full─▶ waiting extents ─drain─▶ file
 //!             │ one row per block         256 KiB, page-aligned                  one sync, in `finish`
 //!             ▼
-//!        index rows, hashes of all keys (the filter is sized when their number is known)
+//!        index rows, hashes of all keys and prefixes (the filter is sized when their number is known)
 //! ```
 //!
 //! `add` only copies bytes, so a merge can call it in a loop without suspending. The caller awaits `drain` when
@@ -20,6 +20,7 @@ use std::rc::Rc;
 
 use super::cache::output::OutputCache;
 use super::extents::Extents;
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::KeyHash;
 use crate::base::record::Entry;
 use crate::base::version::Version;
@@ -32,6 +33,7 @@ use crate::store::format::bloom::{BloomSize, Filter};
 use crate::store::format::compress::{Compression, Compressor};
 use crate::store::format::edit::TableMeta;
 use crate::store::format::index::IndexBuilder;
+use crate::store::format::prefixes::{PrefixCollector, PrefixRule};
 use crate::store::format::table;
 use crate::store::format::table::{BlockHandle, BlockType, FOOTER_BYTES, Footer};
 
@@ -43,6 +45,8 @@ pub(crate) struct TablePolicy {
     /// The maximum size of a block with more than one entry.
     pub block_bytes_max: usize,
     pub bloom: BloomSize,
+    /// The prefixes that the Bloom filter gets, as far as they fit.
+    pub prefixes: PrefixRule,
     pub compression: Compression,
 }
 
@@ -52,7 +56,9 @@ pub(crate) struct TableWriter {
     policy: TablePolicy,
     block: BlockBuilder,
     index: IndexBuilder,
-    hashes: Vec<KeyHash>,
+    /// What the Bloom filter gets for each key.
+    hashes: Vec<u64>,
+    prefixes: PrefixCollector,
     out: Extents,
     meta: TableMeta,
     expiry_stats: ExpiryStats,
@@ -82,6 +88,7 @@ impl TableWriter {
             block: BlockBuilder::default(),
             index: IndexBuilder::default(),
             hashes: Vec::new(),
+            prefixes: PrefixCollector::new(policy.prefixes),
             out: Extents::new(rt, file),
             meta: TableMeta {
                 id,
@@ -138,8 +145,11 @@ impl TableWriter {
         if self.block.entries() == 0 {
             self.index.open_block(self.block.last_key(), key);
         }
+        if !(bugs::is_active(Bug::TombstonePrefixesOmitted) && entry.is_deletion()) {
+            self.prefixes.add(key);
+        }
         self.block.add_stored(key, StoredEntry { entry, late }, blob_bytes.is_some());
-        self.hashes.push(KeyHash::of(key));
+        self.hashes.push(KeyHash::of(key).bloom());
         self.expiry_stats.add(key, &entry, blob_bytes.unwrap_or(0));
         let meta = &mut self.meta;
         if meta.entries == 0 {
@@ -179,7 +189,7 @@ impl TableWriter {
         let mut payload = Vec::new();
         self.index.encode(&mut payload);
         let index = self.append(payload, BlockType::Index);
-        let payload = self.filter().await;
+        let (payload, prefixes) = self.filter().await;
         let filter = self.append(payload, BlockType::Filter);
         let mut payload = Vec::new();
         self.meta.encode(&mut payload);
@@ -197,22 +207,25 @@ impl TableWriter {
             compressed: self.compressed,
             has_fields: self.meta.thins_ms.is_some(),
         };
-        self.out.append(&footer.encode_with(file_list));
+        self.out.append(&footer.encode_with(file_list, prefixes));
         self.out.finish().await?;
         Ok(self.meta)
     }
 
-    async fn filter(&self) -> Vec<u8> {
-        let mut filter = Filter::new(self.policy.bloom, self.hashes.len());
-        for chunk in self.hashes.chunks(FILTER_KEYS_PER_YIELD) {
+    /// Returns the payload of the Bloom filter, and the prefixes that it has.
+    async fn filter(&mut self) -> (Vec<u8>, PrefixRule) {
+        let (prefixes, by_depth) = self.prefixes.finish();
+        let lists = || by_depth.iter().chain([&self.hashes]);
+        let mut filter = Filter::new(self.policy.bloom, lists().map(Vec::len).sum());
+        for chunk in lists().flat_map(|hashes| hashes.chunks(FILTER_KEYS_PER_YIELD)) {
             for &hash in chunk {
-                filter.insert(hash);
+                filter.insert_hash(hash);
             }
             self.rt.yield_now().await;
         }
         let mut payload = Vec::new();
         filter.encode(&mut payload);
-        payload
+        (payload, prefixes)
     }
 
     fn cut_block(&mut self) {
@@ -262,6 +275,7 @@ pub(in crate::store) mod fixture {
         keys_per_block_max: 20,
         block_bytes_max: 512,
         bloom: BloomSize::new(10),
+        prefixes: PrefixRule::NONE,
         compression: Compression::Off,
     };
 

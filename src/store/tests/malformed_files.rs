@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::world;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
@@ -57,7 +58,7 @@ async fn create_tables(rt: &Rt, ids: &[u64]) {
 async fn salvage(rt: &Rt) -> u64 {
     let layout = Layout { keys_per_block_max: 4, bloom: 10 };
     let (from, to) = (files("/data"), files("/salvaged"));
-    offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.unwrap()
+    offline::salvage_shard(rt, &from, &to, layout, Partitioner::UNGROUPED, RowFormat::of, &mut drop).await.unwrap()
 }
 
 async fn export_error(rt: &Rt) -> String {

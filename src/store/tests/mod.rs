@@ -37,6 +37,7 @@ mod merges;
 mod offline_salvage;
 mod reopening;
 mod row_meta;
+mod scan_reads;
 mod scans;
 mod slow_disk;
 mod table_memory;

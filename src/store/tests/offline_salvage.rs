@@ -11,6 +11,7 @@ use fastrand::Rng;
 use super::compression::compressed_tables;
 use super::{TestShard, options, world};
 use crate::base::bugs::{Bug, inject};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::{OwnedEntry, OwnedState};
 use crate::base::scan::ScanRange;
@@ -155,7 +156,10 @@ async fn run_salvage(rt: &Rt) -> Vec<Damage> {
     let mut found = Vec::new();
     let to = ShardFiles { dir: salvaged_options().dir, below: PathBuf::new(), owner: Owner { node: 8, shard: 0 } };
     let layout = Layout { keys_per_block_max: 4, bloom: 10 };
-    let kept = salvage_shard(rt, &tree(), &to, layout, RowFormat::of, &mut |damage| found.push(damage)).await;
+    let kept = salvage_shard(rt, &tree(), &to, layout, Partitioner::UNGROUPED, RowFormat::of, &mut |damage| {
+        found.push(damage)
+    })
+    .await;
     kept.expect("there is room");
     found
 }

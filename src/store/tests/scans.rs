@@ -1,11 +1,14 @@
 //! Tests of scans in both directions, and of how they skip tombstones and expired values.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::hash::partitioner::Partitioner;
+use crate::base::limits::tunables::Tunables;
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
 use crate::base::scan::{Direction, Projection, ScanRange};
@@ -14,8 +17,9 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::store::ReadError;
 use crate::store::options::Options;
+use crate::store::shared::Shared;
 
-const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
+pub(super) const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 /// Values expire from this time on. The simulated clock never reaches it, so compactions keep them.
 const EXPIRY_MS: u64 = 1 << 42;
 
@@ -25,14 +29,14 @@ type Model = BTreeMap<Vec<u8>, OwnedEntry>;
 /// The rows of a whole scan, and the number of its pages.
 type Scanned = (Vec<(Vec<u8>, OwnedEntry)>, usize);
 
-fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> OwnedEntry {
+pub(super) fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> OwnedEntry {
     let version = Version { hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence, origin: 0 };
     let meta = Metadata { ends_ms: ends_ms.filter(|_| value.is_some()), ..Metadata::default() };
     meta.wrap(version, value.map_or(State::Deleted, State::text))
 }
 
 /// Options with which no tombstone is purged, as in a cluster that has a member down.
-fn without_purging() -> Options {
+pub(super) fn without_purging() -> Options {
     Options { gc_grace: Duration::from_secs(1 << 32), ..options() }
 }
 
@@ -41,7 +45,7 @@ fn live_rows(direction: Direction) -> ScanRange {
 }
 
 impl TestShard {
-    async fn write_entries(&mut self, rows: &[(Vec<u8>, OwnedEntry)]) {
+    pub(super) async fn write_entries(&mut self, rows: &[(Vec<u8>, OwnedEntry)]) {
         let rows = rows.iter().map(|(key, entry)| Row { key, entry: entry.as_entry() });
         let rows: Vec<Row<'_>> = rows.collect();
         while self.store.write(&rows, 0).is_err() {
@@ -82,12 +86,11 @@ fn key(seed: u64, n: usize) -> Vec<u8> {
     format!("{prefix}{:03}{}", n / 3, ["", "\0", "x"][n % 3]).into_bytes()
 }
 
-/// Scans a random range with random options, and compares the rows with the model.
-async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed: u64) {
-    let mut bound = || rng.bool().then(|| key(seed, rng.usize(..620)).into());
+/// Scans a range with random options, and compares the rows with the model.
+async fn check_scan(shard: &TestShard, model: &Model, [from, to]: [Option<Vec<u8>>; 2], rng: &mut Rng, seed: u64) {
     let range = ScanRange {
-        from: bound(),
-        to: bound(),
+        from: from.map(Box::from),
+        to: to.map(Box::from),
         with_tombstones: true,
         direction: DIRECTIONS[rng.usize(..2)],
         live_at_ms: (rng.u8(..4) > 0).then(|| EXPIRY_MS + rng.u64(..4)),
@@ -160,7 +163,60 @@ fn scans_in_both_directions_match_a_model() {
                     }
                 }
                 for _ in 0..3 {
-                    check_random_scan(&shard, &model, &mut rng, seed).await;
+                    let bounds = [(); 2].map(|()| rng.bool().then(|| key(seed, rng.usize(..620))));
+                    check_scan(&shard, &model, bounds, &mut rng, seed).await;
+                }
+            }
+            shard.store.close().await;
+        });
+    }
+}
+
+/// Returns fewer than `len_max` bytes, many of which are separators or parts of one.
+fn bytes_with_separators(rng: &mut Rng, len_max: usize) -> Vec<u8> {
+    (0..rng.usize(..len_max))
+        .map(|_| rng.choice(*b"//:->ab\0\xff").filter(|_| rng.u8(..8) > 0).unwrap_or(rng.u8(..)))
+        .collect()
+}
+
+#[test]
+fn scans_within_a_prefix_match_a_model_over_tables_with_and_without_prefixes() {
+    for seed in seeds(24) {
+        let world = world(seed);
+        let mut rng = Rng::with_seed(seed);
+        let rt = world.boot(1, 1).remove(0);
+        let options = Options {
+            l0_files_max: rng.usize(2..6),
+            keys_per_block_max: [1, 4, 40][rng.usize(..3)],
+            ..without_purging()
+        };
+        let tunables =
+            Tunables { long_read_bytes: 1 << rng.u8(7..11), index_partition_blocks: 3, ..Tunables::default() };
+        world.run(&rt, async {
+            let shared = Shared::with_tunables(&rt, rng.u64(..2) << 16, Rc::new(|_: &str| {}), tunables);
+            shared.limit_table_memory([u64::MAX, u64::MAX, 6 << 10][rng.usize(..3)]);
+            shared.set_partitioner(["", "->", "::", "a"][rng.usize(..4)].parse().unwrap_or(Partitioner::UNGROUPED));
+            let mut shard = TestShard::open_on(&shared, &rt, options, 0).await;
+            let len_max = [4, 7, 20][rng.usize(..3)];
+            let keys: Vec<_> = (0..150).map(|_| [b"k", &*bytes_with_separators(&mut rng, len_max)].concat()).collect();
+            let mut model = Model::new();
+            for round in 1..20 {
+                shared.filter_prefixes(rng.u8(..4) > 0);
+                let entry = entry(&rt, round, rng.bool().then_some("value"), rng.bool().then_some(EXPIRY_MS));
+                let rows = (0..rng.usize(1..40)).map(|_| (keys[rng.usize(..keys.len())].clone(), entry.clone()));
+                let rows: Vec<_> = rows.collect::<Model>().into_iter().collect();
+                shard.write_entries(&rows).await;
+                shard.store.flush().await;
+                model.extend(rows);
+                for _ in 0..10 {
+                    let key = &keys[rng.usize(..keys.len())];
+                    let beginning = &key[..rng.usize(..=key.len())];
+                    let mut endings = [(); 2].map(|()| bytes_with_separators(&mut rng, 3));
+                    if rng.bool() {
+                        endings = [Vec::new(), vec![u8::MAX]];
+                    }
+                    let bounds = endings.map(|ending| Some([beginning, &ending].concat()));
+                    check_scan(&shard, &model, bounds, &mut rng, seed).await;
                 }
             }
             shard.store.close().await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::row_meta::manifest_format;
 use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{TOMBSTONE_AGE_MIN, TRANSACTION_ATTEMPT_MAX, TRANSACTION_RECORD_BYTES_MAX};
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
@@ -124,7 +125,7 @@ fn checkpoint_and_salvage_keep_the_format_that_the_rows_need() {
                 }
             }
             let layout = Layout { keys_per_block_max: 16, bloom: 10 };
-            salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.unwrap();
+            salvage_shard(rt, &from, &to, layout, Partitioner::UNGROUPED, RowFormat::of, &mut drop).await.unwrap();
             for dir in ["/copy", "/salvaged"] {
                 let copy = open_in(rt, dir).await;
                 assert_eq!(copy.store.has_transactions(), has_transactions, "{dir}");

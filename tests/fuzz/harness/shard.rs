@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::formats::rows;
 use super::{Case, shard_image};
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::OwnedRow;
 use crate::base::scan::{Direction, ScanRange};
 use crate::rt::Rt;
@@ -140,7 +141,7 @@ async fn open(rt: &Rt) {
 async fn salvage(rt: &Rt) {
     let layout = Layout { keys_per_block_max: 2, bloom: 10 };
     let (from, to) = (files(DATA), files("/salvaged"));
-    if offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.is_ok() {
+    if offline::salvage_shard(rt, &from, &to, layout, Partitioner::UNGROUPED, RowFormat::of, &mut drop).await.is_ok() {
         assert_intact(rt, "/salvaged").await;
     }
 }

@@ -103,6 +103,7 @@ impl HintLog {
         let tunables = Tunables { runs_max: LEVELS - 1, ..Tunables::default() };
         // Batches read the log sequentially, so a block cache would only hold what is never read again.
         let shared = Shared::with_tunables(rt, 0, Rc::clone(&log), tunables);
+        shared.filter_prefixes(false);
         shared.limit_table_memory(TABLE_MEMORY_BYTES);
         let hints = HintLog {
             rt: rt.clone(),

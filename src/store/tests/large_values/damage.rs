@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::row_meta::Metadata;
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
@@ -132,9 +133,11 @@ fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
         let mut damages = Vec::new();
         offline::check(rt, &from, &mut |damage| damages.push(damage)).await.unwrap();
         let layout = Layout { keys_per_block_max: 16, bloom: 10 };
-        offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut |damage| damages.push(damage))
-            .await
-            .unwrap();
+        offline::salvage_shard(rt, &from, &to, layout, Partitioner::UNGROUPED, RowFormat::of, &mut |damage| {
+            damages.push(damage)
+        })
+        .await
+        .unwrap();
         assert!(damages.len() == 2 && damages[0] == damages[1], "{damages:?}");
         let Lost::Entries { keys, count: Some(1) } = &damages[0].lost else {
             panic!("{damages:?}");

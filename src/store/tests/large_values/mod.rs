@@ -150,6 +150,7 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
         let mut shard = open_with(&rt, options(), Some(4)).await;
+        shard.shared.filter_prefixes(false);
         let version = |hlc| Version { hlc, origin: 7 };
         let meta = Metadata { mark: Some(5), ..Metadata::default() };
         let rows = [
