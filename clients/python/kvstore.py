@@ -22,11 +22,12 @@ import selectors
 import socket
 import ssl
 import struct
+import threading
 import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum
@@ -34,7 +35,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from typing import Any, TypeVar
 from urllib.parse import SplitResult, quote_plus, urlencode, urlsplit
 from uuid import UUID
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 Json = dict[str, Any]
 Query = Mapping[str, str | int | None]
@@ -56,6 +57,8 @@ RETRY_BURST = 100
 RETRIES_PER_SECOND = 10
 # The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
 RESERVED_RETRIES = 50
+# With this many requests for a key under way, the next is waiting at the node when the key becomes free.
+REQUESTS_PER_KEY = 8
 IDLE_CONNECTIONS_PER_NODE = 64
 # Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
 IDLE_SECONDS = 50.0
@@ -204,12 +207,13 @@ class Client:
         """Writes a value, and returns its version. A repeated call is recognised by its `idempotency_key`."""
         item = {"key": _key(key), "base64": _base64(value)}
         query = {"if": condition, "ttl": _duration(ttl), "consistency": self._consistency}
-        response, _ = self._request("POST", "/put", query, item, idempotency_key)
+        locked_keys = [item["key"]] if condition is not None or ttl == "keep" else []
+        response, _ = self._request("POST", "/put", query, item, idempotency_key, locked_keys)
         return response.headers["X-KV-Version"]
 
     def delete(self, key: Key, condition: str | None = None, idempotency_key: str | None = None) -> None:
         query = {"key": _key(key), "if": condition, "consistency": self._consistency}
-        self._request("POST", "/delete", query, None, idempotency_key)
+        self._request("POST", "/delete", query, None, idempotency_key, [] if condition is None else [_key(key)])
 
     def batch(
         self,
@@ -250,7 +254,7 @@ class Client:
         """Sets a new expiry, or removes it with "none". Returns the new version, or None if the key has no value."""
         query = {"key": _key(key), "ttl": _duration(ttl), "if": condition, "consistency": self._at_least_quorum()}
         try:
-            response, _ = self._request("POST", "/expire", query, None, idempotency_key)
+            response, _ = self._request("POST", "/expire", query, None, idempotency_key, [_key(key)])
         except Error as error:
             if error.code == "not_found":
                 return None
@@ -260,8 +264,8 @@ class Client:
     def transaction(self, *items: Json) -> list[Json]:
         """Applies all items or none, and returns their results. docs/transactions.md describes both."""
         encoded = [_transaction_item(item) for item in items]
-        only_reads = all(item.keys() <= {"key", "if"} for item in encoded)
-        _, body = self._request("POST", "/txn", {}, {"items": encoded}, only_reads=only_reads)
+        written = [item.get("key", "") for item in encoded if item.keys() - {"key", "if"}]
+        _, body = self._request("POST", "/txn", {}, {"items": encoded}, locked_keys=written, only_reads=not written)
         results: list[Json] = json.loads(body)["items"]
         return results
 
@@ -353,11 +357,13 @@ class Client:
         query: Query,
         body: Json | None = None,
         idempotency_key: str | None = None,
+        locked_keys: Sequence[str] = (),
         only_reads: bool = False,
     ) -> tuple[HTTPResponse, bytes]:
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
-        request = _Request(method, _target(path, query), data, headers, is_write=method != "GET" and not only_reads)
+        is_write = method != "GET" and not only_reads
+        request = _Request(method, _target(path, query), data, headers, is_write, locked_keys)
         return self._cluster.send(request, self._timeout, self._retry_for)
 
     def _at_least_quorum(self) -> str:
@@ -371,6 +377,8 @@ class _Request:
     data: bytes | None
     headers: Mapping[str, str]
     is_write: bool = False
+    # The keys for which a node makes the request wait behind other transactions and conditional writes.
+    locked_keys: Sequence[str] = ()
 
 
 class _Cluster:
@@ -384,6 +392,8 @@ class _Cluster:
         self.set_nodes(addresses)
         self._preferred = self._nodes[0]
         self._budget = _RetryBudget()
+        # Each process has its own queues, because a fork copies locks and requests without their threads.
+        self._key_queues: WeakValueDictionary[tuple[int, str], _KeyQueue] = WeakValueDictionary()
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
         self._times_closed = 0
@@ -411,9 +421,11 @@ class _Cluster:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         times_closed = self._times_closed
         self.rebalance(timeout)
-        deadline = time.monotonic() + retry_for
+        started_at = time.monotonic()
+        deadline = started_at + retry_for
+        queue_deadline = started_at + max(retry_for, timeout)
         try:
-            return self._attempt(request, timeout)
+            return self._attempt(request, timeout, queue_deadline)
         except Unavailable as error:
             failure = error
         backoff = FIRST_PAUSE_SECONDS
@@ -429,7 +441,7 @@ class _Cluster:
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
             if self._budget.take(failure):
                 try:
-                    answer = self._attempt(request, timeout)
+                    answer = self._attempt(request, timeout, queue_deadline)
                 except Unavailable as error:
                     failure = error
                 except Error:
@@ -439,13 +451,18 @@ class _Cluster:
                     self._budget.give_back()
                     return answer
 
-    def _attempt(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
-        node = self.choose_node(timeout)
-        try:
-            return node.request(request, timeout)
-        except (Unavailable, UnknownOutcome):
-            node.mark_failed()
-            raise
+    def _attempt(self, request: _Request, timeout: float, queue_deadline: float) -> tuple[HTTPResponse, bytes]:
+        with ExitStack() as turns:
+            # All requests take their keys in ascending order, so they cannot deadlock.
+            for key in sorted(set(request.locked_keys)):
+                queue = self._key_queues.setdefault((os.getpid(), key), _KeyQueue())
+                turns.enter_context(queue.turn(queue_deadline))
+            node = self.choose_node(timeout)
+            try:
+                return node.request(request, timeout)
+            except (Unavailable, UnknownOutcome):
+                node.mark_failed()
+                raise
 
     def rebalance(self, timeout: float) -> None:
         """Moves to a random node from time to time, and after a fork. It also closes the expired connections."""
@@ -493,6 +510,37 @@ class _Cluster:
             for node in self._nodes:
                 if error := node.certificate_error:
                     raise Unavailable(f"cannot connect to {node.name}: {error}") from error
+
+
+class _KeyQueue:
+    """Lets the transactions and conditional writes of one key wait in the client, in the order of their arrival.
+
+    The cluster applies them one after the other. Sent all at once, they would time out there with an unknown outcome.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        # The first REQUESTS_PER_KEY are under way, and their events are set.
+        self._requests: list[threading.Event] = []
+
+    @contextmanager
+    def turn(self, deadline: float) -> Iterator[None]:
+        may_send = threading.Event()
+        try:
+            with self._lock:
+                self._requests.append(may_send)
+                self._wake_first()
+            if not may_send.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+                raise Unavailable("the request has waited too long behind others of this client")
+            yield
+        finally:
+            with self._lock:
+                self._requests = [request for request in self._requests if request is not may_send]
+                self._wake_first()
+
+    def _wake_first(self) -> None:
+        for may_send in self._requests[:REQUESTS_PER_KEY]:
+            may_send.set()
 
 
 class _RetryBudget:

@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import signal
 import socket
+import threading
 import time
 import unittest
 from datetime import date, datetime, timedelta
@@ -117,6 +118,19 @@ class PythonClient(unittest.TestCase):
             with later, mock.patch("secrets.choice", lambda nodes: next(n for n in nodes if n.name == second.name)):
                 kv.delete("a")
             self.assertEqual((len(first.requests), sockets[0].fileno()), (2, -1))
+
+    def test_a_fork_does_not_wait_behind_the_requests_of_its_parent(self):
+        one_at_a_time = mock.patch("kvstore.REQUESTS_PER_KEY", 1)
+        with one_at_a_time, stub() as server, Client([server.name], timeout=60) as kv:
+            threading.Thread(target=kv.delete, args=["held", "present"]).start()
+            server.held.get()
+            fork = multiprocessing.get_context("fork").Process(target=kv.delete, args=["held", "present"])
+            fork.start()
+            try:
+                server.held.get(timeout=50)
+            finally:
+                server.release.set()
+                fork.join()
 
     def test_forks_choose_their_own_nodes(self):
         with stub() as first, stub() as second, Client([first.name, second.name]) as kv:

@@ -232,10 +232,14 @@ def a_popular_key_does_not_hold_up_other_calls(Client, key):
             kv = Client([server.name], timeout=FOR_EVER)
             try:
                 rush = start_all(pool, [partial(write, kv, number) for number in range(RUSH)])
-                server.held.get()
+                for _ in range(kvstore.REQUESTS_PER_KEY):
+                    server.held.get()
                 impatient = kv.with_options(timeout=20, retry_for=0)
                 impatient.get(key)
                 impatient.transaction({"key": key, "by": 1})
+                with raises(Unavailable):
+                    write(impatient.with_options(timeout=0.05), RUSH)
+                assert server.held.empty()
             finally:
                 server.release.set()
             for call in rush:
