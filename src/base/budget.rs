@@ -37,6 +37,10 @@ const CONTAINER_RESERVE_BYTES_MIN: u64 = 64 << 20;
 const PROGRAM_BYTES: u64 = 12 << 20;
 /// The memory of a core's stacks, and of the buffers of its logs, flushes and compactions.
 const CORE_BUFFER_BYTES: u64 = 4 << 20;
+/// The memory of an idle shard.
+const SHARD_BUFFER_BYTES: u64 = 512 << 10;
+/// The limit divided by this number is left for memory that has been freed, and that the allocator still holds.
+const ALLOCATOR_DIVISOR: u64 = 32;
 
 /// Returns the default memory limit on a machine with this much memory, which other programs may need too.
 pub(crate) fn machine_limit(bytes: u64) -> u64 {
@@ -48,9 +52,10 @@ pub(crate) fn container_reserve(bytes: u64) -> u64 {
     (bytes / 8).max(CONTAINER_RESERVE_BYTES_MIN).min(bytes - machine_limit(bytes))
 }
 
-/// Returns the memory that a node with this many cores takes without counting it.
-pub(crate) fn fixed_bytes(cores: usize) -> u64 {
-    PROGRAM_BYTES + cores as u64 * CORE_BUFFER_BYTES
+/// Returns how much of the memory `limit` a node has for what it counts: caches, memtables, indexes and requests.
+pub(crate) fn countable_bytes(limit: u64, cores: usize, shards: u16) -> u64 {
+    let fixed = PROGRAM_BYTES + cores as u64 * CORE_BUFFER_BYTES + u64::from(shards) * SHARD_BUFFER_BYTES;
+    limit.saturating_sub(fixed + limit / ALLOCATOR_DIVISOR)
 }
 
 /// The size from which the ceilings of a node are derived, with the number of cores and shards that share them.

@@ -20,7 +20,7 @@ use super::log::Log;
 use super::reload::{Reloaded, Reloader};
 use super::retained::Retained;
 use super::{banner, identity, monitoring};
-use crate::base::budget::fixed_bytes;
+use crate::base::budget::countable_bytes;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
@@ -393,7 +393,7 @@ fn config(
     monitor: MonitorConfig,
 ) -> NodeConfig {
     let budget = memory.storage;
-    let node_bytes = memory.target.saturating_sub(fixed_bytes(budget.cores));
+    let node_bytes = countable_bytes(memory.target, budget.cores, identity.shards);
     NodeConfig {
         store: Options {
             dir: settings.dir.clone().into(),

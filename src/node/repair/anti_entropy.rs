@@ -119,6 +119,10 @@ impl Passes {
         self.routine.completed.take()
     }
 
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.routine.buffers.memory_bytes() + self.full.buffers.memory_bytes()
+    }
+
     pub(super) fn status(&self, shards: &Shards) -> Option<RepairStatus> {
         let now = shards.rt.now();
         Some(RepairStatus {

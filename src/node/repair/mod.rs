@@ -158,6 +158,12 @@ impl ReplicaRepair {
         self.placement += 1;
     }
 
+    /// Returns the memory of the hint logs, and of the buffers of anti-entropy.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let hint_bytes: u64 = self.hints.iter().map(|hints| hints.log().memory_bytes()).sum();
+        hint_bytes + self.anti_entropy.as_ref().map_or(0, |passes| passes.borrow().memory_bytes())
+    }
+
     /// Adds the bytes of pending hints, the number of dirty slices and the state of anti-entropy to a core's metrics.
     pub(crate) fn add_to(&self, shards: &Shards, snapshot: &mut Snapshot) {
         snapshot.repair = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().status(shards));

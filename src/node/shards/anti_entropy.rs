@@ -64,6 +64,11 @@ impl Shards {
         });
     }
 
+    /// Returns the memory of the scans that peers may continue.
+    pub(crate) fn comparison_bytes(&self) -> u64 {
+        self.comparisons.paused.borrow().iter().map(|scan| scan.buffers.memory_bytes()).sum()
+    }
+
     /// Frees the buffers of the scans that no peer has continued.
     pub(crate) fn free_idle_comparisons(&self) {
         let now = self.rt.now();

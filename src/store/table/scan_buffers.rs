@@ -51,6 +51,11 @@ impl ScanBuffers {
         self.scanned_bytes.take()
     }
 
+    /// Returns the memory of the bytes that have been read ahead.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.tables.borrow().iter().map(|buffer| buffer.bytes.capacity() as u64).sum()
+    }
+
     /// Prepares for a page that merges this many sorted runs, and frees the buffers that the last page did not use.
     pub(in crate::store) fn begin_page(&self, runs: usize) {
         self.read_bytes.set((BYTES_PER_SCAN / runs.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX));
