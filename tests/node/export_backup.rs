@@ -135,7 +135,12 @@ fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     for end in [0, 3, line, line + 1, line + 20, complete.len() - 5, complete.len() - 1] {
         assert_eq!(resume(&complete[..end]), (Some(0), complete.clone()), "{end}");
     }
-    for other in [&*complete, "my notes", &rows(1), rows(1).trim_end()] {
+    // A power loss can leave zeros in place of the last writes.
+    let zeros = "\0".repeat(20_000);
+    for end in [0, line + 1, line + 20] {
+        assert_eq!(resume(&format!("{}{zeros}", &complete[..end])), (Some(0), complete.clone()), "{end}");
+    }
+    for other in [&*complete, "my notes", &rows(1), rows(1).trim_end(), &format!("{zeros}my notes")] {
         assert_eq!(resume(other), (Some(3), other.to_owned()));
     }
     std::fs::write(&file, &complete[line + 1..]).expect("a scratch file");

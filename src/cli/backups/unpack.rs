@@ -1,11 +1,12 @@
 //! Incrementally unpacks the tar archive of a backup that a node sends.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use super::label::read_label;
 use super::tar_reader::{Piece, TarReader, invalid};
-use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL};
+use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, is_data_file};
 use crate::rt::tree;
 
 /// Writes the files of a tar stream to a directory as the bytes arrive.
@@ -48,6 +49,32 @@ impl<'a> Unpacker<'a> {
         self.reader.end()
     }
 
+    /// Gives up an archive that has broken off. Only the complete tables and blob files stay, so that the metadata and
+    /// the [missing files](Unpacker::missing_data_files) can follow.
+    pub(in crate::cli) fn abandon_archive(&mut self) -> io::Result<()> {
+        self.reader = TarReader::default();
+        let incomplete = self.file.take().and_then(|_| self.paths.pop());
+        for path in incomplete.into_iter().chain(self.paths.extract_if(.., |path| !is_data_file(path))) {
+            tree::remove(&self.dir.join(path))?;
+        }
+        Ok(())
+    }
+
+    pub(in crate::cli) fn file_count(&self) -> usize {
+        self.paths.len()
+    }
+
+    /// Returns the files that the backup lists and the directory lacks. The metadata must have been unpacked.
+    pub(in crate::cli) fn missing_data_files(&self) -> io::Result<Vec<String>> {
+        let present: BTreeSet<&String> = self.paths.iter().collect();
+        let listed = self.label()?.into_iter().flat_map(|label| label.files).map(|(path, _)| path);
+        Ok(listed.filter(|path| is_data_file(path) && !present.contains(path)).collect())
+    }
+
+    fn label(&self) -> io::Result<Option<BackupLabel>> {
+        read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))
+    }
+
     /// Records a file that has been linked into the directory instead of being unpacked.
     pub(in crate::cli) fn add_linked(&mut self, path: String) {
         self.paths.push(path);
@@ -55,8 +82,7 @@ impl<'a> Unpacker<'a> {
 
     /// Checks that the directory has got exactly the files of a backup, and then makes these durable.
     pub(in crate::cli) fn finish(self) -> io::Result<()> {
-        let label = read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
-        check_paths(label.as_ref(), self.paths)?;
+        check_paths(self.label()?.as_ref(), self.paths)?;
         tree::sync(self.dir)
     }
 }

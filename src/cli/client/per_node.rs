@@ -13,13 +13,14 @@ use crate::remote::client::{Client, Error, Options, RequestKind};
 pub(super) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 pub(super) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Runs `task` on all nodes, even if it fails on some, and prints each result.
+/// Runs `task` on all nodes, even if it fails on some, and prints each result. A node that has answered once is asked
+/// again until `-timeout`, because a task can outlast a restart or a broken connection.
 pub(super) fn for_each_node(
     options: Options,
     task: impl Fn(&mut Client) -> Result<String, StartError>,
 ) -> Result<(), StartError> {
     let mut failures = Vec::new();
-    for mut node in Client::per_node(options)? {
+    for mut node in Client::per_node(options)?.into_iter().map(Client::for_bulk) {
         match task(&mut node) {
             Ok(result) => {
                 print(format!("{}: {result}\n", node.current()).as_bytes())?;

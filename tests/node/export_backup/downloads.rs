@@ -92,6 +92,22 @@ fn a_download_that_is_cut_anywhere_stores_nothing_and_removes_nothing() {
 }
 
 #[test]
+fn a_download_that_breaks_off_goes_on_with_the_missing_files() {
+    let test_node = TestNode::with(&rows(200));
+    let answers = Mutex::new(0);
+    let cut_first = |all: Vec<u8>| {
+        let mut answers = answers.lock().expect("no panic");
+        *answers += 1;
+        // The first answer ends after the header of the second shard's table.
+        let end = if *answers == 1 { position(&all, "shards/0001/sst/") + 600 } else { all.len() };
+        all[..end].to_vec()
+    };
+    relayed(&test_node.0, cut_first, |port| test_node.run_ok(&format!("backup -q -to b {port}")));
+    assert_eq!(answers.into_inner().expect("no panic"), 3, "all files, the metadata, and one table");
+    assert_eq!(test_node.run_ok("export -q -dir b"), test_node.run_ok("export -q"));
+}
+
+#[test]
 fn a_download_with_a_changed_byte_or_a_strange_path_is_refused() {
     let test_node = TestNode::with(&rows(3));
     let text = fails_and_keeps_the_backup(&test_node, |mut all| {

@@ -1,7 +1,10 @@
 //! Downloads the backup of one member, except for the files that an earlier backup already has.
+//!
+//! A download that breaks off goes on file by file, with those that are still missing.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
 use crate::cli::StartError;
@@ -10,11 +13,33 @@ use crate::cli::backups::reuse::{DataFile, Reuse};
 use crate::cli::backups::set::MemberBackup;
 use crate::cli::backups::unpack::Unpacker;
 use crate::cli::client::not_done;
-use crate::remote::client::Client;
+use crate::remote::client::{Cause, Client, Error};
 use crate::rt::stop::Stop;
+use crate::rt::threaded::Clock;
 use crate::rt::tree;
 
 const PROXY_HINT: &str = "a proxy must pass on the body as it is";
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A download ends after this many broken connections without a new file, because the node probably cannot read one.
+const BREAKS_MAX: u32 = 4;
+
+/// Why a part of a backup has not arrived.
+enum FetchError {
+    Request(Error),
+    Other(StartError),
+}
+
+impl From<Error> for FetchError {
+    fn from(error: Error) -> FetchError {
+        FetchError::Request(error)
+    }
+}
+
+impl From<StartError> for FetchError {
+    fn from(error: StartError) -> FetchError {
+        FetchError::Other(error)
+    }
+}
 
 /// A message from a download thread to the thread that shows the progress.
 pub(super) enum Event {
@@ -60,14 +85,56 @@ impl Fetch<'_> {
                 Reuse::Absent => new.push(&*file.path),
             }
         }
-        if new.len() == files.len() {
-            self.unpack(None, &mut unpacker)?;
+        let fetched = if new.len() == files.len() {
+            self.unpack(None, &mut unpacker)
         } else {
-            for part in new.into_iter().chain(["metadata"]) {
-                self.unpack(Some(part), &mut unpacker)?;
-            }
+            new.into_iter().chain(["metadata"]).try_for_each(|part| self.unpack(Some(part), &mut unpacker))
+        };
+        if let Err(failure) = fetched {
+            self.resume(failure, &mut unpacker)?;
         }
         unpacker.finish().map_err(unpack_failure(self.member, self.dir))
+    }
+
+    /// Completes a download after a `failure`, if that passes. It waits for a node that is down until `-timeout`.
+    fn resume(&mut self, mut failure: FetchError, unpacker: &mut Unpacker<'_>) -> Result<(), StartError> {
+        let mut files = 0;
+        let mut breaks = 0;
+        let mut since_progress = Clock::start();
+        loop {
+            let error = match failure {
+                FetchError::Request(error) => error,
+                FetchError::Other(error) => return Err(error),
+            };
+            unpacker.abandon_archive().map_err(io_failure(self.dir))?;
+            if unpacker.file_count() > files {
+                files = unpacker.file_count();
+                breaks = 0;
+                since_progress = Clock::start();
+            }
+            match &error.cause {
+                Cause::Refused(502..=504) | Cause::NotANode(502..=504) => {}
+                Cause::NoAnswer(cause) => breaks += u32::from(is_broken_connection(cause)),
+                _ => return Err(error.into()),
+            }
+            if breaks == BREAKS_MAX || Duration::from_nanos(since_progress.now().0) >= self.node.options().timeout {
+                return Err(error.into());
+            }
+            self.node.sleep(RETRY_PAUSE);
+            check_not_stopped(self.stop)?;
+            match self.unpack_missing(unpacker) {
+                Ok(()) => return Ok(()),
+                Err(next) => failure = next,
+            }
+        }
+    }
+
+    fn unpack_missing(&mut self, unpacker: &mut Unpacker<'_>) -> Result<(), FetchError> {
+        self.unpack(Some("metadata"), unpacker)?;
+        for path in unpacker.missing_data_files().map_err(unpack_failure(self.member, self.dir))? {
+            self.unpack(Some(&path), unpacker)?;
+        }
+        Ok(())
     }
 
     /// Returns the backup's tables and blob files, or `None` if the node does not list them, as older ones do not.
@@ -85,21 +152,27 @@ impl Fetch<'_> {
         listed.ok().and_then(|()| DataFile::parse_list(&list))
     }
 
-    fn unpack(&mut self, part: Option<&str>, unpacker: &mut Unpacker<'_>) -> Result<(), StartError> {
+    fn unpack(&mut self, part: Option<&str>, unpacker: &mut Unpacker<'_>) -> Result<(), FetchError> {
         let target = self.target(part);
         let failure = unpack_failure(self.member, self.dir);
         self.node.download(target, &mut |piece| {
             check_not_stopped(self.stop)?;
             (self.notify)(Event::Received(piece.len() as u64));
-            unpacker.feed(piece).map_err(&failure)
+            unpacker.feed(piece).map_err(|error| FetchError::Other(failure(error)))
         })?;
-        unpacker.end_archive().map_err(failure)
+        Ok(unpacker.end_archive().map_err(failure)?)
     }
 
     fn target(&self, part: Option<&str>) -> String {
         let part = part.map(|part| format!("&part={part}")).unwrap_or_default();
         format!("/backup?name={}{part}", self.member.backup)
     }
+}
+
+/// True if the node was reached, and false if it is down.
+fn is_broken_connection(error: &io::Error) -> bool {
+    use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    !matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
 }
 
 fn unpack_failure(member: &MemberBackup, dir: &Path) -> impl Fn(io::Error) -> StartError {

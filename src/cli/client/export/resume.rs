@@ -5,7 +5,7 @@
 //! with an unfinished line that has the time, which survives a pipe or a copy. Older programs take it for a cut line.
 
 use std::ffi::CStr;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::os::fd::BorrowedFd;
 
 use serde::Deserialize;
@@ -72,6 +72,30 @@ pub(super) struct Beginning {
     complete_bytes: Option<u64>,
 }
 
+/// Reads a file up to the zero bytes at its end, which a power loss leaves in place of data that had not been synced.
+/// JSON has no zero bytes, so one that other data follows is an error.
+struct WithoutTrailingZeros<R> {
+    input: R,
+    has_met_zero: bool,
+}
+
+impl<R: Read> Read for WithoutTrailingZeros<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let length = self.input.read(buffer)?;
+            let read = &buffer[..length];
+            let text_bytes = if self.has_met_zero { 0 } else { read.iter().take_while(|byte| **byte != 0).count() };
+            if read[text_bytes..].iter().any(|byte| *byte != 0) {
+                return Err(io::Error::other("it has zero bytes before its end, which no export has"));
+            }
+            self.has_met_zero |= text_bytes < length;
+            if text_bytes > 0 || length == 0 {
+                return Ok(text_bytes);
+            }
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct KeyVersion {
     key: String,
@@ -82,7 +106,7 @@ impl Beginning {
     /// Reads a file without changing it, so that it keeps its time if this run fails too.
     pub(super) fn read(file: &AppendFile) -> io::Result<Beginning> {
         let mut beginning = Beginning { moment: Moment::of_file(file.descriptor()), ..Beginning::default() };
-        let mut input = BufReader::new(file.content());
+        let mut input = BufReader::new(WithoutTrailingZeros { input: file.content(), has_met_zero: false });
         let mut line = Vec::new();
         let mut bytes = 0;
         while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
