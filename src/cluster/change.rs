@@ -8,6 +8,7 @@
 //!    empty, and receivers must have enough disk space.
 
 mod settings;
+mod space;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +16,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::{Configuration, Epoch, MemberConfig};
-use super::epoch_rpc::Report;
+use super::epoch_rpc::NodeReport;
 use super::placement::Placement;
 use super::ring::balance::TokenSearch;
 use super::ring::ring_name;
@@ -28,6 +29,7 @@ use crate::base::units::show_bytes;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::cluster::in_change::*;
+pub use crate::compat::change::{Plan, Reports, plan};
 
 /// An operator's request for a membership change: the body of `POST /cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +76,7 @@ pub struct ReportFailure {
 }
 
 /// The reports of all members and of the nodes that the request adds, by name.
-pub type Reports = BTreeMap<String, Result<Report, ReportFailure>>;
+pub(crate) type NodeReports = BTreeMap<String, Result<NodeReport, ReportFailure>>;
 
 /// The reason why a membership change was not made, or may not have been made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +106,7 @@ impl std::error::Error for ChangeError {}
 
 /// The plan for a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub(crate) struct ChangePlan {
     /// The joint epoch to propose.
     pub epoch: Epoch,
     pub transfers: Vec<Transfer>,
@@ -114,6 +116,8 @@ pub struct Plan {
     /// regained those slices, keys that were deleted in the meantime would come back. Any later epoch removes those
     /// rows.
     pub prelude: Option<Epoch>,
+    /// The members whose disks are expected to be full after the change.
+    pub full_members: Vec<String>,
 }
 
 /// The data that one member streams to another during a change.
@@ -122,7 +126,7 @@ pub struct Transfer {
     pub from: String,
     pub to: String,
     pub slices: usize,
-    /// The estimated number of bytes.
+    /// The estimated number of bytes, including history.
     pub bytes: u64,
 }
 
@@ -198,13 +202,17 @@ impl Setting {
 
 /// Plans the change from the epoch `current`, or says why it cannot begin. `request` must have been normalized by
 /// [`ChangeRequest::normalized`].
-pub fn plan(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Result<Plan, ChangeError> {
+pub(crate) fn plan_change(
+    current: &Epoch,
+    request: &ChangeRequest,
+    reports: &NodeReports,
+) -> Result<ChangePlan, ChangeError> {
     plan_with_token_names(current, request, reports, BTreeMap::new())
 }
 
 /// Begins the search for the token names of the members that `request` adds. Returns `None` if there is nothing to
-/// choose, or if [`plan`] will refuse the request whatever is chosen.
-pub(crate) fn token_search(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Option<TokenSearch> {
+/// choose, or if [`plan_change`] will refuse the request whatever is chosen.
+pub(crate) fn token_search(current: &Epoch, request: &ChangeRequest, reports: &NodeReports) -> Option<TokenSearch> {
     if request.add.is_empty() || current.next.is_some() {
         return None;
     }
@@ -214,24 +222,24 @@ pub(crate) fn token_search(current: &Epoch, request: &ChangeRequest, reports: &R
     Some(TokenSearch::new(&topology, &request.add))
 }
 
-/// Like [`plan`], with the token names that `search` has found. The members keep their own names if only those allow
-/// the change, as when the topology's text would exceed its limit.
+/// Like [`plan_change`], with the token names that `search` has found. The members keep their own names if only those
+/// allow the change, as when the topology's text would exceed its limit.
 pub(crate) fn plan_balanced(
     current: &Epoch,
     request: &ChangeRequest,
-    reports: &Reports,
+    reports: &NodeReports,
     search: &TokenSearch,
-) -> Result<Plan, ChangeError> {
+) -> Result<ChangePlan, ChangeError> {
     let balanced = plan_with_token_names(current, request, reports, search.token_names().collect());
-    balanced.or_else(|_| plan(current, request, reports))
+    balanced.or_else(|_| plan_change(current, request, reports))
 }
 
 fn plan_with_token_names(
     current: &Epoch,
     request: &ChangeRequest,
-    reports: &Reports,
+    reports: &NodeReports,
     token_names: BTreeMap<&str, &str>,
-) -> Result<Plan, ChangeError> {
+) -> Result<ChangePlan, ChangeError> {
     if current.next.is_some() {
         return refused(format!("epoch {} is moving: {}; wait for it or cancel it", current.number, current.what));
     }
@@ -242,6 +250,7 @@ fn plan_with_token_names(
     planner.check_joining_nodes()?;
     let transfers = planner.transfers(&placement, &names)?;
     planner.check_receivers(&placement, &names, &transfers)?;
+    let full_members = planner.full_members(&placement, &names);
     for config in current.voters().filter(|config| planner.member(&config.name).is_some()) {
         epoch.record_persisted_epoch(&config.name);
     }
@@ -253,7 +262,7 @@ fn plan_with_token_names(
         what: "clean up".to_owned(),
         ..current.clone()
     });
-    Ok(Plan { epoch, transfers, prelude })
+    Ok(ChangePlan { epoch, transfers, prelude, full_members })
 }
 
 fn refused<T>(why: String) -> Result<T, ChangeError> {
@@ -277,18 +286,18 @@ fn unsupported_member(name: &str, why: &str) -> String {
 struct Planner<'a> {
     current: &'a Epoch,
     request: &'a ChangeRequest,
-    reports: &'a Reports,
+    reports: &'a NodeReports,
     /// The token names that were chosen for added members, by member.
     token_names: BTreeMap<&'a str, &'a str>,
 }
 
 impl Planner<'_> {
-    fn report(&self, name: &str) -> Option<&Report> {
+    fn report(&self, name: &str) -> Option<&NodeReport> {
         self.reports.get(name)?.as_ref().ok()
     }
 
     /// Returns the report of a member, if it comes from that member's own data directory and from the current epoch.
-    fn member(&self, name: &str) -> Option<&Report> {
+    fn member(&self, name: &str) -> Option<&NodeReport> {
         self.report(name).filter(|report| report.is_from_member(self.current, name))
     }
 
@@ -417,10 +426,7 @@ impl Planner<'_> {
                 continue;
             };
             if report.is_partial && self.request.lost.is_empty() && config.since < epoch.number {
-                return Err(ChangeError::NotYet(format!(
-                    "{name} is still sending or receiving missing rows; if it is waiting for a member that is gone, \
-                     remove that member with -lost, which gives up the writes that only it has"
-                )));
+                return Err(ChangeError::NotYet(self.describe_missing_rows(name)));
             }
             let stays = epoch.next.as_ref().is_some_and(|next| next.member(name).is_some());
             let (verb, largest_quorum) = match report.quorums {
@@ -434,6 +440,27 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Says that the member `name` still sends or receives rows, and names the members that may hold it up.
+    fn describe_missing_rows(&self, name: &str) -> String {
+        let mut why = format!("{name} is still sending or receiving missing rows");
+        for MemberConfig { name: other, .. } in self.current.members() {
+            let cause = match self.report(other) {
+                Some(report) if report.is_full => {
+                    format!("the disk of {other} is full, so it takes no rows: enlarge that disk, or delete keys")
+                }
+                Some(_) => continue,
+                None => self.typo_advice(other).unwrap_or_else(|| {
+                    format!(
+                        "{other} is down: start it or, if it is gone for good, remove it with -lost, which gives up \
+                         the writes that only it has"
+                    )
+                }),
+            };
+            why = format!("{why}; {cause}");
+        }
+        why
     }
 
     /// Checks that each joining node is reachable, belongs to no working cluster and has no data.
@@ -489,7 +516,8 @@ impl Planner<'_> {
                     )
                 }));
             };
-            let bytes = report.data_bytes / slices_owned[transfer.from.index()].max(1) as u64 * slices as u64;
+            let stored_bytes = report.data_bytes.saturating_add(report.history_bytes);
+            let bytes = space::share(stored_bytes, slices, slices_owned[transfer.from.index()]);
             let (from, to) = (from.to_owned(), names[transfer.to.index()].to_owned());
             Ok(Transfer { from, to, slices, bytes })
         });
@@ -522,25 +550,17 @@ impl Planner<'_> {
                     "{name} is still cleaning up rows that it would receive again"
                 )));
             }
-            // A slice that several members send is stored only once, so the estimate is the average size of a slice
-            // times the number of slices gained.
-            let (slices, bytes) =
-                incoming.fold((0, 0), |sum, transfer| (sum.0 + transfer.slices as u64, sum.1 + transfer.bytes));
-            let bytes = bytes / slices.max(1) * gained.len() as u64;
-            if let Some(free) = report.free_bytes.filter(|free| *free < bytes && !self.request.force) {
-                let free = show_bytes(free);
-                let bytes = show_bytes(bytes);
-                return refused(format!("{name} has {free} free and would get {bytes}; use -force to proceed anyway"));
+            if !self.request.force {
+                space::check_fits(name, report, self.received(incoming, gained.len()))?;
             }
         }
         Ok(())
     }
 }
 
-impl Report {
+impl NodeReport {
     /// True if this report comes from the data directory of the named member, and that member is in `epoch`.
-    #[must_use]
-    pub fn is_from_member(&self, epoch: &Epoch, name: &str) -> bool {
+    pub(crate) fn is_from_member(&self, epoch: &Epoch, name: &str) -> bool {
         let is_listed = epoch.member(name).is_some_and(|config| config.matches_directory(&self.node));
         is_listed && self.is_member && (self.era, self.number) == (epoch.era, epoch.number)
     }

@@ -10,6 +10,8 @@ use super::epoch::Epoch;
 use super::vote::{Acceptor, Ballot};
 use crate::base::slices::Slices;
 
+pub use crate::compat::change::Report;
+
 /// A request of the membership RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochRequest {
@@ -31,9 +33,9 @@ pub enum EpochOp {
     Join(String),
 }
 
-/// The reply to a membership RPC: the state of the replying node. All of that state is on the node's disk.
+/// The reply to a membership RPC: the state of the replying node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct NodeReport {
     /// The identity of the node's data directory.
     pub node: String,
     /// The node's cluster id.
@@ -46,14 +48,27 @@ pub struct Report {
     /// True if the node belongs to no working cluster: it is waiting to join, was removed and is drained, or has never
     /// met a majority of its member list.
     pub is_free: bool,
-    /// True if the node is still bootstrapping or, in epoch 0, still has rows to send to another member.
+    /// True if the node is still bootstrapping or, in epoch 0, has rows to hand over or to send to a member that is
+    /// down.
     pub is_partial: bool,
     /// True if all rows that the node must stream in this epoch are durable on their receivers.
     pub has_handed_over: bool,
     /// The slices that the node no longer replicates, and whose rows still await cleanup.
     pub unclean: Slices,
     pub data_bytes: u64,
+    /// The size of the history. Like the other fields with a default, it is missing from the reports of 0.15.0.
+    #[serde(default)]
+    pub history_bytes: u64,
     pub free_bytes: Option<u64>,
+    /// The part of the free space that rows cannot take, because puts are refused before it is used.
+    #[serde(default)]
+    pub headroom_bytes: u64,
+    /// The size of the disk, or 0 if it is unknown.
+    #[serde(default)]
+    pub disk_bytes: u64,
+    /// True if a shard refuses puts.
+    #[serde(default)]
+    pub is_full: bool,
     /// The node's configured W and R.
     pub quorums: (u16, u16),
     /// The zone in the node's own settings.

@@ -9,6 +9,7 @@
 pub(crate) mod aliases;
 pub(crate) mod bodies;
 pub(crate) mod cas;
+pub(crate) mod change;
 pub(crate) mod checker;
 pub(crate) mod cluster_config;
 pub(crate) mod consistency;

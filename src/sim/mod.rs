@@ -55,7 +55,7 @@ use self::recorder::Recorder;
 use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
 use self::scenarios::upgrade::Upgrade;
-use self::scenarios::{backup, changed_settings, large_data, mirrors, restore};
+use self::scenarios::{backup, changed_settings, full_cluster, large_data, mirrors, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -104,6 +104,9 @@ pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
         run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())?;
     if changed_settings::is_selected(seed) {
         changed_settings::run(&plan)?;
+    }
+    if full_cluster::is_selected(seed) {
+        full_cluster::run(&plan)?;
     }
     if mirrors::is_selected(seed) {
         let mirrored = mirrors::run(&plan)?;

@@ -335,6 +335,20 @@ impl Store {
         stats
     }
 
+    /// Estimates which share of the tables and their blobs has keys up to `key`. Returns `None` if the tables say
+    /// little about the shard, because most of it is in memory.
+    pub(crate) fn share_of_tables_up_to(&self, key: &[u8]) -> Option<f64> {
+        let state = self.state.borrow();
+        let mut all = 0.0;
+        let mut after = 0.0;
+        for table in state.levels.tables() {
+            let bytes = (table.meta().bytes + table.blob_bytes()) as f64;
+            all += bytes;
+            after += bytes * table.bytes_after(key) as f64 / table.bytes_after(&[]).max(1) as f64;
+        }
+        (all > state.memtable_bytes() as f64).then(|| 1.0 - after / all)
+    }
+
     /// Estimates the bytes of tables that a scan reads after `key`, if it needs no timestamp below `since`.
     pub(crate) fn table_bytes_after(&self, key: Option<&[u8]>, since: u64) -> u64 {
         let levels = self.levels();

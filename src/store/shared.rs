@@ -272,6 +272,11 @@ impl Shared {
         self.shards_on_disk.set(shards);
     }
 
+    /// True for the shards of a node's rows, and false for its hints.
+    pub(crate) fn divides_disk(&self) -> bool {
+        self.shards_on_disk.get() > 0
+    }
+
     pub(crate) fn shards_on_disk(&self) -> u64 {
         self.shards_on_disk.get().max(1).into()
     }
@@ -324,7 +329,7 @@ impl Shared {
     /// on this node.
     pub fn start_cleanup(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
-        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices));
+        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices, true));
     }
 
     /// The log that the operator reads.

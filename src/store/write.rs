@@ -56,10 +56,32 @@ impl Store {
             self.queued_row_format.update(|queued| queued.max(format));
             self.wal.require_hook_for_last();
         }
-        if appended == Err(WriteRejected::Full) && self.admission.is_last_check_old() {
-            self.update_admission();
+        if appended == Err(WriteRejected::Full) {
+            self.on_refused_for_space();
         }
         appended
+    }
+
+    /// Handles a write that was refused for lack of space. A large batch can be, although the shard accepts other puts.
+    #[cold]
+    fn on_refused_for_space(&self) {
+        let begins_shortage = !self.refuses_puts() && !self.admission.must_reclaim();
+        if !self.refuses_puts() {
+            self.admission.ask_for_space();
+        }
+        if begins_shortage || self.admission.is_last_check_old() {
+            self.update_admission();
+        }
+    }
+
+    /// Whether the shard frees all the space that it can, because writes to its disk are refused.
+    pub(crate) fn must_reclaim(&self) -> bool {
+        self.admission.must_reclaim()
+    }
+
+    /// Whether even deletions are refused now.
+    pub(crate) fn refuses_deletions(&self) -> bool {
+        self.wal.stall() == WriteStall::RejectAll || self.wal.is_out_of_segments()
     }
 
     /// Upgrades the manifest to the format that the queued writes need, before they enter the WAL. Returns true if it

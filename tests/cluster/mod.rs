@@ -13,6 +13,7 @@ mod cluster_status;
 mod conda;
 mod corruption;
 mod dev;
+mod full_disks;
 mod history_commands;
 mod integrations;
 mod load;

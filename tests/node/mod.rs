@@ -28,7 +28,7 @@ mod proxy;
 mod readme;
 pub(crate) mod real_clients;
 mod reshard;
-mod resource_limits;
+pub(crate) mod resource_limits;
 mod salvage;
 mod service;
 mod settings;

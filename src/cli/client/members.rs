@@ -152,6 +152,11 @@ impl AdminClient {
         let before = self.fetch_member_status()?;
         let plan = self.post_change(&ChangeRequest { dry_run: true, ..change.clone() })?;
         plan_lines(&plan).iter().try_for_each(|line| self.print_line(line))?;
+        for name in elements(&plan["full_members"]).iter().map(text) {
+            self.print_line(&format!(
+                "plan: the disk of {name} will be full afterwards, so it needs a further change"
+            ))?;
+        }
         for warning in [empty_zones::warnings(&before, change, &plan), lost_history::warnings(&before, &plan)].concat()
         {
             warn(self.quiet, &warning);
@@ -202,6 +207,7 @@ impl AdminClient {
     fn await_change(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
         let interval = PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())];
         let mut printed_at = clock.now();
+        let mut printed_bytes = 0;
         let mut final_polls = 0;
         loop {
             self.nodes.sleep(POLL_INTERVAL);
@@ -224,7 +230,9 @@ impl AdminClient {
             }
             if now["change"].is_object() && clock.now() >= printed_at + interval {
                 printed_at = clock.now();
-                self.print_line(&format!(" {}", progress(&now, Some(Duration::from_nanos(printed_at.0)))))?;
+                let elapsed = Duration::from_nanos(printed_at.0);
+                self.print_line(&format!(" {}", progress(&now, Some((elapsed, printed_bytes)))))?;
+                printed_bytes = moved_bytes(&now["change"]);
             }
         }
     }
@@ -274,15 +282,20 @@ fn plan_lines(plan: &Value) -> Vec<String> {
     transfers.chunk_by(|a, b| a.to == b.to).map(line).collect()
 }
 
-/// Formats the progress of the running change. `elapsed` is how long it has been running, if that is known.
-fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
+fn moved_bytes(change: &Value) -> u64 {
+    change["bytes"].as_u64().unwrap_or(0).saturating_sub(change["bytes_left"].as_u64().unwrap_or(0))
+}
+
+/// Formats the progress of the running change. A command that follows it passes how long it has been running, and the
+/// bytes that had moved at its previous line. The time left is estimated only if more have moved since.
+fn progress(cluster: &Value, followed: Option<(Duration, u64)>) -> String {
     let change = &cluster["change"];
     let bytes = change["bytes"].as_u64().unwrap_or(0);
     let left = change["bytes_left"].as_u64().unwrap_or(0);
-    let moved = bytes.saturating_sub(left);
+    let moved = moved_bytes(change);
     let percent = if left == 0 { 100.0 } else { (100.0 * moved as f64 / bytes as f64).floor() };
     let mut parts = vec![format!("{percent} %"), format!("{} of {}", show_bytes(moved), show_bytes(bytes))];
-    if let Some(elapsed) = elapsed.filter(|_| moved > 0) {
+    if let Some((elapsed, _)) = followed.filter(|(_, moved_before)| moved > *moved_before) {
         let rate = moved as f64 / elapsed.as_secs_f64();
         parts.push(format!("{}/s", show_bytes(rate as u64)));
         parts.extend(
@@ -410,6 +423,14 @@ mod tests {
         let report = |name| serde_json::json!({"name": name, "latency_us": 40_000});
         let slow: Value = slow.iter().map(report).collect();
         serde_json::json!({"name": name, "zone": zone, "state": "up", "slow_peers": slow})
+    }
+
+    #[test]
+    fn the_time_left_is_estimated_only_while_rows_move() {
+        let cluster = serde_json::json!({"change": {"bytes": 1000, "bytes_left": 200}});
+        let line = |moved_before| progress(&cluster, Some((Duration::from_secs(80), moved_before)));
+        assert_eq!(line(700), "80 %  800 B of 1000 B  10 B/s  20 s left");
+        assert_eq!(line(800), "80 %  800 B of 1000 B");
     }
 
     #[test]

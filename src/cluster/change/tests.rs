@@ -12,37 +12,37 @@ fn node(name: &str) -> u128 {
 }
 
 /// Returns a stable cluster of three members with 12 GB each, and the node `d:1`, which is waiting to join.
-fn stable_cluster() -> (Epoch, Reports) {
+fn stable_cluster() -> (Epoch, NodeReports) {
     let members = ["a:1", "b:1", "c:1"].map(|name| Member { name: name.to_owned(), zone: String::new() });
     let epoch = Epoch::first(7, &Topology::new(members.into(), 3, 10).unwrap(), 3, |name| Some(node(name)));
     let report = |name: &str| {
         let is_member = name != "d:1";
         let data_bytes = u64::from(is_member) * 12 * GB;
-        let report = Report {
+        let report = NodeReport {
             node: format_node_id(node(name)),
             era: 7,
             is_member,
             is_free: !is_member,
             data_bytes,
             quorums: (2, 2),
-            ..Report::default()
+            ..NodeReport::default()
         };
         (name.to_owned(), Ok(report))
     };
     (epoch, ["a:1", "b:1", "c:1", "d:1"].map(report).into())
 }
 
-fn planned((epoch, reports): &(Epoch, Reports), request: &str) -> Result<Plan, ChangeError> {
-    plan(epoch, &serde_json::from_str::<ChangeRequest>(request).unwrap().normalized()?, reports)
+fn planned((epoch, reports): &(Epoch, NodeReports), request: &str) -> Result<ChangePlan, ChangeError> {
+    plan_change(epoch, &serde_json::from_str::<ChangeRequest>(request).unwrap().normalized()?, reports)
 }
 
-fn with(name: &str, change: impl FnOnce(&mut Report)) -> (Epoch, Reports) {
+fn with(name: &str, change: impl FnOnce(&mut NodeReport)) -> (Epoch, NodeReports) {
     let (epoch, mut reports) = stable_cluster();
     change(reports.get_mut(name).unwrap().as_mut().unwrap());
     (epoch, reports)
 }
 
-fn without(names: &[&str], may_be_old: bool) -> (Epoch, Reports) {
+fn without(names: &[&str], may_be_old: bool) -> (Epoch, NodeReports) {
     let (epoch, mut reports) = stable_cluster();
     for name in names {
         reports.insert((*name).to_owned(), Err(ReportFailure { why: "it does not answer".to_owned(), may_be_old }));
@@ -134,7 +134,7 @@ fn invalid_requests_are_refused() {
 
 #[test]
 fn a_replacement_gets_only_the_rows_of_its_predecessor() {
-    let Plan { epoch, transfers, .. } = planned(&stable_cluster(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
+    let ChangePlan { epoch, transfers, .. } = planned(&stable_cluster(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
     let (from, to) = ("c:1".to_owned(), "d:1".to_owned());
     assert_eq!(transfers, [Transfer { from, to, slices: SLICES, bytes: 12 * GB }]);
     let [old, new] = [&epoch.list, epoch.next.as_ref().unwrap()].map(|list| list.topology().unwrap());
@@ -192,4 +192,68 @@ fn an_added_member_keeps_its_name_only_if_the_topology_would_be_too_long() {
         let plan = plan_balanced(&epoch, &request, &reports, &search).unwrap();
         assert_eq!(plan.epoch.member("d:1").unwrap().token_name() == "d:1", keeps_name);
     }
+}
+
+fn change(cluster: &mut (Epoch, NodeReports), name: &str, change: impl FnOnce(&mut NodeReport)) {
+    change(cluster.1.get_mut(name).unwrap().as_mut().unwrap());
+}
+
+const REPLACE: &str = r#"{"replace":{"c:1":"d:1"}}"#;
+
+#[test]
+fn a_wait_for_missing_rows_names_full_disks_and_advises_lost_only_for_members_that_are_down() {
+    let mut cluster = with("a:1", |report| report.is_partial = true);
+    change(&mut cluster, "b:1", |report| report.is_full = true);
+    let why = planned(&cluster, ADD).unwrap_err().to_string();
+    assert!(why.contains("the disk of b:1 is full") && !why.contains("-lost"), "{why}");
+    cluster.1.remove("c:1");
+    let why = planned(&cluster, ADD).unwrap_err().to_string();
+    assert!(why.contains("c:1 is down: start it or, if it is gone for good, remove it with -lost"), "{why}");
+}
+
+#[test]
+fn a_receiver_must_still_accept_puts_after_the_change() {
+    let with_free = |gigabytes| {
+        with("d:1", |report| {
+            report.free_bytes = Some(gigabytes * GB);
+            report.headroom_bytes = 3 * GB;
+        })
+    };
+    let why = planned(&with_free(13), REPLACE).unwrap_err().to_string();
+    assert!(why.contains("would get 12.0 GB; 3.0 GB must stay free, so 2.0 GB are missing"), "{why}");
+    assert!(planned(&with_free(15), REPLACE).unwrap().full_members.is_empty());
+    let forced = planned(&with_free(13), r#"{"replace":{"c:1":"d:1"},"force":true}"#);
+    assert_eq!(forced.unwrap().full_members, ["d:1"]);
+}
+
+#[test]
+fn the_plan_and_the_check_count_history() {
+    let with_disk = |gigabytes| {
+        let mut cluster = with("c:1", |report| report.history_bytes = 28 * GB);
+        change(&mut cluster, "d:1", |report| {
+            report.disk_bytes = gigabytes * GB;
+            report.free_bytes = Some(gigabytes * GB);
+        });
+        cluster
+    };
+    let why = planned(&with_disk(45), REPLACE).unwrap_err().to_string();
+    assert!(why.contains("40.0 GB, of which 28.0 GB are history; 9.0 GB must stay free, so 4.0 GB"), "{why}");
+    assert_eq!(planned(&with_disk(50), REPLACE).unwrap().transfers[0].bytes, 40 * GB);
+}
+
+#[test]
+fn a_plan_names_the_members_that_stay_full() {
+    let mut cluster = stable_cluster();
+    for name in ["a:1", "b:1", "c:1"] {
+        change(&mut cluster, name, |report| {
+            report.is_full = true;
+            report.free_bytes = Some(GB / 2);
+            report.headroom_bytes = GB;
+        });
+    }
+    assert_eq!(planned(&cluster, REPLACE).unwrap().full_members, ["a:1", "b:1"]);
+    assert_eq!(planned(&cluster, ADD).unwrap().full_members, [""; 0]);
+    // A smaller disk has missed half of the writes, and cannot hold its new share of all of them.
+    change(&mut cluster, "b:1", |report| report.data_bytes = 6 * GB);
+    assert_eq!(planned(&cluster, ADD).unwrap().full_members, ["b:1"]);
 }

@@ -21,7 +21,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
-use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
+use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
 use crate::node::peer::config::ClusterSettings;
@@ -46,6 +46,8 @@ const JOINER_FENCE_DELAY: Duration = Duration::from_millis(500);
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// The pause between two attempts to write `EPOCH` again after a write has failed.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// With more free space than this, a write of `EPOCH` has not failed for lack of it.
+const FULL_FREE_BYTES_MAX: u64 = 1 << 20;
 /// How often a task checks for what it waits for, such as the end of the previous write of `EPOCH`.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -88,7 +90,7 @@ pub(super) struct PeerSummary {
     pub with_epoch_support: Vec<String>,
     /// The names of the other members whose protocol version supports replicas per zone.
     pub with_zone_replica_support: Vec<String>,
-    /// True if the local replica is bootstrapping or, in epoch 0, this node still has dirty slices to send.
+    /// See [`Membership::has_incomplete_replica`].
     pub has_incomplete_replica: bool,
     /// The reason why this node serves no clients, or `None` if it serves.
     pub not_serving_reason: Option<String>,
@@ -170,6 +172,19 @@ impl EpochState {
         })
     }
 
+    /// Frees the reserve of a shard if other programs have filled the disk, so that this member can still vote. Returns
+    /// true if that has made room.
+    async fn release_reserve(&self) -> bool {
+        if self.rt.space(&self.dir).is_none_or(|space| space.free_bytes > FULL_FREE_BYTES_MAX) {
+            return false;
+        }
+        let store = self.calls.call(|(_, parts)| parts.shards.open().next().map(|(_, store)| Rc::clone(store)));
+        match store.await {
+            Some(store) => store.release_reserve().await,
+            None => false,
+        }
+    }
+
     /// Acquires [`EpochState::is_writing`].
     async fn lock_files(&self) {
         while self.is_writing.replace(true) {
@@ -185,7 +200,10 @@ impl EpochState {
         let mut file = self.file.borrow().clone();
         let result = mutate(&mut file);
         let is_same = file == *self.file.borrow() && !self.last_write_failed.get();
-        let written = if is_same { Ok(()) } else { self.write(&file).await };
+        let mut written = if is_same { Ok(()) } else { self.write(&file).await };
+        if written.is_err() && self.release_reserve().await {
+            written = self.write(&file).await;
+        }
         self.is_writing.set(false);
         written?;
         let before = self.file.replace(file);
@@ -347,7 +365,7 @@ impl EpochState {
     pub(super) async fn handle_request(
         self: &Rc<Self>,
         EpochRequest { epoch, wish: operation }: EpochRequest,
-    ) -> Result<Report, String> {
+    ) -> Result<NodeReport, String> {
         self.wait_for_core_reports().await;
         self.learn(&epoch).await?;
         let vote = match operation {
@@ -384,7 +402,7 @@ impl EpochState {
                 self.update(vote).await?
             }
         };
-        Ok(Report { vote, ..self.report(&epoch) })
+        Ok(NodeReport { vote, ..self.report(&epoch) })
     }
 
     async fn wait_for_core_reports(&self) {
@@ -394,10 +412,11 @@ impl EpochState {
     }
 
     /// Builds this node's report. It includes this node's epoch if that is later than `theirs`.
-    fn report(&self, theirs: &Epoch) -> Report {
+    fn report(&self, theirs: &Epoch) -> NodeReport {
         let own = self.epoch();
         let config = &self.config;
-        Report {
+        let space = self.rt.space(&self.dir);
+        NodeReport {
             node: format_node_id(self.node_uuid),
             era: own.era,
             number: own.number,
@@ -407,7 +426,11 @@ impl EpochState {
             has_handed_over: self.has_finished_streaming(),
             unclean: self.file.borrow().to_clean.clone(),
             data_bytes: self.sum(|status| status.data_bytes),
-            free_bytes: self.rt.space(&self.dir).map(|space| space.free_bytes),
+            history_bytes: self.sum(|status| status.history_bytes),
+            free_bytes: space.map(|space| space.free_bytes),
+            headroom_bytes: self.sum(|status| status.headroom_bytes),
+            disk_bytes: space.map_or(0, |space| space.total_bytes),
+            is_full: self.sum(|status| status.is_full.into()) > 0,
             quorums: (config.write_quorum, config.read_quorum),
             zone: config.topology.members()[config.me.index()].zone.clone(),
             vote: None,
@@ -541,11 +564,18 @@ impl EpochState {
     pub(super) fn add_to(&self, snapshot: &mut Snapshot) {
         let moved: u64 = self.streamed().values().map(|shard| shard.bytes).sum();
         let (replicated, sent) = self.core_progress.borrow().slice_counts;
-        let expected = self.sum(|status| status.data_bytes) / replicated.max(1) as u64 * sent as u64;
+        let stored = self.sum(|status| status.data_bytes + status.history_bytes);
+        let scanned = self.sum(|status| status.scanned_bytes).min(stored);
+        // Rows are sent uncompressed and without their garbage, so the part that has been sent is the best measure of
+        // the rest.
+        let sent_per_stored = match moved.min(scanned) {
+            0 => sent as f64 / replicated.max(1) as f64,
+            _ => moved as f64 / scanned as f64,
+        };
         snapshot.add(Metric::Epoch, self.file.borrow().number());
         snapshot.add(Metric::MovedBytes, moved);
         if !self.has_finished_streaming() {
-            snapshot.add(Metric::MovingBytes, expected.saturating_sub(moved).max(1));
+            snapshot.add(Metric::MovingBytes, (((stored - scanned) as f64 * sent_per_stored) as u64).max(1));
         }
         // Keep the gauge above 0 while a cleanup is pending, even if the cores have not yet counted the affected
         // tables.

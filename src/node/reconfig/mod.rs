@@ -282,6 +282,11 @@ impl Reconfig {
             shards.shared.start_cleanup(&to_clean);
         }
         (status.data_bytes, status.cleanup_bytes) = shards.data_bytes();
+        let stores = || shards.open().map(|(_, store)| store);
+        status.history_bytes = stores().map(|store| store.history.bytes_after(&[])).sum();
+        status.scanned_bytes = self.streaming.as_ref().map_or(0, |streaming| streaming.scanned_bytes(shards));
+        status.headroom_bytes = stores().map(|store| store.headroom_bytes()).sum();
+        status.is_full = stores().any(|store| store.refuses_puts());
         status.cleanup_bytes += u64::from(self.to_clean.is_some());
         self.rpcs.poll(parts.net, &members.peers);
         let mut epoch_mismatch = std::mem::take(&mut members.peers.epoch_mismatch);

@@ -19,11 +19,11 @@ use super::epoch_state::EpochState;
 use super::rpc::{Rpc, RpcError};
 use crate::base::limits::TIME_QUANTUM;
 use crate::cluster::change::{
-    ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan, plan_balanced,
-    token_search,
+    ChangeError, ChangePlan, ChangeRequest, NO_ZONE_REPLICAS, NodeReports, ReportFailure, no_majority, plan_balanced,
+    plan_change, token_search,
 };
 use crate::cluster::epoch::Epoch;
-use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
+use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::{Ballot, PhaseResult, votes_needed};
 use crate::node::peer::membership::member_table::Role;
@@ -52,7 +52,7 @@ impl EpochState {
         names: BTreeSet<&String>,
         epoch: &Epoch,
         operation: EpochOp,
-    ) -> Reports {
+    ) -> NodeReports {
         self.send_rpcs_for(names, epoch, operation, false).await
     }
 
@@ -63,7 +63,7 @@ impl EpochState {
         epoch: &Epoch,
         operation: EpochOp,
         sets_zone_replicas: bool,
-    ) -> Reports {
+    ) -> NodeReports {
         let request = EpochRequest { epoch: epoch.clone(), wish: operation };
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
         let start_rpc = |name: &String| {
@@ -82,14 +82,14 @@ impl EpochState {
             })
         };
         let rpcs: Vec<_> = names.into_iter().map(|name| (name, start_rpc(name))).collect();
-        let mut reports = Reports::new();
+        let mut reports = NodeReports::new();
         for (name, rpc) in rpcs {
-            let parsed = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string());
+            let parsed = |json: Vec<u8>| serde_json::from_slice::<NodeReport>(&json).map_err(|error| error.to_string());
             let report = match rpc {
                 Some(response) => response.await.and_then(|json| parsed(json).map_err(RpcError::Other)),
                 None => self.handle_request(request.clone()).await.map_err(RpcError::Other),
             };
-            if let Ok(Report { later: Some(later), .. }) = &report {
+            if let Ok(NodeReport { later: Some(later), .. }) = &report {
                 // A failure to write has been logged, and the next RPC returns the epoch again.
                 self.learn(later).await.ok();
             }
@@ -148,7 +148,7 @@ impl EpochState {
                 break (current, planned);
             }
         };
-        let Plan { epoch, transfers, prelude } = planned?;
+        let ChangePlan { epoch, transfers, prelude, full_members } = planned?;
         if let Some(prelude) = prelude.filter(|_| !change.dry_run) {
             self.run_paxos(&current, Some(&prelude)).await?;
             return Err(ChangeError::NotYet(
@@ -162,7 +162,13 @@ impl EpochState {
             }
         }
         let replication_factor = epoch.next.as_ref().map(|next| next.replication_factor());
-        let body = json!({"epoch": epoch.number, "what": epoch.what, "n": replication_factor, "transfers": transfers});
+        let body = json!({
+            "epoch": epoch.number,
+            "what": epoch.what,
+            "n": replication_factor,
+            "transfers": transfers,
+            "full_members": full_members,
+        });
         Ok((!change.dry_run, format!("{body}\n")))
     }
 
@@ -171,10 +177,10 @@ impl EpochState {
         &self,
         current: &Epoch,
         change: &ChangeRequest,
-        reports: &Reports,
-    ) -> Result<Plan, ChangeError> {
+        reports: &NodeReports,
+    ) -> Result<ChangePlan, ChangeError> {
         let Some(mut search) = token_search(current, change, reports) else {
-            return plan(current, change, reports);
+            return plan_change(current, change, reports);
         };
         let pace = Pace::new(&self.rt, TIME_QUANTUM);
         let steps = async {

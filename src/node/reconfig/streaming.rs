@@ -74,6 +74,10 @@ pub(super) struct Streaming {
     /// The number of cores that share `MOVE_RATE`.
     sharing_cores: Cell<usize>,
     progress: RefCell<BTreeMap<u16, StreamProgress>>,
+    /// The position in its history of each shard whose current rows have been sent.
+    history_positions: RefCell<BTreeMap<u16, Vec<u8>>>,
+    /// The number of slices that this node replicates.
+    replicated_slices: usize,
     is_stopped: Cell<bool>,
 }
 
@@ -115,6 +119,8 @@ impl Streaming {
             progress: RefCell::new(
                 own.clone().map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default())).collect(),
             ),
+            history_positions: RefCell::default(),
+            replicated_slices: placement.slices_of(members.config.me).len(),
             is_stopped: Cell::new(false),
         });
         let task = Rc::clone(&streaming);
@@ -128,6 +134,30 @@ impl Streaming {
 
     pub(super) fn progress(&self) -> BTreeMap<u16, StreamProgress> {
         self.progress.borrow().clone()
+    }
+
+    /// Estimates how many bytes of tables, memtables and history the scans of this core's shards have passed.
+    pub(super) fn scanned_bytes(&self, shards: &Shards) -> u64 {
+        let sent_slices: usize = self.transfers.iter().map(|(transfer, _)| transfer.slices.len()).sum();
+        let mut scanned = 0;
+        for (shard_index, store) in shards.open() {
+            let shard = shards.first() + shard_index as u16;
+            let progress = &self.progress.borrow()[&shard];
+            let stats = store.stats();
+            let row_bytes = stats.table_bytes + stats.memtable_bytes;
+            let history_bytes = store.history.bytes_after(&[]);
+            scanned += if progress.is_done {
+                row_bytes + history_bytes
+            } else if let Some(position) = self.history_positions.borrow().get(&shard) {
+                row_bytes + history_bytes - store.history.bytes_after(position)
+            } else if let Some(share) = store.share_of_tables_up_to(&progress.after) {
+                (row_bytes as f64 * share) as u64
+            } else {
+                // A memtable has no index of sizes, but its rows are as large there as they are when they are sent.
+                row_bytes.min(progress.bytes * self.replicated_slices as u64 / sent_slices as u64)
+            };
+        }
+        scanned
     }
 
     pub(super) fn share_rate_among(&self, cores: usize) {
@@ -231,6 +261,7 @@ impl Streaming {
     async fn stream_history(&self, shard_index: usize, shard: u16) -> Option<()> {
         let mut after = Vec::new();
         let own_since = loop {
+            self.history_positions.borrow_mut().insert(shard, after.clone());
             let began = self.rt.now();
             let read = async || {
                 let bytes_max = self.page_bytes(DISPLACED_PAGE_BYTES);

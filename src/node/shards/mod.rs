@@ -392,6 +392,7 @@ impl Shards {
         let space = full.and_then(|store| store.disk_space());
         Failure::Full(space.map_or(FreeSpace::Unknown, |space| match space.free_inodes {
             0 => FreeSpace::NoInodes,
+            _ if full.is_some_and(|store| store.refuses_deletions()) => FreeSpace::Exhausted,
             _ => FreeSpace::Bytes(space.free_bytes),
         }))
     }
@@ -487,6 +488,7 @@ impl Shards {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
             snapshot.add_shard(&store.stats(), store.blob_stats(), CompactionStats::of(store));
+            snapshot.add(Metric::ShardsReclaiming, store.must_reclaim().into());
             snapshot.stored_rows += store.stored_rows();
             let history = store.history.stats(store, self.now_ms());
             snapshot.add(Metric::HistoryBytes, history.bytes);

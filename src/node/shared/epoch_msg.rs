@@ -56,6 +56,13 @@ pub(crate) struct CoreEpochStatus {
     /// replicates.
     pub cleanup_bytes: u64,
     pub data_bytes: u64,
+    pub history_bytes: u64,
+    /// The part of `data_bytes` and `history_bytes` that streaming has passed.
+    pub scanned_bytes: u64,
+    /// The free space that the core's shards need in order to accept puts.
+    pub headroom_bytes: u64,
+    /// True if one of the core's shards refuses puts.
+    pub is_full: bool,
     /// The current step of a drain, if the core has no work left for it.
     pub finished_drain_step: Option<DrainStep>,
 }

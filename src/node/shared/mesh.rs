@@ -308,6 +308,8 @@ pub(crate) enum Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FreeSpace {
     Bytes(u64),
+    /// Not even deletions have room.
+    Exhausted,
     /// There are free bytes, but no file can be created.
     NoInodes,
     /// The file system takes no writes, however much of it is free.

@@ -152,6 +152,9 @@ metrics! {
     "kvstore_shards_full": "Shards that refuse writes for lack of disk space." {
         ShardsFull = 20, "shards_full";
     }
+    "kvstore_shards_reclaiming": "Shards that free all the space they can, because writes to their disk are refused." {
+        ShardsReclaiming = 109, "shards_reclaiming";
+    }
     "kvstore_shards_closed": "Shards that are not served because one of their files is damaged." {
         ShardsClosed = 59, "shards_closed";
     }

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::cluster::change::{ChangeRequest, Transfer};
-use crate::cluster::epoch_rpc::{EpochRequest, Report};
+use crate::cluster::epoch_rpc::{EpochRequest, NodeReport};
 use crate::node::peer::clock_bound::ClockFile;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::shared::backup_files::{BackupInfo, BackupLabel, Restored};
@@ -71,10 +71,10 @@ fn the_membership_rpc_keeps_its_field_names() {
     for operation in operations {
         assert_round_trip::<EpochRequest>(&json!({"epoch": epoch(), "wish": operation}));
     }
-    assert_round_trip::<Report>(&json!({
+    assert_round_trip::<NodeReport>(&json!({
         "node": "0f", "era": 7, "number": 5, "later": epoch(), "is_member": true, "is_free": true, "is_partial": true,
         "has_handed_over": true, "unclean": "", "data_bytes": 1, "free_bytes": 2, "quorums": [2, 1], "zone": "east",
-        "vote": acceptor(),
+        "vote": acceptor(), "history_bytes": 3, "headroom_bytes": 4, "disk_bytes": 5, "is_full": true,
     }));
 }
 

@@ -159,6 +159,15 @@ impl DiskScheduler {
         self.state().saturation(now)
     }
 
+    /// Tells all cores that writes are refused for lack of space, which holds until the given time.
+    pub(crate) fn want_space_until(&self, until: Instant) {
+        self.state().space_wanted_until = until;
+    }
+
+    pub(crate) fn is_space_wanted(&self, now: Instant) -> bool {
+        now < self.state().space_wanted_until
+    }
+
     /// Returns true if the disk has a limit or is remote, so that writing less is worth CPU time.
     pub(crate) fn is_slow(&self) -> bool {
         self.state().is_slow()

@@ -23,6 +23,8 @@ pub(super) struct DiskState {
     probe: Probe,
     /// True if an estimated limit has held transfers back in the last window, so that a queue may begin at any time.
     has_held: bool,
+    /// Until this time, all shards free as much space as they can.
+    pub(super) space_wanted_until: Instant,
 }
 
 impl DiskState {

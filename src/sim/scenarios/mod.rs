@@ -4,6 +4,7 @@
 pub(super) mod backup;
 pub(super) mod changed_settings;
 pub(super) mod exhaustion;
+pub(super) mod full_cluster;
 pub(super) mod large_data;
 pub(super) mod mirrors;
 pub(super) mod mistakes;

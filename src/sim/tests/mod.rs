@@ -28,7 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::base::bugs::{self, Bug};
 use crate::rt::sim::disk::{Fault, Op};
 use crate::sim::plan::{Faults, NODES_MAX};
-use crate::sim::scenarios::changed_settings;
+use crate::sim::scenarios::{changed_settings, full_cluster};
 use crate::sim::{self, Violation};
 
 use self::plan::Plan;
@@ -322,6 +322,14 @@ fn changed_settings_lose_no_key_and_bring_none_back() {
     run_seeds("changed_settings_lose_no_key_and_bring_none_back", 20, |seed| {
         changed_settings::run(&sim::plan::Plan::draw(seed, NODES_MAX))?;
         Ok(sim::report::Report::default())
+    });
+}
+
+#[test]
+#[ignore = "long run"]
+fn full_clusters_accept_writes_again() {
+    run_seeds("full_clusters_accept_writes_again", 20, |seed| {
+        full_cluster::run(&sim::plan::Plan::draw(seed, NODES_MAX))
     });
 }
 

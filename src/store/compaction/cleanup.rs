@@ -1,5 +1,6 @@
 //! Cleanup: removes the rows of slices that this node no longer replicates. Every compaction omits these rows, and each
-//! table from before the cleanup is rewritten once.
+//! table from before the cleanup is rewritten once. The blob files from before it are then collected, however little
+//! garbage is usually worth that, because the members were probably changed for the sake of that space.
 //!
 //! The state is not persisted: after a restart, the node names the slices again. During cleanup a key may show an older
 //! value, so these slices must not be read.
@@ -9,8 +10,10 @@ use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use super::picker;
-use super::picker::{Compaction, PickerPolicy};
+use super::gc::full_collection;
+use super::gc_picker::{FULL_GARBAGE_DIVISOR, FileUsage};
+use super::job::Work;
+use super::picker::{self, Goal, PickerPolicy};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
@@ -35,11 +38,13 @@ struct Running {
     memtable: Weak<RefCell<Memtable>>,
     /// Tables with this id or a higher one have no rows of the slices. `None` while such tables may still be created.
     clean_from: Option<u64>,
+    /// False if the start of the node waits for the cleanup, which then only removes the rows.
+    frees_blobs: bool,
 }
 
 impl Cleanup {
     /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
-    pub(in crate::store) fn start(&self, store: &Store, slices: &Slices) {
+    pub(in crate::store) fn start(&self, store: &Store, slices: &Slices, frees_blobs: bool) {
         let mut new_slices = slices.clone();
         new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |cleanup| &cleanup.slices));
         if !new_slices.is_empty() {
@@ -51,7 +56,7 @@ impl Cleanup {
             }
             let memtable = store.state.borrow().frozen.back().map(Rc::downgrade).unwrap_or_default();
             let slices = Rc::new(slices.clone());
-            self.running.replace(Some(Running { slices, memtable, clean_from: None }));
+            self.running.replace(Some(Running { slices, memtable, clean_from: None, frees_blobs }));
         }
     }
 
@@ -76,16 +81,24 @@ impl Cleanup {
         tables.filter(|table| clean_from.is_none_or(|id| table.id < id)).map(|table| table.bytes).sum::<u64>().max(1)
     }
 
-    /// Returns the next compaction of the cleanup, and ends the cleanup if none is left. It may be called only while no
+    /// Returns the next job of the cleanup, and ends the cleanup if none is left. It may be called only while no
     /// compaction of this shard runs.
-    pub(super) fn next_job(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Compaction> {
+    pub(super) fn next_job(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
         let mut cleanup = self.running.borrow_mut();
-        let Running { memtable, clean_from, .. } = cleanup.as_mut()?;
+        let Running { memtable, clean_from, frees_blobs, .. } = cleanup.as_mut()?;
         if state.frozen.iter().any(|frozen| Rc::as_ptr(frozen) == memtable.as_ptr()) {
             return None;
         }
         let clean_from = *clean_from.get_or_insert(store.next_table_id.get());
-        let job = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
+        let rewrite = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
+        let is_due =
+            |file: &FileUsage| file.id < clean_from && file.garbage_bytes() * FULL_GARBAGE_DIVISOR > file.bytes;
+        // The rows are gone by now, so a collection that fails must not hold up the next change.
+        let may_collect = *frees_blobs && store.scheduler.is_compaction_working();
+        let job = match rewrite {
+            None if may_collect => full_collection(store, state, is_due).map(Work::Collect),
+            rewrite => rewrite.map(|plan| Work::Compact(Goal::Cleanup, plan)),
+        };
         if job.is_none() {
             *cleanup = None;
         }
@@ -96,7 +109,7 @@ impl Cleanup {
 impl Store {
     /// Runs a cleanup to its end, after which the slices may be written again.
     pub(crate) async fn remove_slices(&self, slices: &Slices) -> io::Result<()> {
-        self.cleanup.start(self, slices);
+        self.cleanup.start(self, slices, false);
         while self.cleanup.pending_bytes(self) > 0 {
             if self.rt.stop().is_raised() {
                 return Err(io::Error::other("the node is stopping"));

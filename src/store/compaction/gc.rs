@@ -18,6 +18,7 @@ use crate::base::record::Row;
 use crate::store::blob::separator::Separator;
 use crate::store::format::blob::with_value;
 use crate::store::format::edit::TableMeta;
+use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::table::blobs::{Blob, BlobReader};
 use crate::store::table::cursor::CacheUse;
@@ -61,7 +62,7 @@ fn gc_policy(store: &Store, state: &State) -> GcPolicy {
     let tables = state.levels.tables();
     let referring = tables.filter(|table| !table.blob_files().is_empty());
     GcPolicy {
-        space: store.admission.space_state(),
+        space: if store.admission.must_reclaim() { DiskSpace::Full } else { store.admission.space_state() },
         spare_bytes: store.admission.spare_bytes(state) / 2,
         table_target: store.table_bytes_target(),
         table_bytes: referring.map(|table| table.meta().bytes).sum(),

@@ -9,6 +9,8 @@
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::store::space::disk_space::DiskSpace;
 
+/// On a full disk, garbage is tolerated up to the size of the blob files divided by this number.
+pub(super) const FULL_GARBAGE_DIVISOR: u64 = 64;
 /// A collection may always rewrite this many bytes of tables for each byte that it frees.
 const TABLE_BYTES_PER_GAIN: u64 = 4;
 /// A collection stops adding files once it frees all garbage divided by this number. The other files get emptier while
@@ -85,7 +87,7 @@ impl GcPolicy {
         match self.space {
             DiskSpace::Ample if garbage / 2 <= self.spare_bytes => 3,
             DiskSpace::Ample | DiskSpace::Low => 6,
-            DiskSpace::Full => 64,
+            DiskSpace::Full => FULL_GARBAGE_DIVISOR,
         }
     }
 

@@ -22,7 +22,6 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::store::levels::Totals;
 use crate::store::memtable::Memtable;
-use crate::store::space::disk_space::DiskSpace;
 use crate::store::{State, Store};
 
 /// Decides which shard of a core gets a lane next. Later variants go first, and equal ones take turns.
@@ -129,10 +128,10 @@ impl Scheduler {
     pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(Priority, Work)> {
         let policy = picker_policy(store, state);
         let levels = state.levels.metas();
-        let cleanup = store.cleanup.next_job(store, state, &policy).map(|plan| (Goal::Cleanup, plan));
-        let to_free_space = || match garbage::pick(&levels, &policy).or(cleanup) {
+        let cleanup = store.cleanup.next_job(store, state, &policy);
+        let to_free_space = || match garbage::pick(&levels, &policy) {
             Some((goal, plan)) => Some(Work::Compact(goal, plan)),
-            None => store.reclaimer.next_work(store, state, &policy),
+            None => cleanup.or_else(|| store.reclaimer.next_work(store, state, &policy)),
         };
         let Some(due) = tiers::pick(&levels, &policy) else {
             let work = to_free_space().or_else(|| store.manual_compaction.next_work(store, state, &policy))?;
@@ -140,7 +139,7 @@ impl Scheduler {
         };
         let backlog = store.admission.backlog(&state.levels);
         let awaited = Priority::Backlog(backlog.max(store.options.l0_files_max));
-        let is_full = store.admission.space_state() == DiskSpace::Full;
+        let is_full = store.admission.must_reclaim();
         if !due.is_long || store.is_compaction_behind() && !is_full {
             return Some((awaited, Work::Merge(due.plan)));
         }
@@ -235,7 +234,7 @@ impl Scheduler {
             let has_tombstones = active.tombstones() > 0;
             let mut idle_detector = self.idle_detector.borrow_mut();
             let is_due = idle_detector.poll(store.rt.now(), written, has_tombstones);
-            let is_urgent = has_tombstones && store.admission.space_state() == DiskSpace::Full;
+            let is_urgent = has_tombstones && store.admission.must_reclaim();
             idle_detector.poll_mass_deletion(store.rt.now(), active.tombstones(), active.entries())
                 || (is_due || is_urgent) && is_flush_worthwhile(store, &state, &active)
         };
@@ -283,7 +282,7 @@ fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
 /// Returns the inputs of the compaction picker other than the tables.
 pub(super) fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().min_version());
-    let is_full = store.admission.space_state() == DiskSpace::Full;
+    let is_full = store.admission.must_reclaim();
     let upper_levels = (0..state.levels.depth().max(2) - 1).map(|level| state.levels.totals_of(level));
     let blob_factors = upper_levels.filter(|totals| totals.tables > 0).map(blob_factor);
     PickerPolicy {

@@ -59,6 +59,17 @@ const UNREPORTED_LOSS_MS: u64 = 60_000;
 const EXPIRY_LAG_MS_MAX: u64 = 20 * 60_000;
 
 impl History {
+    /// Estimates the bytes of the tables that [`Store::displaced_page`] has yet to read after `position`.
+    pub(crate) fn bytes_after(&self, position: &[u8]) -> u64 {
+        let runs = self.runs.borrow();
+        match position {
+            [IN_HISTORY, key @ ..] => {
+                runs.iter().flat_map(|run| run.tables()).map(|table| table.bytes_after(key)).sum()
+            }
+            _ => runs.iter().map(|run| run.bytes).sum(),
+        }
+    }
+
     /// True if a history that is complete since `theirs` has a past that this one lacks. Healthy members differ a
     /// little in when they were created and in where their windows begin, which does not count.
     pub(crate) fn is_shorter_than(&self, theirs: &KeyTimes) -> bool {

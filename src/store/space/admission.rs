@@ -55,6 +55,8 @@ pub(crate) struct Admission {
     pub(in crate::store) reserve: Rc<Reserve>,
     /// The latest classification of the shard's free disk space.
     space_state: Cell<DiskSpace>,
+    /// True if, at the last check, some shard on this disk had lately refused a write for lack of space.
+    is_space_wanted: Cell<bool>,
     /// The disk space state that was last reported in the operator's log.
     logged_space_state: Cell<DiskSpace>,
     /// The number of bytes that the running compaction has yet to write.
@@ -89,6 +91,7 @@ impl Admission {
             urgency: Cell::new(None),
             reserve,
             space_state: Cell::default(),
+            is_space_wanted: Cell::default(),
             logged_space_state: Cell::default(),
             compaction_pending_bytes: Cell::default(),
             is_disk_read_only: Cell::default(),
@@ -102,6 +105,19 @@ impl Admission {
     /// Returns the classification of the free space at the last check.
     pub(crate) fn space_state(&self) -> DiskSpace {
         self.space_state.get()
+    }
+
+    /// Returns true if the shard must free all the space that it can, because it or another shard on its disk lacks it.
+    pub(crate) fn must_reclaim(&self) -> bool {
+        self.space_state.get() == DiskSpace::Full || self.is_space_wanted.get()
+    }
+
+    /// Asks all shards on the disk to free space. Each hears of it by its next round of maintenance, and goes on for at
+    /// least another round.
+    pub(crate) fn ask_for_space(&self) {
+        if self.shared.divides_disk() {
+            self.rt.disk().want_space_until(self.rt.now() + 2 * self.shared.tunables.maintenance_interval);
+        }
     }
 
     /// Returns true if a rejected put should trigger another check of the free space.
@@ -131,7 +147,12 @@ impl Admission {
             Some(free) => self.space_state.get().next_state(free, &needs),
             None => DiskSpace::Ample,
         };
-        if space_state > self.space_state.replace(space_state) {
+        if space_state == DiskSpace::Full {
+            self.ask_for_space();
+        }
+        let is_space_wanted = self.shared.divides_disk() && self.rt.disk().is_space_wanted(self.rt.now());
+        let was_space_wanted = self.is_space_wanted.replace(is_space_wanted);
+        if space_state > self.space_state.replace(space_state) || is_space_wanted && !was_space_wanted {
             // With less free space, more compactions become worthwhile.
             self.shared.wake();
         }

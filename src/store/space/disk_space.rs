@@ -59,6 +59,12 @@ impl SpaceNeeds {
         self.in_memory + self.in_memory / DATA_PER_INDEX + self.compaction_pending + 2 * self.table + self.reserve
     }
 
+    /// Returns the space that must be free before a full shard accepts puts again. It is one table's size more than
+    /// [`SpaceNeeds::bytes`], so that the state does not flap with every write.
+    pub(crate) fn bytes_to_resume(&self) -> u64 {
+        self.bytes() + self.table
+    }
+
     /// Returns how many bytes of puts may wait in the WAL queue. They count twice, because for a while they are both in
     /// the WAL and in a table. One table's worth may always wait for space that is being freed.
     pub(crate) fn put_bytes_max(&self, free: u64) -> u64 {
@@ -73,12 +79,10 @@ impl SpaceNeeds {
 }
 
 impl DiskSpace {
-    /// Returns the next state, given the shard's share `free` of the free space. Leaving `Full` requires one table's
-    /// size more than entering it, so that the state does not flap with every write.
+    /// Returns the next state, given the shard's share `free` of the free space.
     pub(crate) fn next_state(self, free: u64, needs: &SpaceNeeds) -> DiskSpace {
         let needed = needs.bytes();
-        let hysteresis = if self == DiskSpace::Full { needs.table } else { 0 };
-        if free < needed + hysteresis {
+        if free < needed || self == DiskSpace::Full && free < needs.bytes_to_resume() {
             DiskSpace::Full
         } else if free < 2 * needed {
             DiskSpace::Low

@@ -11,6 +11,7 @@
 use std::rc::Rc;
 
 use super::disk_space::{DiskSpace, SpaceNeeds};
+use super::footprint::first_bytes;
 use crate::store::Store;
 use crate::store::compaction::job::JobError;
 use crate::store::format::edit::Edit;
@@ -28,6 +29,19 @@ impl Store {
             let target = footprint.reserve_bytes(self.admission.reserve.bytes());
             self.admission.reserve.enlarge(target.min(available)).await;
         }
+    }
+
+    /// Removes the reserve for the sake of another file of the node. Returns false if no space was freed.
+    pub(crate) async fn release_reserve(&self) -> bool {
+        self.admission.reserve.release().await
+    }
+
+    /// Returns how much of the disk's free space rows cannot take, if this shard is to accept puts afterwards.
+    pub(crate) fn headroom_bytes(&self) -> u64 {
+        let needs = SpaceNeeds { compaction_pending: 0, ..self.admission.space_needs(&self.state.borrow()) };
+        // On a full disk, the log has two segments of the base size.
+        let log_growth = (2 * first_bytes(self.options.wal_segment_bytes)).saturating_sub(self.wal.disk_bytes());
+        (needs.bytes_to_resume() + log_growth).saturating_sub(self.admission.reserve.held())
     }
 
     /// Frees the preallocated space that an idle shard does not need. On a full disk the shard keeps it, because

@@ -9,6 +9,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::seeds;
 use crate::store::format::table_name;
+use crate::store::options::Options;
 
 #[test]
 fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
@@ -60,5 +61,27 @@ fn cleanup_removes_the_rows_of_a_table_that_is_scrubbed_meanwhile() {
         let stats = shard.store.stats();
         assert_eq!(shard.store.cleanup.pending_bytes(&shard.store), 0);
         assert_eq!((stats.gaps, stats.tables), (1, 0));
+    });
+}
+
+#[test]
+fn cleanup_frees_the_space_of_large_values() {
+    let dropped_slices: Slices = Slice::all().filter(|slice| slice.index() % 4 == 0).collect();
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, Options { memtable_bytes: 1 << 20, ..options() }, 0).await;
+        shard.shared.separate_values(Some(64));
+        for n in 0..200 {
+            shard.put_pipelined(&format!("{n:03}"), 20_000).await.unwrap();
+        }
+        shard.wait_for_writes(0).await;
+        shard.store.flush().await;
+        let before = shard.store.stats().table_bytes;
+        shard.shared.start_cleanup(&dropped_slices);
+        rt.sleep(LONG_WAIT).await;
+        let after = shard.store.stats().table_bytes;
+        assert!(after < before / 100 * 85, "{after} of {before} bytes are left");
+        assert_eq!(shard.store.cleanup.pending_bytes(&shard.store), 0);
     });
 }

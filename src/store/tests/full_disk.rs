@@ -2,6 +2,7 @@
 //! space again.
 
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
@@ -10,8 +11,9 @@ use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::WriteRejected;
-use crate::store::format::RESERVE;
+use crate::store::format::{RESERVE, initial_current};
 use crate::store::options::Options;
+use crate::store::shared::Shared;
 
 mod copy_on_write;
 
@@ -94,6 +96,43 @@ fn deletions_repeatedly_free_a_disk_filled_by_puts() {
             assert!(shard.keys(ScanRange::default(), 100).await.is_empty());
         }
         shard.store.close().await;
+    });
+}
+
+/// Opens a shard of a disk with two, on a core of its own.
+async fn open_one_of_two(rt: &Rt, disk: &Disk, shard: u16) -> TestShard {
+    let (path, bytes) = initial_current(shard);
+    disk.write(&options().dir.join(path), &bytes);
+    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
+    shared.divide_disk(2);
+    shared.separate_values(Some(64));
+    TestShard::open_on(&shared, rt, Options { shard, ..larger_options() }, 0).await
+}
+
+#[test]
+fn a_shard_frees_its_garbage_for_a_batch_that_another_has_refused() {
+    let world = world(32);
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
+    disk.set_capacity(2 * DISK);
+    world.run(&rt, async {
+        let mut with_garbage = open_one_of_two(&rt, &disk, 0).await;
+        let mut other = open_one_of_two(&rt, &disk, 1).await;
+        for n in (0..800).chain((0..800).step_by(4)) {
+            with_garbage.put_pipelined(&key(n), VALUE).await.unwrap();
+        }
+        with_garbage.wait_for_writes(0).await;
+        with_garbage.store.flush().await;
+        rt.sleep(LONG_WAIT).await;
+        let before = with_garbage.store.stats().table_bytes;
+        assert!(!with_garbage.store.must_reclaim());
+
+        assert_eq!(other.put_pipelined("large", DISK as usize / 2).await, Err(WriteRejected::Full));
+        assert!(other.store.must_reclaim() && !other.store.refuses_puts());
+        rt.sleep(LONG_WAIT).await;
+        let after = with_garbage.store.stats().table_bytes;
+        assert!(after < before / 100 * 85, "{after} of {before} bytes are left");
+        assert!(!with_garbage.store.must_reclaim(), "the shortage is over");
     });
 }
 

@@ -300,15 +300,23 @@ fn describe_full_disk(free_space: FreeSpace) -> Cow<'static, str> {
                     writable, or under systemd list it in ReadWritePaths="
                 .into();
         }
-        FreeSpace::Bytes(bytes) => {
-            format!("the disk has no room for writes: the {} MiB that are left are kept for deletions", bytes >> 20)
+        FreeSpace::Exhausted => {
+            return "the disk has no room, even for deletions; reads go on, nothing was done; remove snapshots or other \
+                    files from the file system, or enlarge it; docs/full-disk.md has the steps"
+                .into();
         }
-        FreeSpace::NoInodes => "the file system has room, but no inodes for new files (df -i)".into(),
-        FreeSpace::Unknown => "the disk is full, or else read-only, as the replica's log tells".into(),
+        FreeSpace::Bytes(bytes) => format!(
+            "the disk has no room for writes: the {} MiB that are left are kept for deletions; reads and deletions go on",
+            bytes >> 20
+        ),
+        FreeSpace::NoInodes => "the file system has room, but no inodes for new files (df -i); reads go on".into(),
+        FreeSpace::Unknown => "the disk is full, or else read-only, as the replica's log tells; reads go on, and if \
+                               deletions do not, remove snapshots or other files"
+            .into(),
     };
     format!(
-        "{cause}; reads and deletions go on, nothing was done; delete something or make room, and writes work again; \
-         deleted and expired keys leave tombstones, which take space for GC_GRACE"
+        "{cause}; nothing was done; delete something or make room, and writes work again; deleted and expired keys \
+         leave tombstones, which take space for GC_GRACE; docs/full-disk.md has the steps"
     )
     .into()
 }

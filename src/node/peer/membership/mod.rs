@@ -274,12 +274,18 @@ impl Membership {
         self.placement = placement;
     }
 
-    /// True if the local replica is bootstrapping or, in epoch 0, if this node still has dirty slices to send to
-    /// another member.
+    /// True if the local replica is bootstrapping or, in epoch 0, if another member's may lack rows that this node has.
+    ///
+    /// The first vote would drop the slices that this node owes, whose rows may be on no present replica. Its other
+    /// dirty slices are writes that a replica has missed, as a full one does for as long as it is full. They count only
+    /// while that replica is down, because it cannot report then whether it is bootstrapping.
     pub(crate) fn has_incomplete_replica(&self) -> bool {
-        let has_dirty_slices =
-            self.placement.number == 0 && self.views.iter().any(|view| view.has_dirty_slices.contains(&true));
-        has_dirty_slices || self.bootstrap.incomplete_slices().is_some()
+        let is_down = |node: NodeId| self.peers.state(node) == PeerState::Down;
+        let must_send = |view: &ClusterView| {
+            let mut targets = (0..).map(NodeId).zip(&view.has_dirty_slices);
+            view.owes_slices || targets.any(|(node, is_dirty)| *is_dirty && is_down(node))
+        };
+        self.placement.number == 0 && self.views.iter().any(must_send) || self.bootstrap.incomplete_slices().is_some()
     }
 
     /// True unless this node knows that it neither sends nor awaits rows after a change of the settings.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::EpochState;
 use crate::base::limits::DRAIN_TIMEOUT;
 use crate::cluster::epoch::{Epoch, MemberConfig};
-use crate::cluster::epoch_rpc::{EpochOp, Report};
+use crate::cluster::epoch_rpc::{EpochOp, NodeReport};
 use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::epoch_msg::{DrainStep, EpochMsg};
 
@@ -68,7 +68,7 @@ impl EpochState {
         loop {
             let reports = self.send_rpcs(draining.clone(), epoch, EpochOp::Report).await;
             draining.retain(|name| {
-                let is_draining = |report: &Report| report.is_from_member(before, name) && !report.is_free;
+                let is_draining = |report: &NodeReport| report.is_from_member(before, name) && !report.is_free;
                 reports[*name].as_ref().is_ok_and(is_draining)
             });
             if draining.is_empty() || self.rt.stop().is_raised() {

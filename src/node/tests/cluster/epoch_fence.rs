@@ -11,7 +11,7 @@ use crate::base::bugs::Bug;
 use crate::base::record::{Entry, Row, State};
 use crate::base::test_size::seeds;
 use crate::base::version::Version;
-use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
+use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
 use crate::cluster::vote::Ballot;
 use crate::node::tests::client::{Client, get};
 use crate::wire::epochs::{put_epoch, put_rpc};
@@ -153,7 +153,7 @@ fn a_membership_vote_survives_a_restart() {
             Link::open(&cluster, true).request(&Message::Epoch(EpochMessage::RpcRequest(&request_json)), |response| {
                 match response {
                     Message::Epoch(EpochMessage::RpcResponse(json)) => {
-                        serde_json::from_slice::<Report>(json).unwrap().vote.unwrap().promised.round
+                        serde_json::from_slice::<NodeReport>(json).unwrap().vote.unwrap().promised.round
                     }
                     other => panic!("{other:?}"),
                 }

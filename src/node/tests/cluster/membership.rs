@@ -2,6 +2,7 @@
 //! serves from an outdated data directory.
 
 mod drain;
+mod full_disks;
 mod injected_bugs;
 mod new_member;
 mod secrets;

@@ -23,7 +23,6 @@ use super::job::{Job, JobError, Work};
 use super::picker::{self, Goal, PickerPolicy};
 use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
-use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
 
@@ -120,10 +119,12 @@ impl Reclaimer {
     }
 
     fn pressure(&self, store: &Store) -> Pressure {
-        match store.admission.space_state() {
-            DiskSpace::Full => Pressure::Full,
-            _ if self.is_idle.get() => Pressure::Idle,
-            _ => Pressure::Busy,
+        if store.admission.must_reclaim() {
+            Pressure::Full
+        } else if self.is_idle.get() {
+            Pressure::Idle
+        } else {
+            Pressure::Busy
         }
     }
 

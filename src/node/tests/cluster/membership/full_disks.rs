@@ -1,0 +1,148 @@
+//! Tests of membership changes that concern disk space. `sim::scenarios::full_cluster` tries whole procedures.
+
+use std::time::Duration;
+
+use super::{A, ADD_C, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
+use crate::node::tests::client::{get, post, put};
+use crate::node::tests::cluster::fixture::put_with;
+use crate::store::format::compress::Compression;
+
+const ADD_D: &str = r#"{"add":["d:1"]}"#;
+
+impl TestCluster {
+    /// Makes the disk so small that only `free_bytes` are left.
+    fn leave_free(&self, node: u16, free_bytes: u64) {
+        let disk = self.world.disk(ip_of(node));
+        disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum::<u64>() + free_bytes);
+    }
+
+    /// Starts the members again with disks of a known size, so that their shards keep reserves.
+    fn restart_with_reserves(&self) {
+        for node in A..self.members {
+            self.world.disk(ip_of(node)).set_capacity(1 << 30);
+            self.boot(node);
+        }
+        self.world.run_for(SETTLE_TIME);
+    }
+
+    /// Leaves the node too little space for puts, and waits until it has noticed that.
+    fn make_full(&self, node: u16) {
+        self.leave_free(node, 256 << 10);
+        self.wait_for_health(node, "disk_full");
+    }
+}
+
+#[test]
+fn writes_that_a_full_member_has_missed_do_not_hold_up_the_first_change() {
+    let mut cluster = three_members(0);
+    cluster.adjust = Box::new(|config| config.tunables.hint_bytes_per_member_max = 1);
+    cluster.restart_with_reserves();
+    cluster.make_full(C);
+    assert_eq!(cluster.request(A, &put("k", "v")), "200 OK");
+    cluster.world.run_for(Duration::from_secs(1));
+    assert!(cluster.metric(A, "dirty_slices") > 0);
+    cluster.apply_change(A, ADD_D);
+    assert!(cluster.request(D, &get("/kv/k")).ends_with('v'));
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_full_member_closes_the_promise_whose_row_it_has_refused() {
+    let cluster = three_members(0);
+    cluster.restart_with_reserves();
+    let links = [(A, B), (B, A), (A, C), (C, A), (B, C), (C, B)].map(|(from, to)| (ip_of(from), ip_of(to)));
+    let set_delays = |delay| links.iter().for_each(|(from, to)| cluster.world.delay_link(*from, *to, delay));
+    set_delays(Duration::from_millis(100));
+    // The writes begin at different times, so that C is cut off between the two phases of some.
+    let keys: Vec<String> = (0..12).map(|key| format!("k{key}")).collect();
+    let mut clients = Vec::new();
+    for key in &keys {
+        clients.push(cluster.start_request(A, &put_with("if=absent", key, "v")));
+        cluster.world.run_for(Duration::from_millis(50));
+    }
+    links[2..].iter().for_each(|(from, to)| cluster.world.partition(*from, *to));
+    cluster.make_full(C);
+    let keys_on_c = || keys.iter().filter(|key| cluster.request(C, &get(&format!("/kv/{key}?r=1"))) == "200 v").count();
+    let before = keys_on_c();
+    cluster.world.heal();
+    set_delays(Duration::ZERO);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.wait_for_health(C, "disk_full");
+    assert!(keys_on_c() > before, "only the rounds that close its promises can bring C a value");
+    cluster.apply_change(A, r#"{"replace":{"c:1":"d:1"}}"#);
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_member_votes_although_other_programs_have_filled_its_disk() {
+    let cluster = three_members(0);
+    cluster.restart_with_reserves();
+    super::fill(&cluster, A, "consistency=all", super::KEYS);
+    cluster.world.run_for(SETTLE_TIME);
+    (A..=C).for_each(|node| cluster.leave_free(node, 0));
+    cluster.apply_change(A, ADD_D);
+    cluster.assert_has_all_keys(D, "consistency=quorum");
+}
+
+#[test]
+#[ignore = "long run"]
+fn slices_that_are_owed_to_a_full_member_hold_up_the_first_change() {
+    let mut cluster = TestCluster::new(0);
+    cluster.members = 1;
+    cluster.replication_factor = 1;
+    cluster.boot(A);
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    super::fill(&cluster, A, "w=1", super::KEYS);
+    cluster.stop(A);
+    cluster.members = 2;
+    cluster.boot(B);
+    cluster.make_full(B);
+    [A, C].into_iter().for_each(|node| cluster.boot(node));
+    cluster.world.run_for(SETTLE_TIME);
+    let answer = cluster.request(A, &post("/cluster", ADD_C));
+    assert!(answer.contains("the disk of b:1 is full") && !answer.contains("-lost"), "{answer}");
+    cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
+    cluster.world.run_for(SETTLE_TIME * 2);
+    assert!(cluster.request(A, &post("/cluster", ADD_C)).starts_with("202 "));
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.assert_has_all_keys(C, "r=1");
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_progress_of_compressed_tables_and_blob_files_follows_the_time() {
+    for blob_threshold in [None, Some(64)] {
+        let mut cluster = two_members(0, 1);
+        cluster.adjust = Box::new(move |config| {
+            config.compression = Compression::Lz4;
+            config.blob_threshold = blob_threshold;
+            config.store.memtable_bytes = 8 << 10;
+            config.store.l0_files_max = 1;
+            config.store.keys_per_block_max = 2;
+            config.cluster.as_mut().unwrap().changes.move_rate = 12 << 10;
+        });
+        (A..=B).for_each(|node| cluster.boot(node));
+        (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+        let mut rng = fastrand::Rng::with_seed(0);
+        for key in 0..300 {
+            // Compression halves these values.
+            let half: String = std::iter::repeat_with(|| rng.alphanumeric()).take(1000).collect();
+            assert_eq!(cluster.request(A, &put(&format!("k{key}"), &half.repeat(2))), "200 OK");
+        }
+        cluster.request_change(A, r#"{"replace":{"b:1":"c:1"}}"#);
+        let mut shares = Vec::new();
+        loop {
+            cluster.world.run_for(Duration::from_secs(1));
+            let change = json(&cluster.request(B, &get("/cluster")))["change"].clone();
+            let (Some(left), Some(all)) = (change["bytes_left"].as_f64(), change["bytes"].as_f64()) else {
+                break;
+            };
+            shares.push(1.0 - left / all);
+        }
+        assert!(shares.len() > 20, "{shares:?}");
+        for (second, share) in (1..).zip(&shares) {
+            let truth = f64::from(second) / shares.len() as f64;
+            assert!((share - truth).abs() < 0.1, "{blob_threshold:?}, second {second}: {shares:.2?}");
+        }
+    }
+}
