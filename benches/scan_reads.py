@@ -74,7 +74,7 @@ def measure_orders(row: str, program: Path, home: Path, keys: int) -> None:
     reads: dict[str, int] = defaultdict(int)
     read_bytes: dict[str, int] = defaultdict(int)
     with contextlib.ExitStack() as stack:
-        server = start(program, home, "MEMTABLE_SIZE=64KB CACHE_SIZE=2MB", f"-cores 8 {group_flag}", stack)
+        server = start(program, home, "MEMTABLE_SIZE=64KB CACHE_SIZE=2MB", f"-cores 1 -shards 8 {group_flag}", stack)
         # The moments lie in the second half of the load.
         ends = [keys // 2 + keys * moment // (2 * MOMENTS) for moment in range(1, MOMENTS + 1)]
         for loaded, end in zip([0, *ends], ends):
@@ -105,7 +105,7 @@ def measure_export(row: str, program: Path, home: Path, keys: int) -> None:
         times = []
         for _ in range(EXPORTS):
             began = time.monotonic()
-            export = [str(program.resolve()), "export", "-quiet", f"{HOST}:{server.port}"]
+            export = [str(program.resolve()), "export", "-q", f"{HOST}:{server.port}"]
             subprocess.run(export, stdout=subprocess.DEVNULL, check=True)
             times.append(time.monotonic() - began)
         after, cpu = reads_so_far(server), (cpu_seconds([server.process]) - cpu_before) / EXPORTS
