@@ -132,8 +132,8 @@ def wait_until_healthy(port: int) -> None:
 
 
 @contextlib.contextmanager
-def kvstore_cluster(program: str, folders: Sequence[Path]) -> Iterator[Cluster]:
-    """Runs a node with W = R = 2 below each folder."""
+def kvstore_cluster(program: str, folders: Sequence[Path], env: Sequence[str] = ()) -> Iterator[Cluster]:
+    """Runs a node with W = R = 2 below each folder. `env` has further settings, each as NAME=VALUE."""
     free = free_ports(2 * len(folders))
     ports, names = free[::2], sorted(free[1::2])
     peers = ",".join(f"{HOST}:{name}" for name in names)
@@ -141,7 +141,7 @@ def kvstore_cluster(program: str, folders: Sequence[Path]) -> Iterator[Cluster]:
         cluster = Cluster([], ports, stack.enter_context(Relay(ports, names).running()))
         for port, name, folder in zip(ports, names, folders):
             flags = f"-port {port} -listen {HOST} -advertise {HOST}:{name} -peers {peers} -dir {port} -cores 1"
-            command = ["env", "CLUSTER_WRITE_QUORUM=2", "CLUSTER_READ_QUORUM=2", program, *flags.split()]
+            command = ["env", "CLUSTER_WRITE_QUORUM=2", "CLUSTER_READ_QUORUM=2", *env, program, *flags.split()]
             log = folder / f"{port}.log"
             cluster.nodes.append(stack.enter_context(running(command, log)))
             wait_until_listening(cluster.nodes[-1], port, log)

@@ -184,6 +184,20 @@ tests:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations:
               summary: "a:1 has no memory for 1MiB of indexes and filters; a higher MEMORY_LIMIT would speed up reads"
+  - name: gets are refused for a moment, and scans for long
+    interval: 1m
+    input_series:
+      - series: kvstore_shed_requests_total{instance="a:1", kind="get"}
+        values: "0x4 600x10"
+      - series: kvstore_shed_requests_total{instance="a:1", kind="scan"}
+        values: "0+600x15"
+    alert_rule_test:
+      - alertname: KvstoreOverloaded
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1", kind: scan }
+            exp_annotations:
+              summary: "a:1 refuses 10 scan requests a second for overload; send fewer, or add capacity"
   - name: a disk is saturated for a moment, then by writes, and then by reads
     interval: 1m
     input_series:

@@ -100,6 +100,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} writes faster than it compacts; its writes are slowed"
 
+      - alert: KvstoreOverloaded
+        expr: rate(kvstore_shed_requests_total[2m]) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} refuses {{ $value | humanize }} {{ $labels.kind }} requests a second for overload;
+            send fewer, or add capacity
+
       - alert: KvstoreIndexesOnDisk
         expr: kvstore_unpinned_index_bytes > 0
         for: 30m

@@ -164,6 +164,13 @@ pub(crate) const OUTPUT_HOLD_MAX: Duration = Duration::from_millis(2);
 pub const READ_BYTES_GUESS: usize = 64 << 10;
 /// The maximum number of reads on one core that wait for the disk or another core. Further reads are held.
 pub const READS_WAITING_MAX: usize = 1024;
+/// A client that closes its connection sooner after a request has not given up on it. It may be waiting for the
+/// response with its sending side closed.
+pub(crate) const GIVE_UP_WAIT_MIN: Duration = Duration::from_millis(100);
+/// The interval at which a core reviews its limits on waiting requests, while clients give up or are refused.
+pub(crate) const OVERLOAD_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the status of a node names a kind of request after one has been refused for overload.
+pub(crate) const OVERLOAD_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
 /// for the memory that others hold, unless they are far over the budget.
 pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;

@@ -14,6 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The statistics of the current second, and those of completed seconds that have not been reported yet.
 pub(super) struct IntervalStats {
     from: Instant,
+    timeout: Duration,
     pub(super) current: u32,
     /// True once the measurement has begun. The statistics of the warm-up are discarded.
     begun: bool,
@@ -23,9 +24,10 @@ pub(super) struct IntervalStats {
 }
 
 impl IntervalStats {
-    pub(super) fn new(from: Instant) -> IntervalStats {
+    pub(super) fn new(from: Instant, timeout: Duration) -> IntervalStats {
         IntervalStats {
             from,
+            timeout,
             current: 0,
             begun: false,
             stats: RequestStats::default(),
@@ -61,6 +63,7 @@ impl IntervalStats {
         let times = Times { intended: pending.intended, sent: pending.sent, ended: now, held_up: pending.held_up };
         let result = generator.validate(pending.asked, response);
         self.stats.answered(pending.asked.op, times, result);
+        self.stats.timely.add(times, result, self.timeout);
         if let Some(Failure::Status(status)) = result.failure {
             self.stats.record_error_body(status, response.body);
         }

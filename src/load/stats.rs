@@ -140,6 +140,27 @@ pub struct RequestStats {
     pub keys_end: u64,
     /// The phase durations of the answered requests.
     pub phases: Phases,
+    pub(super) timely: TimelyCounts,
+}
+
+/// The responses to requests at a fixed rate, by whether they came within the timeout of when the request was due.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TimelyCounts {
+    pub answered: u64,
+    pub refused: u64,
+    pub late: u64,
+}
+
+impl TimelyCounts {
+    pub(super) fn add(&mut self, times: Times, result: ResponseResult, timeout: Duration) {
+        let Some(intended) = times.intended else { return };
+        match result.failure {
+            _ if times.ended - intended > timeout => self.late += 1,
+            None => self.answered += 1,
+            Some(Failure::Status(429 | 503)) => self.refused += 1,
+            Some(_) => {}
+        }
+    }
 }
 
 /// When a request was intended, sent and answered.
@@ -323,6 +344,9 @@ impl RequestStats {
         self.body_bytes += other.body_bytes;
         self.keys_end = self.keys_end.max(other.keys_end);
         self.phases.merge(&other.phases);
+        self.timely.answered += other.timely.answered;
+        self.timely.refused += other.timely.refused;
+        self.timely.late += other.timely.late;
         self.busy += other.busy;
         self.watched += other.watched;
         self.blocked += other.blocked;

@@ -90,7 +90,7 @@ impl<'a> Worker<'a> {
             sessions: (0..connections).map(|at| Session::new(target(at), method)).collect(),
             available: VecDeque::new(),
             main_op: plan.work.main_op(),
-            seconds: IntervalStats::new(schedule.measure_from),
+            seconds: IntervalStats::new(schedule.measure_from, plan.timeout),
             schedule,
             last_sweep: Instant(0),
             todo: VecDeque::new(),

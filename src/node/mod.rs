@@ -74,7 +74,7 @@ mod shards;
 pub(crate) mod shared;
 mod sources;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod watch;
 
 use std::net::SocketAddr;

@@ -59,6 +59,18 @@ impl Connection {
     /// Sends the requests to `node`, and waits at most `timeout` for the responses. Returns one reply for each
     /// request.
     pub(super) async fn send(&mut self, node: u16, requests: &[Vec<u8>], timeout: Duration) -> Replies {
+        self.send_and_half_close(node, requests, None, timeout).await
+    }
+
+    /// Like [`Connection::send`], but closes the sending side if the requests are not answered `after` some time.
+    pub(super) async fn send_and_half_close(
+        &mut self,
+        node: u16,
+        requests: &[Vec<u8>],
+        after: Option<Duration>,
+        timeout: Duration,
+    ) -> Replies {
+        let mut half_close_at = after.map(|after| self.rt.now() + after);
         if self.socket.as_ref().is_some_and(|socket| socket.node != node) {
             self.close();
         }
@@ -72,15 +84,21 @@ impl Connection {
                 PollResult::Broken => break false,
                 PollResult::Wait(_) if self.rt.now() >= deadline => break false,
                 PollResult::Wait(token) => {
-                    let wants = self.net.set_interest(token, true, sent < bytes.len());
-                    let parked = self.net.park(Some(deadline), &mut |_| false).await;
+                    let is_sent = sent == bytes.len();
+                    if half_close_at.take_if(|at| is_sent && *at <= self.rt.now()).is_some() {
+                        self.net.shutdown_write(token);
+                    }
+                    let wake_at = half_close_at.filter(|_| is_sent).unwrap_or(deadline);
+                    let wants = self.net.set_interest(token, true, !is_sent);
+                    let parked = self.net.park(Some(wake_at), &mut |_| false).await;
                     if wants.is_err() || parked.is_err() {
                         break false;
                     }
                 }
             }
         };
-        if !is_complete {
+        let is_half_closed = after.is_some() && half_close_at.is_none();
+        if !is_complete || is_half_closed {
             self.close();
         }
         let mut starts = requests.iter().scan(0, |at, request| {

@@ -33,6 +33,7 @@ pub mod plan;
 mod prefix_client;
 mod recorder;
 pub mod report;
+mod rush;
 pub mod scenarios;
 mod slowness;
 mod transaction_client;
@@ -55,7 +56,7 @@ use self::recorder::Recorder;
 use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
 use self::scenarios::upgrade::Upgrade;
-use self::scenarios::{backup, changed_settings, full_cluster, large_data, mirrors, restore};
+use self::scenarios::{backup, changed_settings, full_cluster, large_data, mirrors, overload, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -107,6 +108,9 @@ pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     }
     if full_cluster::is_selected(seed) {
         full_cluster::run(&plan)?;
+    }
+    if overload::is_selected(seed) {
+        report.overloaded += overload::run(&plan)?;
     }
     if mirrors::is_selected(seed) {
         let mirrored = mirrors::run(&plan)?;

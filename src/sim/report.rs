@@ -101,6 +101,9 @@ pub struct Report {
     pub deduplicated: u64,
     /// Responses with status 507, which means that the disk was full.
     pub full: u64,
+    /// Requests that were refused for overload while clients gave up.
+    #[serde(default)]
+    pub(crate) overloaded: u64,
     /// Nodes that exited by themselves because their disk failed.
     pub failures: u64,
     /// Reads of tables that returned a flipped bit.
@@ -186,6 +189,7 @@ impl Report {
         self.faulty_purges += other.faulty_purges;
         self.deduplicated += other.deduplicated;
         self.full += other.full;
+        self.overloaded += other.overloaded;
         self.failures += other.failures;
         self.rotten += other.rotten;
         self.required += other.required;

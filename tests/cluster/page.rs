@@ -170,6 +170,7 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"status":"degraded"}"#, "c:1 has no link to a member that this node reaches"),
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
+    (r#"{"overloaded":["get","scan"]}"#, "c:1 refuses requests for overload (get, scan): send fewer"),
     (r#"{"disk_saturated":1}"#, "Requests wait for the disk of c:1 most of the time: a faster disk"),
     (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "most of the time: more memory would help"),
     (r#"{"cores_waiting":1,"core_cpu_wait_percent":40}"#, "CPU is short on c:1, where a core waits for a CPU 40 % of the time"),

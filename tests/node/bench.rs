@@ -210,6 +210,19 @@ fn ctrl_c_does_not_keep_a_benchmark_from_cleaning_up() {
 }
 
 #[test]
+fn a_rate_with_a_timeout_counts_the_requests_that_are_given_up() {
+    let dir = scratch();
+    // The kernel accepts the connections, and nobody answers.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let url = format!("http://{}/", silent.local_addr().expect("it is bound"));
+    let flags = ["-rate", "100", "-n", "5", "-c", "5", "-t", "200ms", "-json", "r.json", &url];
+    let (_, text) = bench(dir.path(), &flags);
+    assert!(text.contains("Within the timeout of 200ms:\n") && text.contains("Given up:\t5 requests"), "{text}");
+    let report = json(&std::fs::read_to_string(dir.path().join("r.json")).expect("written"));
+    assert_eq!(report["within_timeout"]["given_up"], 5, "{report}");
+}
+
+#[test]
 fn a_rate_is_kept_and_every_file_written() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);

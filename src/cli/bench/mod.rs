@@ -30,6 +30,8 @@ use crate::load::nodes::evaluate;
 use crate::load::outcome::{Outcome, Run};
 use crate::load::plan::{LoadPlan, Target, Workload, WorkloadOp};
 use crate::load::report::bottleneck;
+use crate::load::report::json::Extras;
+use crate::load::report::timeliness::Timeliness;
 use crate::load::stats::{Op, RequestStats};
 use crate::load::template::Template;
 use crate::remote::{HTTPS, once, resolve, split_scheme};
@@ -127,7 +129,9 @@ fn run_and_report(
     }
     let (nodes, left_out) = evaluate(&outcome, &samples);
     outcome.warnings.extend(left_out);
-    options.reports.write(&outcome, &result.hlog, checked, nodes.as_ref())?;
+    let timeliness = options.reports_timeliness.then(|| Timeliness::of(&outcome.total, plan.timeout, result.unsent));
+    let extras = Extras { nodes: nodes.as_ref(), within_timeout: timeliness.as_ref() };
+    options.reports.write(&outcome, &result.hlog, checked, extras)?;
     Ok(outcome)
 }
 

@@ -28,6 +28,8 @@ pub(super) struct BenchOptions {
     /// The percentage of requests that may fail.
     pub(super) max_errors: f64,
     pub(super) reports: Reports,
+    /// True if the command line has both a rate and a timeout.
+    pub(super) reports_timeliness: bool,
     /// Remove the keys of the run when it is over.
     pub(super) clean: bool,
     pub(super) quiet: bool,
@@ -115,6 +117,7 @@ fn parse_options(raw: &RawFlags<'_>, urls: Vec<Url>) -> Result<BenchOptions, Sta
     };
     Ok(BenchOptions {
         urls,
+        reports_timeliness: plan.rate.is_some() && raw.duration("t")?.is_some_and(|timeout| !timeout.is_zero()),
         plan,
         threads,
         workload,

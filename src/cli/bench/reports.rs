@@ -6,8 +6,8 @@ use std::path::Path;
 use super::flags::{RawFlags, invalid_value};
 use crate::cli::config::paths::check_output_path;
 use crate::cli::{StartError, write_output};
-use crate::load::nodes::NodesReport;
 use crate::load::outcome::Outcome;
+use crate::load::report::json::Extras;
 use crate::load::report::{csv, html, json, text};
 use crate::rt::blocking_fs;
 
@@ -84,17 +84,18 @@ impl Reports {
         outcome: &Outcome,
         hlog: &[u8],
         checked: Option<u64>,
-        nodes: Option<&NodesReport>,
+        extras: Extras<'_>,
     ) -> Result<(), StartError> {
-        let mut printed = report(self.printed, outcome, hlog, nodes);
+        let mut printed = report(self.printed, outcome, hlog, extras);
         if self.printed == ReportFormat::Text {
             printed.extend(checked.map(|checked| format!("Verified:\t{checked} values are as they were written\n\n")));
-            printed.extend(nodes.map(text::nodes));
+            printed.extend(extras.within_timeout.map(|counts| counts.text(outcome.elapsed)));
+            printed.extend(extras.nodes.map(text::nodes));
         }
         // The files are written even if standard output fails, for example because it is redirected to a full disk.
         let delivered = write_output(&mut io::stdout(), &printed);
         for (_, kind, path) in &self.files {
-            let text = report(*kind, outcome, hlog, nodes);
+            let text = report(*kind, outcome, hlog, extras);
             blocking_fs::write_named(Path::new(path), text.as_bytes()).map_err(|error| {
                 let error = format!("cannot write {path}: {error}");
                 StartError::new(error, "the summary above is valid; is the disk full?")
@@ -104,10 +105,10 @@ impl Reports {
     }
 }
 
-fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8], nodes: Option<&NodesReport>) -> String {
+fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8], extras: Extras<'_>) -> String {
     match kind {
         ReportFormat::Text => text::text(outcome),
-        ReportFormat::Json => json::with_nodes(outcome, nodes),
+        ReportFormat::Json => json::with_extras(outcome, extras),
         ReportFormat::Csv => csv::csv(outcome),
         ReportFormat::Hdr => String::from_utf8_lossy(hlog).into_owned(),
         ReportFormat::Html => html::html(outcome),

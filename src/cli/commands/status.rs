@@ -391,6 +391,7 @@ impl NodeReport {
             }
         }
         problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
+        problems.extend(self.health["overload_warning"].as_str().map(str::to_owned));
         let purge_warning = &self.health["purge_warning"];
         if purge_warning["needs_attention"] != false {
             problems.extend(purge_warning["message"].as_str().map(str::to_owned));
@@ -549,6 +550,14 @@ mod tests {
             assert_eq!(report.classify(false), Health::Healthy);
             assert!(report.problems()[0].contains(advice), "{:?}", report.problems());
         }
+    }
+
+    #[test]
+    fn an_overloaded_node_is_healthy_and_names_what_it_refuses() {
+        let mut report = report_with(json!({"dirty_slices": 0}));
+        report.health["overload_warning"] = json!("`get` requests are refused");
+        assert_eq!(report.classify(false), Health::Healthy);
+        assert_eq!(report.problems(), ["`get` requests are refused"]);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub(crate) struct Parser {
     short_body_bytes: u32,
     refuses_webdav: bool,
     pending: Option<Box<Pending>>,
-    rejected: Option<Reject>,
+    rejected: Option<Box<Reject>>,
 }
 
 /// What the input holds next. `consumed` bytes of it have been used: do not offer them again.
@@ -124,7 +124,7 @@ impl Parser {
     /// Takes the next request off `input`: the bytes not consumed so far, with new ones behind them. Call it until it
     /// returns `NeedMore` or `Reject`; a request's slices live until the next call.
     pub(crate) fn next<'a>(&'a mut self, input: &'a [u8], body_limit: BodyLimitFn<'_>) -> Next<'a> {
-        if let Some(reject) = self.rejected {
+        if let Some(&reject) = self.rejected.as_deref() {
             return Next::Reject { reject };
         }
         if self.pending.as_ref().is_some_and(|pending| pending.done) {
@@ -276,7 +276,7 @@ impl Parser {
     }
 
     fn reject<'a>(&mut self, reject: Reject) -> Next<'a> {
-        self.rejected = Some(reject);
+        self.rejected = Some(Box::new(reject));
         if let Some(pending) = &mut self.pending {
             pending.body = Vec::new();
             pending.done = true;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::outcome::{Machine, Outcome, Run, Second};
 use super::per_second;
+use super::timeliness::Timeliness;
 use crate::base::time::nanos;
 use crate::load::nodes::NodesReport;
 use crate::load::stats::{OpStats, RequestStats};
@@ -85,19 +86,28 @@ pub struct Failures {
 /// Returns the JSON text of a run, which ends with a newline.
 #[must_use]
 pub fn json(outcome: &Outcome) -> String {
-    with_nodes(outcome, None)
+    with_extras(outcome, Extras::default())
 }
 
-/// Like [`json`], with the further field `nodes` if there are figures of the nodes.
-pub(crate) fn with_nodes(outcome: &Outcome, nodes: Option<&NodesReport>) -> String {
+/// The results that only some runs have.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(crate) struct Extras<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<&'a NodesReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub within_timeout: Option<&'a Timeliness>,
+}
+
+/// Like [`json`], with further fields.
+pub(crate) fn with_extras(outcome: &Outcome, extras: Extras<'_>) -> String {
     #[derive(Serialize)]
-    struct WithNodes<'a> {
+    struct WithExtras<'a> {
         #[serde(flatten)]
         report: Report,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        nodes: Option<&'a NodesReport>,
+        #[serde(flatten)]
+        extras: Extras<'a>,
     }
-    let report = WithNodes { report: Report::of(outcome), nodes };
+    let report = WithExtras { report: Report::of(outcome), extras };
     let mut text = serde_json::to_string_pretty(&report).expect("numbers and strings");
     text.push('\n');
     text

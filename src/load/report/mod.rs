@@ -23,6 +23,7 @@ pub mod recorder;
 pub mod significance;
 pub mod svg;
 pub mod text;
+pub(crate) mod timeliness;
 
 use std::fmt::Write;
 use std::time::Duration;

@@ -60,6 +60,7 @@ impl AdminContext<'_> {
         {
             snapshot.connection_limit = Some(limit);
         }
+        snapshot.overloaded = self.shards.counters.overloaded_kinds(rt.now());
         if let Some(cluster) = &self.cluster {
             cluster.members.peers.add_to(&mut snapshot);
             cluster.repair.add_to(self.shards, &mut snapshot);

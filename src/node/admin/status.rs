@@ -117,6 +117,13 @@ impl NodeStatus {
         Some(format!("{percent} % of the stored rows are tombstones, which wait for {awaited}"))
     }
 
+    /// Names the kinds of request that have lately been refused for overload, if there are any.
+    pub(crate) fn overload_warning(&self) -> Option<String> {
+        let kinds: Vec<String> = self.sum.overloaded.iter().map(|kind| format!("`{kind}`")).collect();
+        let advice = "send fewer, add capacity, or give the clients a longer timeout";
+        (!kinds.is_empty()).then(|| format!("{} requests are refused for overload: {advice}", kinds.join(", ")))
+    }
+
     /// The fields about memory and CPU that the JSON of `/metrics` and the status report share.
     pub(crate) fn usage_fields(&self) -> Vec<(&'static str, u64)> {
         // A core that has not replied is probably the busiest, so the figures of the others would mislead.
@@ -208,6 +215,7 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "mget_times": times_report(mgets),
         "scan_times": times_report(scans),
         "slow_peers": slow_peers.collect::<Value>(),
+        "overloaded": status.sum.overloaded,
         "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
         "tombstone_note": status.tombstone_note(),

@@ -17,6 +17,7 @@ pub mod auth;
 pub(super) mod conn;
 mod endpoints;
 pub(crate) mod monitor;
+pub(super) mod overload;
 pub(crate) mod prefix_rules;
 pub mod request;
 pub(crate) mod response;

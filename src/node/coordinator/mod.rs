@@ -120,6 +120,8 @@ pub(crate) struct Coordinator {
     pub admitted: Vec<(Token, Option<Grant>)>,
     /// Replies to requests on this core's inbound links. The flag is true if the peer wants only a digest.
     pub peer_replies: Vec<(PeerRequestId, bool, Reply)>,
+    /// Set by every reply. The event loop clears it, and so notices when requests make no progress.
+    pub has_replied: bool,
 }
 
 /// The state that a core has in addition to its shards when the node is a cluster member.
@@ -185,6 +187,7 @@ impl Coordinator {
             writable: Vec::new(),
             admitted: Vec::new(),
             peer_replies: Vec::new(),
+            has_replied: false,
         }
     }
 

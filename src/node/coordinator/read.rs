@@ -77,6 +77,8 @@ pub(crate) struct ReadOptions {
     pub needed: Required,
     /// An answer with an older version does not count.
     pub after: Version,
+    /// True if the read fails as overloaded unless the local replica has the key in memory.
+    pub is_memory_only: bool,
 }
 
 /// One attempt at a read.
@@ -155,8 +157,7 @@ impl PendingRead {
 
 impl ReadOptions {
     pub(crate) fn any_version(needed: Required) -> ReadOptions {
-        let after = Version::ZERO;
-        ReadOptions { needed, after }
+        ReadOptions { needed, after: Version::ZERO, is_memory_only: false }
     }
 }
 
@@ -210,7 +211,7 @@ impl Coordinator {
             Some(Err(error)) => Some(Err(error)),
             None => None,
         };
-        if let Err(failure) = self.waiting_reads.admit() {
+        if let Err(failure) = self.check_memory_only(key, hash, options).and_then(|()| self.waiting_reads.admit()) {
             return Some(Err(failure));
         }
         let client = ReplyTo::Client(request_id);
@@ -239,13 +240,15 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
         if self.cluster.is_some() && self.shards.owns(shard) {
+            self.check_memory_only(key, hash, options)?;
             self.waiting_reads.admit()?;
             self.start_read(ReplyTo::Client(client), key, hash, ReadRequest::of_client(options));
             return Ok(());
         }
         let core = self.shards.remote_owner(shard)?;
         self.waiting_reads.admit()?;
-        let kind = request_batch::RequestKind::Read { client, hash, needed: options.needed, after: options.after };
+        let ReadOptions { needed, after, is_memory_only } = options;
+        let kind = request_batch::RequestKind::Read { client, hash, needed, after, is_memory_only };
         self.shards.send_read(core, kind, key);
         Ok(())
     }
@@ -260,16 +263,32 @@ impl Coordinator {
         options: ReadOptions,
         answers: &mut Answers,
     ) {
-        if self.cluster.is_none() || self.can_read_locally(hash, options) {
+        if let Err(failure) = self.check_memory_only(key, hash, options) {
+            self.reply(ReplyTo::CoreClient { core, client }, Reply::Got(Err(failure)));
+        } else if self.cluster.is_none() || self.can_read_locally(hash, options) {
             self.read_local((core, client), key, hash, options.after, answers);
         } else {
             self.start_read(ReplyTo::CoreClient { core, client }, key, hash, ReadRequest::of_client(options));
         }
     }
 
+    /// Fails if a read of one of this core's keys may not wait for a disk, and probably would. If the local replica has
+    /// a key in memory, so have the others that are usually asked for it.
+    #[inline]
+    fn check_memory_only(&self, key: &[u8], hash: PlacementHash, options: ReadOptions) -> Result<(), Failure> {
+        if options.is_memory_only && !self.is_in_memory(key, hash) { Err(Failure::Busy) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn is_in_memory(&self, key: &[u8], hash: PlacementHash) -> bool {
+        let store = self.shards.local(hash.shard(self.shards.owners.shards()));
+        self.replicas().is_complete_replica(&self.shards, hash)
+            && store.is_some_and(|store| matches!(store.get(key, hash.whole_key(), |_| ()), Ok(Lookup::Answer(()))))
+    }
+
     /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
     fn can_read_locally(&mut self, hash: PlacementHash, options: ReadOptions) -> bool {
-        let ReadOptions { needed, after } = options;
+        let ReadOptions { needed, after, .. } = options;
         let Some(cluster) = &mut self.cluster else {
             return true;
         };
@@ -314,7 +333,7 @@ impl Coordinator {
 
     /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
     fn start_read(&mut self, client: ReplyTo, key: &[u8], hash: PlacementHash, read: ReadRequest) {
-        let ReadOptions { needed, after } = read.options;
+        let ReadOptions { needed, after, .. } = read.options;
         self.shards.observe(after);
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));

@@ -66,8 +66,8 @@ impl Coordinator {
             }
             for request in chunk {
                 match request.kind {
-                    request_batch::RequestKind::Read { client, hash, needed, after } => {
-                        let options = ReadOptions { needed, after };
+                    request_batch::RequestKind::Read { client, hash, needed, after, is_memory_only } => {
+                        let options = ReadOptions { needed, after, is_memory_only };
                         self.coordinate_read((core, client), requests.key(request), hash, options, answers);
                     }
                     request_batch::RequestKind::Write { ticket, shard, needed, epoch } => {
@@ -160,6 +160,7 @@ impl Coordinator {
 
     /// Delivers a reply to the request that waits for it.
     pub(super) fn reply(&mut self, reply_to: ReplyTo, reply: Reply) {
+        self.has_replied = true;
         match (reply_to, reply) {
             (ReplyTo::Client(request_id), reply) => self.reply_to_client(request_id, reply),
             (ReplyTo::WritingClient { request_id, written }, Reply::Written(result)) => {

@@ -20,6 +20,7 @@ use crate::node::api::conn::output_hold::HoldTimer;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
+use crate::node::api::overload::{Ending, Overload};
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
@@ -42,6 +43,7 @@ pub(super) struct Clients {
     pub monitor: Monitor,
     /// The cores that have yet to report their waits. A stalled core is not asked again.
     pub cores_asked_for_waits: BTreeSet<usize>,
+    pub overload: Overload,
     scan_queue: ScanQueue,
     /// The timers of the connections that hold their output back, earliest first.
     pub hold_timers: VecDeque<HoldTimer>,
@@ -83,6 +85,7 @@ impl Clients {
                 logger,
                 prefix_rules: None,
             },
+            overload: Overload::new(),
             scan_queue: ScanQueue::default(),
             hold_timers: VecDeque::new(),
             sweep_at: None,
@@ -187,7 +190,8 @@ impl EventLoop<'_> {
     #[inline(always)] // Saves a copy of the outcome.
     fn record_outcome(&mut self, request_id: RequestId, mut outcome: Outcome) {
         let Some(conn) = self.clients.conns.get_mut(&request_id.token) else {
-            return;
+            let ending = if matches!(outcome, Outcome::Failed(_)) { Ending::Unmeasured } else { Ending::Wasted };
+            return self.clients.overload.end_orphan(self.now, request_id.token, ending);
         };
         let mut has_written = false;
         match (&outcome, conn.since(request_id.seq)) {
@@ -268,6 +272,7 @@ impl EventLoop<'_> {
             monitor: &mut self.clients.monitor,
             policy: &self.clients.access_policy,
             prefix_rules: self.clients.encoder.prefix_rules.as_ref(),
+            overload: &mut self.clients.overload,
             scan_queue: &mut self.clients.scan_queue,
             hold_timers: &mut self.clients.hold_timers,
             now: self.now,
@@ -318,6 +323,7 @@ impl EventLoop<'_> {
 
     pub(super) fn count_connections(&mut self) {
         let open = self.clients.conns.len();
+        debug_assert!(open > 0 || self.clients.overload.has_only_orphans(), "a request counts only while it waits");
         self.counters.set(Metric::Connections, open as u64);
         self.loads.of(self.rt.core()).set_open_connections(open);
     }

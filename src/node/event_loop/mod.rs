@@ -28,6 +28,7 @@ mod connectivity;
 pub(super) mod credentials;
 mod memory;
 mod monitoring;
+mod overload;
 mod peers;
 mod scheduler;
 mod shutdown;
@@ -191,6 +192,7 @@ impl<'r> EventLoop<'r> {
             self.clients.sweep_at,
             self.clients.hold_timers.front().map(|timer| timer.at),
             self.clients.monitor.wake_at,
+            self.clients.overload.review_at,
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
@@ -378,6 +380,7 @@ impl<'r> EventLoop<'r> {
     fn poll_timers(&mut self) -> io::Result<()> {
         self.poll_peers();
         self.poll_hold_timers();
+        self.poll_overload();
         self.resume_accepting()?;
         if self.clients.sweep_at.is_some_and(|at| at <= self.now) {
             self.sweep(self.now);

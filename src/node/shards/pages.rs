@@ -69,6 +69,13 @@ impl Shards {
         });
     }
 
+    /// Forgets the queued pages of this core's scan with this ticket. They get no reply.
+    pub(crate) fn drop_queued_pages(&mut self, ticket: u64) {
+        for queue in &mut self.pages.queued {
+            queue.retain(|request| !matches!(request.reply_to, ReplyTo::ScanPage { scan, .. } if scan == ticket));
+        }
+    }
+
     /// True if any page waits for its turn.
     pub(crate) fn has_queued_pages(&self) -> bool {
         self.pages.queued.iter().any(|queue| !queue.is_empty())

@@ -6,7 +6,7 @@
 pub(crate) mod cpu_usage;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::cpu_usage::{CoreUsage, CpuSamples};
@@ -15,8 +15,10 @@ use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;
 use super::repair_status::RepairStatus;
+use super::request_kind::RequestKind;
 use super::token_counters::{TokenCounters, TokenCounts};
 use crate::base::histogram::LatencyHistogram;
+use crate::base::limits::OVERLOAD_WARNING_PERIOD;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::latency::LatencyReport;
@@ -82,6 +84,8 @@ pub(crate) struct Counters {
     pub tokens: TokenCounters,
     /// The limit that a new connection has exceeded last, and when.
     pub exceeded_limit: Cell<Option<(ConnectionLimit, Instant)>>,
+    /// When a request was last refused for overload, by [`RequestKind`].
+    shed_at: [Cell<Option<Instant>>; RequestKind::ALL.len()],
 }
 
 impl Default for Counters {
@@ -95,6 +99,7 @@ impl Default for Counters {
             prefixes: RefCell::default(),
             tokens: TokenCounters::default(),
             exceeded_limit: Cell::new(None),
+            shed_at: Default::default(),
         }
     }
 }
@@ -115,6 +120,19 @@ impl Counters {
     /// Undoes the [`Counters::count`] of an attempt that will be repeated.
     pub(crate) fn uncount(&self, metric: Metric) {
         self.values[metric as usize].update(|value| value - 1);
+    }
+
+    /// Counts a request that the limit of its kind has refused.
+    pub(crate) fn count_shed(&self, kind: RequestKind, now: Instant) {
+        self.count(kind.metric());
+        self.shed_at[kind as usize].set(Some(now));
+    }
+
+    /// Returns the names of the kinds of request that have lately been refused for overload.
+    pub(crate) fn overloaded_kinds(&self, now: Instant) -> BTreeSet<&'static str> {
+        let is_recent = |at: Instant| now.since(at) < OVERLOAD_WARNING_PERIOD;
+        let kinds = RequestKind::ALL.into_iter();
+        kinds.filter(|kind| self.shed_at[*kind as usize].get().is_some_and(is_recent)).map(RequestKind::name).collect()
     }
 
     /// Sets a gauge.
@@ -159,6 +177,7 @@ impl Counters {
             prefixes: self.prefixes.borrow().clone(),
             tokens: self.tokens.by_name(),
             connection_limit: None,
+            overloaded: BTreeSet::new(),
         }
     }
 }
@@ -188,6 +207,8 @@ pub(crate) struct Snapshot {
     pub tokens: BTreeMap<String, TokenCounts>,
     /// The limit that a new connection has exceeded lately, if any.
     pub connection_limit: Option<ConnectionLimit>,
+    /// See [`Counters::overloaded_kinds`].
+    pub overloaded: BTreeSet<&'static str>,
 }
 
 impl Snapshot {
@@ -233,6 +254,7 @@ impl Snapshot {
             self.tokens.entry(name.clone()).or_default().merge(*counts);
         }
         self.connection_limit = self.connection_limit.or(other.connection_limit);
+        self.overloaded.extend(&other.overloaded);
         self.wal_syncs.merge(&other.wal_syncs);
         self.stored_rows += other.stored_rows;
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);

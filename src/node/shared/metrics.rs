@@ -81,6 +81,21 @@ metrics! {
     "kvstore_overload_answers_total": "Responses with status 503 because a queue was full." {
         RejectedOverload = 32, "rejected_overload";
     }
+    "kvstore_shed_requests_total": "Requests refused because they would have waited until their clients gave up." {
+        ShedGets = 109, "shed_get", kind = "get";
+        ShedMultiGets = 110, "shed_mget", kind = "mget";
+        ShedScans = 111, "shed_scan", kind = "scan";
+        ShedPastReads = 112, "shed_past", kind = "past";
+        ShedWrites = 113, "shed_write", kind = "write";
+        ShedBatches = 114, "shed_batch", kind = "batch";
+        ShedConditionals = 115, "shed_conditional", kind = "conditional";
+        ShedContendedConditionals = 116, "shed_contended_conditional", kind = "contended_conditional";
+        ShedTransactions = 117, "shed_txn", kind = "txn";
+        ShedContendedTransactions = 118, "shed_contended_txn", kind = "contended_txn";
+    }
+    "kvstore_given_up_requests_total": "Requests whose clients closed the connection after a wait for the response." {
+        GivenUp = 119, "given_up";
+    }
     "kvstore_failed_reads_total": "Accepted reads and scans that failed or were cut off." {
         ReadsFailed = 33, "reads_failed";
     }
@@ -153,7 +168,7 @@ metrics! {
         ShardsFull = 20, "shards_full";
     }
     "kvstore_shards_reclaiming": "Shards that free all the space they can, because writes to their disk are refused." {
-        ShardsReclaiming = 109, "shards_reclaiming";
+        ShardsReclaiming = 120, "shards_reclaiming";
     }
     "kvstore_shards_closed": "Shards that are not served because one of their files is damaged." {
         ShardsClosed = 59, "shards_closed";

@@ -18,6 +18,7 @@ pub(super) mod purge_status;
 pub(super) mod quota;
 pub(crate) mod repair_status;
 pub(super) mod request_batch;
+pub(super) mod request_kind;
 pub(super) mod send_buffer;
 pub(crate) mod settings_report;
 pub(super) mod spares;

@@ -48,7 +48,7 @@ pub(crate) struct Request {
 #[derive(Clone, Copy)]
 pub(crate) enum RequestKind {
     /// The read of one key. Its answer names the client, so the sender keeps no record of it.
-    Read { client: RequestId, hash: PlacementHash, needed: Required, after: Version },
+    Read { client: RequestId, hash: PlacementHash, needed: Required, after: Version, is_memory_only: bool },
     /// A plain write, like `CoreRequest::Write`. Its reply carries the sender's ticket.
     Write { ticket: u64, shard: u16, needed: Required, epoch: u64 },
 }

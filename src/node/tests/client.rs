@@ -195,22 +195,27 @@ pub(super) fn with_client<T>(
     })
 }
 
-pub(super) fn get(target: &str) -> String {
+pub(crate) fn get(target: &str) -> String {
     format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n")
 }
 
-pub(super) fn post(target: &str, body: &str) -> String {
+pub(crate) fn post(target: &str, body: &str) -> String {
     let length = body.len();
     format!("POST {target} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
 /// A batch that writes the value `v` to each key. `query` is empty, or begins with `?`.
-pub(super) fn put_all(query: &str, keys: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub(crate) fn put_all(query: &str, keys: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let items = keys.into_iter().map(|key| serde_json::json!({"key": key.as_ref(), "value": "v"}));
     let body = serde_json::json!({"items": items.collect::<Vec<_>>()});
     post(&format!("/batch{query}"), &body.to_string())
 }
 
-pub(super) fn put(key: &str, value: &str) -> String {
+pub(crate) fn put(key: &str, value: &str) -> String {
     post("/put", &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"))
+}
+
+/// Adds a bearer token to a request.
+pub(crate) fn by(token: &str, request: &str) -> String {
+    request.replacen("\r\n", &format!("\r\nAuthorization: Bearer {token}\r\n"), 1)
 }

@@ -347,6 +347,11 @@ impl World {
         self.shared.net.borrow_mut().delays.insert((from, to), delay);
     }
 
+    /// Makes the node reset every connection that it closes from now on, as with an `SO_LINGER` of zero.
+    pub(crate) fn reset_on_close(&self, node: u16) {
+        self.shared.net.borrow_mut().resetting.insert(node);
+    }
+
     /// Sets or removes a replacement in everything that the node sends or is sent.
     pub(crate) fn set_rewrite(&self, node: u16, rewrite: Option<net::Rewrite>) {
         let rewrites = &mut self.shared.net.borrow_mut().rewrites;

@@ -76,6 +76,8 @@ pub(super) struct Network {
     pub(super) delays: BTreeMap<(u16, u16), Duration>,
     /// By the node whose connections they apply to.
     pub(super) rewrites: BTreeMap<u16, Rewrite>,
+    /// The nodes that reset a connection when they close it.
+    pub(super) resetting: BTreeSet<u16>,
     /// Replaces [`SOCKET_BYTES`].
     pub(super) socket_bytes: Option<usize>,
     pub(super) ports_used: u16,

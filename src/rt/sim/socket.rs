@@ -252,7 +252,7 @@ impl Net {
                 return Ok(());
             };
             network.disown(end.host, token.0);
-            if !end.inbox.is_empty() {
+            if !end.inbox.is_empty() || network.resetting.contains(&self.process.node) {
                 network.counters.resets += 1;
                 network.send(token.0 ^ 1, Packet::Rst, exec);
             } else if !end.shut {

@@ -8,6 +8,7 @@ pub(super) mod full_cluster;
 pub(super) mod large_data;
 pub(super) mod mirrors;
 pub(super) mod mistakes;
+pub(super) mod overload;
 pub(super) mod restore;
 pub(super) mod retries;
 pub(super) mod rolling_restart;

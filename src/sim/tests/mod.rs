@@ -17,6 +17,7 @@
 mod cached_rows;
 mod large_values;
 mod model;
+mod overload;
 mod plan;
 mod scenario;
 mod session;

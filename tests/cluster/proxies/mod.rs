@@ -2,6 +2,7 @@
 
 mod clients;
 mod commands;
+mod leaving;
 mod limits;
 mod proxy;
 mod resending;

@@ -10,6 +10,7 @@ use crate::base::time::Instant;
 use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::Monitor;
+use crate::node::api::overload::Overload;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::Encoder;
@@ -33,6 +34,7 @@ pub(crate) struct Context<'a> {
     pub monitor: &'a mut Monitor,
     pub policy: &'a AccessPolicy,
     pub prefix_rules: Option<&'a PrefixRules>,
+    pub overload: &'a mut Overload,
     pub scan_queue: &'a mut ScanQueue,
     pub hold_timers: &'a mut VecDeque<HoldTimer>,
     pub now: Instant,

@@ -58,7 +58,7 @@ impl Responder {
             Op::Data(DataOp::Get { ref key, level, after, ref mut tags }) => {
                 match context.coordinator.admission().read_quorum(level) {
                     Ok(needed) => {
-                        let required = ReadOptions { needed, after };
+                        let required = ReadOptions { needed, after, is_memory_only: self.is_memory_only() };
                         if let Err(failure) = self.get(context, options, request_id, key, required, tags) {
                             self.on_read_failure(context, options, op, failure);
                         }
@@ -196,7 +196,7 @@ impl Responder {
         mut mget: Box<MultiGet>,
     ) {
         let required = match context.coordinator.admission().read_quorum(mget.level) {
-            Ok(needed) => ReadOptions::any_version(needed),
+            Ok(needed) => ReadOptions { is_memory_only: self.is_memory_only(), ..ReadOptions::any_version(needed) },
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
         // A wave usually leaves room for other reads. After a hold it takes all that is free, or the multi-get would

@@ -16,8 +16,8 @@
 //!   responses, but its writes are refused if they have waited during a stall of the core.
 //!
 //! Parsing stops at `PIPELINE_REQUESTS_MAX` requests in progress or `OUTPUT_BYTES_HIGH` unsent bytes, and the socket is
-//! not read meanwhile. An idle connection holds no buffer. It reads into and writes from the core's shared buffers, and
-//! keeps only the bytes that it could not yet parse or send.
+//! then read only to notice that the client leaves. An idle connection holds no buffer. It reads into and writes from
+//! the core's shared buffers, and keeps only the bytes that it could not yet parse or send.
 //!
 //! The hot path needs no task, timer or allocation per request. The core's periodic sweep checks the deadlines.
 
@@ -32,6 +32,7 @@ mod read_hold;
 mod ready_response;
 mod responder;
 pub(in crate::node) mod scan_queue;
+mod shedding;
 pub(in crate::node) mod slot;
 mod tracing;
 
@@ -91,7 +92,7 @@ pub(crate) struct Conn {
     /// When the current stage began, or when it last made the required progress.
     since: Instant,
     /// The value of [`Conn::arrived`] at the time `since`.
-    arrived_at_since: usize,
+    arrived_at_since: u32,
     /// The value of [`Conn::held_bytes`] that the core last included in its memory accounting.
     pub(crate) counted: usize,
     /// The memory that the TLS session holds.
@@ -197,9 +198,12 @@ impl Conn {
     /// Makes all progress that is possible: starts held requests, resumes parsing and sends the responses that are
     /// ready. Returns what to do with the connection.
     pub(crate) fn advance(&mut self, context: &mut Context<'_>) -> ConnAction {
-        if self.responder.eof && !self.stalled {
-            // No further request will arrive, so the last response can carry `Connection: close`.
-            self.responder.pipeline.mark_last();
+        if self.responder.eof {
+            self.responder.shed_after_eof(context);
+            if !self.stalled {
+                // No further request will arrive, so the last response can carry `Connection: close`.
+                self.responder.pipeline.mark_last();
+            }
         }
         let has_pending = !self.responder.pipeline.is_empty();
         if context.stopping && has_pending && self.leftover.is_empty() && self.parser.phase() == Phase::Idle {
@@ -229,6 +233,7 @@ impl Conn {
             break;
         }
         self.end_read_hold(context);
+        self.end_write_refusals(context);
         let has_memory = self.reserve_body_memory(context);
         if self.responder.needs_continue && self.responder.pipeline.is_empty() && has_memory {
             self.responder.needs_continue = false;
@@ -240,7 +245,8 @@ impl Conn {
         if self.responder.has_waited_in_stall && self.is_idle() {
             self.responder.has_waited_in_stall = context.net.unread(self.responder.token) != Unread::Nothing;
         }
-        let action = self.responder.flush(context, self.stalled, has_memory);
+        let watches_client = self.watches_for_departure(context);
+        let action = self.responder.flush(context, self.stalled, has_memory, watches_client);
         let (is_handshaking, tls_bytes) = context.net.tls_progress(self.responder.token);
         self.tls_bytes = tls_bytes as u32;
         self.update_stage(context.now, has_memory, is_handshaking);
@@ -268,6 +274,7 @@ impl Conn {
 
     /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
+        self.responder.shed_after_close(context);
         let (scans, core) = context.coordinator.scans();
         for ticket in self.responder.pipeline.scans() {
             scans.end(&core, ticket);
@@ -365,6 +372,7 @@ impl Conn {
                         restrict_to_reserve(context, limit, &mut decoded);
                     }
                     if let Some(grant) = caller.grant {
+                        self.responder.shedding.set_token(grant);
                         context.charge(grant, &mut decoded);
                     }
                     if used > prefetched_to
@@ -488,9 +496,9 @@ impl Conn {
     }
 
     /// Returns the number of body bytes that have arrived, whether they were parsed or discarded.
-    fn arrived(&self) -> usize {
+    fn arrived(&self) -> u32 {
         let dropped = self.responder.dropped_bytes();
-        dropped.unwrap_or_else(|| self.parser.body_bytes())
+        dropped.unwrap_or_else(|| self.parser.body_bytes()) as u32
     }
 
     /// Returns the time at which the current stage times out if the client does nothing.
@@ -522,7 +530,7 @@ impl Conn {
         match self.stage {
             Stage::Working => ConnAction::Keep,
             Stage::Output => self.on_output_timeout(context),
-            Stage::Body | Stage::Linger if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN => {
+            Stage::Body | Stage::Linger if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN as u32 => {
                 self.since = context.now;
                 self.arrived_at_since = self.arrived();
                 ConnAction::Keep

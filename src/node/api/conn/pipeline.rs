@@ -228,6 +228,21 @@ impl Pipeline {
         true
     }
 
+    /// Lets the first request fail as overloaded, if it is held or is a multi-get with unread keys.
+    pub(super) fn cancel_first(&mut self) {
+        match self.slots.front_mut().map(|slot| &mut slot.state) {
+            Some(state @ State::Held(_)) => {
+                *state = State::Ready(ReadyResponse::Outcome(Outcome::Failed(Failure::Busy)))
+            }
+            Some(State::MultiGet(mget)) if mget.has_unread() => {
+                self.buffered_bytes -= mget.entry_bytes();
+                mget.fail(Failure::Busy.into());
+                self.buffered_bytes += mget.entry_bytes();
+            }
+            _ => {}
+        }
+    }
+
     pub(crate) fn front(&mut self) -> Option<&mut Slot> {
         self.slots.front_mut()
     }

@@ -1,7 +1,7 @@
 //! Holds a read that finds as many reads waiting as its core allows, until its turn or until `NETWORK_TIMEOUT` has
 //! passed (docs/decisions/0063-busy-cores.md).
 //!
-//! A held read is the last request of its pipeline, so the connection is not read meanwhile and its memory is bounded.
+//! A held read is the last request of its pipeline, so no other starts meanwhile and its memory is bounded.
 //! Unlike a request that is held for earlier ones of its connection, it also queues with those of other connections:
 //!
 //! ```text

@@ -14,6 +14,7 @@ use super::output_hold::{HoldTimer, OutputHold};
 use super::pipeline::Pipeline;
 use super::read_hold::ReadHold;
 use super::ready_response::ReadyResponse;
+use super::shedding::Shedding;
 use super::slot::{Slot, State};
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, OUTPUT_HOLD_MAX, PIPELINE_REQUESTS_MAX,
@@ -88,6 +89,7 @@ pub(crate) struct Responder {
     pub has_waited_in_stall: bool,
     pub(super) read_hold: ReadHold,
     pub(super) output_hold: OutputHold,
+    pub(super) shedding: Shedding,
     /// True if the client waits for `100 Continue`, which must follow all earlier responses.
     pub needs_continue: bool,
     /// True if responses are ready that did not fit into the output limit. The connection must then wait for
@@ -114,6 +116,7 @@ impl Responder {
             has_waited_in_stall: false,
             read_hold: ReadHold::default(),
             output_hold: OutputHold::default(),
+            shedding: Shedding::default(),
             needs_continue: false,
             has_more: false,
             read_estimate: READ_BYTES_GUESS as u32,
@@ -182,7 +185,7 @@ impl Responder {
         }
     }
 
-    /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
+    /// Applies the prefix rules to a newly parsed request, and starts it.
     #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
         if let Some(rules) = context.prefix_rules
@@ -200,6 +203,12 @@ impl Responder {
         if !options.frame.keep_alive {
             self.conn_state = ConnState::Closing;
         }
+        self.start_within_limit(context, options, op);
+    }
+
+    /// Executes a request, or holds it in the pipeline if it must wait.
+    #[inline(always)] // Saves a copy of the options.
+    pub(super) fn start_or_hold(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         if self.pipeline.must_wait(op) || context.must_hold(self.token, op) {
             self.pipeline.push(Slot { options, state: State::held(op) });
             return;
@@ -312,7 +321,7 @@ impl Responder {
         if self.output_hold.is_active() {
             self.output_hold.end();
             if self.drain(context) == ConnAction::Keep {
-                self.flush(context, false, false);
+                self.flush(context, false, false, false);
             }
         }
     }
@@ -320,7 +329,7 @@ impl Responder {
     /// Encodes the finished responses at the front of the pipeline into the out buffer, unless they are held back.
     pub(crate) fn drain(&mut self, context: &mut Context<'_>) -> ConnAction {
         self.has_more = false;
-        if self.output_hold.is_active() && self.try_hold_output(context) {
+        if self.is_probed(context) || self.output_hold.is_active() && self.try_hold_output(context) {
             return ConnAction::Keep;
         }
         while let Some(slot) = self.pipeline.front() {
@@ -359,8 +368,15 @@ impl Responder {
                 }
             }
             context.trace_output(options.trace, from, progress == StreamProgress::Done);
+            if progress == StreamProgress::Done {
+                self.remove_first(context);
+            }
+            if self.shedding.has_first() && context.out.len() > from {
+                self.on_first_response(context, from, true);
+            }
             match progress {
-                StreamProgress::Done => self.remove_first(context),
+                StreamProgress::Done if self.is_probed(context) => return ConnAction::Keep,
+                StreamProgress::Done => {}
                 StreamProgress::Aborted => return ConnAction::Close,
                 StreamProgress::Waiting | StreamProgress::OutputFull => {
                     self.has_more = progress == StreamProgress::OutputFull;
@@ -377,6 +393,7 @@ impl Responder {
         if let Some(Slot { options, state: State::MultiGet(mget) }) = self.pipeline.pop() {
             self.start_mget_wave(context, options, mget);
             self.end_trace_if_answered(context, options.trace, from);
+            self.end_first_if_answered(context, from);
         }
     }
 
@@ -389,8 +406,15 @@ impl Responder {
     }
 
     /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_memory`
-    /// is true if there is memory for further input.
-    pub(crate) fn flush(&mut self, context: &mut Context<'_>, stalled: bool, has_memory: bool) -> ConnAction {
+    /// is true if there is memory for further input. `watches_client` is true if the socket is read although no request
+    /// may start.
+    pub(crate) fn flush(
+        &mut self,
+        context: &mut Context<'_>,
+        stalled: bool,
+        has_memory: bool,
+        watches_client: bool,
+    ) -> ConnAction {
         if self.output.is_empty() {
             let written = if context.out.is_empty() { Ok(0) } else { context.net.write(self.token, context.out) };
             match written {
@@ -418,9 +442,9 @@ impl Responder {
             }
         }
         let readable = match self.conn_state {
-            ConnState::Open => !self.eof && has_memory && !self.is_blocked(context),
+            ConnState::Open => !self.eof && has_memory && (watches_client || !self.is_blocked(context)),
             // Only a read reveals that the client has disconnected.
-            ConnState::Closing => !self.eof && self.pipeline.ends_with_client(),
+            ConnState::Closing => !self.eof && (watches_client || self.pipeline.ends_with_client()),
             ConnState::Lingering { .. } => true,
         };
         // Stalled requests that can now be parsed need a writability event too, because there may be no unsent output

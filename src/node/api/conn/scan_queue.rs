@@ -31,7 +31,9 @@ impl ScanQueue {
 
     /// Removes a connection that has closed, or that no longer wants to scan.
     pub(in crate::node::api) fn remove(&mut self, token: Token) {
-        self.0.retain(|waiting| *waiting != token);
+        if let Some(position) = self.0.iter().position(|waiting| *waiting == token) {
+            self.0.remove(position);
+        }
     }
 }
 

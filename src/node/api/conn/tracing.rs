@@ -53,6 +53,7 @@ impl Responder {
             }
             None => self.end_trace_if_answered(context, trace, from),
         }
+        self.end_first_if_answered(context, from);
     }
 
     /// Executes a request that has been held in the pipeline.
@@ -63,6 +64,7 @@ impl Responder {
         let from = context.out.len();
         self.execute(context, options, op);
         self.end_trace_if_answered(context, options.trace, from);
+        self.end_first_if_answered(context, from);
     }
 
     /// Traces and refuses a request that has been read, but has not become an operation.

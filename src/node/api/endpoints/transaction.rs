@@ -1,5 +1,8 @@
 //! `POST /txn`: admits a transaction, passes it to the coordinator, and answers it.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use super::scan::StreamProgress;
 use crate::base::condition::Condition;
 use crate::base::condition::transaction::{Item, ItemWrite};
@@ -22,6 +25,7 @@ pub(crate) struct PendingTransaction {
     /// The start time, or `None` if the transaction only reads.
     pub writes_since: Option<Instant>,
     pub outcome: Option<Outcome>,
+    is_cancelled: Rc<Cell<bool>>,
 }
 
 impl PendingTransaction {
@@ -47,9 +51,14 @@ impl PendingTransaction {
         context.encoder.counters.add(Metric::TransactionKeys, request.items.len() as u64);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
-        coordinator.start_transaction(request_id, request.tenant, items, needed, lists_rejections);
+        let is_cancelled = coordinator.start_transaction(request_id, request.tenant, items, needed, lists_rejections);
         let writes_since = writes.then_some(context.now);
-        Ok(PendingTransaction { keys, writes_since, outcome: None })
+        Ok(PendingTransaction { keys, writes_since, outcome: None, is_cancelled })
+    }
+
+    /// Lets the transaction fail instead of making a further attempt.
+    pub(in crate::node::api) fn cancel(&self) {
+        self.is_cancelled.set(true);
     }
 
     /// Writes the response if the outcome has arrived.

@@ -285,7 +285,7 @@ impl WatchResponse {
                 }
             };
             let key = &self.request.keys.prefix;
-            let required = ReadOptions { needed, after };
+            let required = ReadOptions { after, ..ReadOptions::any_version(needed) };
             let found =
                 context.coordinator.get(key, required, self.request_id, |entry| entry.map(|entry| entry.to_owned()));
             self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));

@@ -388,6 +388,10 @@ impl Encoder {
             body.extend_from_slice(b",\"connection_warning\":");
             json::put_text(&mut body, limit.warning().as_bytes());
         }
+        if let Some(warning) = node.overload_warning() {
+            body.extend_from_slice(b",\"overload_warning\":");
+            json::put_text(&mut body, warning.as_bytes());
+        }
         body.extend_from_slice(b"}\n");
         let code = match status {
             "not_member" | "mismatch" | "joining" | "clock_skew" | "disk_full" | "damaged" => {

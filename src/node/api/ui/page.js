@@ -240,6 +240,7 @@ function* ofMember(member, cluster) {
   else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
   if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or free disk space, but do not remove files from its data directory.`];
   if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or free disk space before puts are refused.`];
+  if (member.overloaded?.length) yield ["warn", `${name} refuses requests for overload (${member.overloaded.join(", ")}): send fewer, add capacity, or give the clients a longer timeout.`];
   if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name} most of the time: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
     yield cluster.n > 1

@@ -158,6 +158,14 @@ impl Scans {
         self.open.get(ticket)?.merge.locked_key()
     }
 
+    /// Lets a scan fail as overloaded, and drops the requests for its pages that are queued on this core.
+    pub(crate) fn cancel(&mut self, core: &mut ScanContext<'_>, ticket: u64) {
+        if let Some(scan) = self.open.get_mut(ticket) {
+            scan.failure.get_or_insert(Failure::Busy);
+            core.shards.drop_queued_pages(ticket);
+        }
+    }
+
     /// Frees a scan that has finished or lost its connection.
     pub(crate) fn end(&mut self, core: &ScanContext<'_>, ticket: u64) {
         if let Some(scan) = self.open.remove(ticket) {

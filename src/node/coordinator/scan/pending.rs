@@ -40,7 +40,7 @@ pub(super) struct PendingScan {
     progress: ScanProgress,
     /// True once part of the response has been handed to the connection.
     is_streaming: bool,
-    failure: Option<Failure>,
+    pub failure: Option<Failure>,
     /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
     pub accounted_bytes: usize,
     replicas: ScanReplicas,

@@ -17,6 +17,7 @@ pub(super) mod registers;
 mod rejections;
 mod retries;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -137,7 +138,8 @@ impl Transactions {
 
 impl Coordinator {
     /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later. If it is
-    /// a rejection, `lists_rejections` asks for all items that cannot be applied.
+    /// a rejection, `lists_rejections` asks for all items that cannot be applied. Setting the returned flag prevents
+    /// further attempts.
     pub(crate) fn start_transaction(
         &mut self,
         request_id: RequestId,
@@ -145,12 +147,14 @@ impl Coordinator {
         items: Vec<Item>,
         needed: u16,
         lists_rejections: bool,
-    ) {
+    ) -> Rc<Cell<bool>> {
         if !self.transactions.quota.admits(tenant) {
-            return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
+            self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
+            return Rc::default();
         }
         self.transactions.quota.acquire(tenant);
         let transaction = Transaction::new(self, items, Needed::AtLeast(needed), lists_rejections);
+        let is_cancelled = Rc::clone(&transaction.is_cancelled);
         self.transactions.spawn(
             async move |registers| transaction.run(registers).await,
             move |coordinator, (outcome, record)| {
@@ -161,6 +165,7 @@ impl Coordinator {
                 coordinator.outcomes.push((request_id, outcome));
             },
         );
+        is_cancelled
     }
 
     /// See [`RecordPool::take`].

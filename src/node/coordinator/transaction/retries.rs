@@ -1,5 +1,7 @@
 //! A client's transaction across its attempts: what each attempt locks, what happens between two, and when to give up.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::attempts::{Attempt, Stop};
@@ -33,6 +35,8 @@ pub(super) struct Transaction {
     pub items: Vec<Item>,
     pub needed: Needed,
     lists_rejections: bool,
+    /// True once the client has left.
+    pub is_cancelled: Rc<Cell<bool>>,
     /// The hash that places all keys, if they lie together, as those of one group do.
     group: Option<PlacementHash>,
     record: Option<RecordSlot>,
@@ -70,6 +74,7 @@ impl Transaction {
             items,
             needed,
             lists_rejections,
+            is_cancelled: Rc::default(),
             group,
             record: Some(coordinator.take_record(group, true)),
             sizes: Sizes::default(),
@@ -114,6 +119,9 @@ impl Transaction {
             while !locks.is_empty() && registers.is_held() && may_wait() {
                 rt.sleep(RETRY_PAUSE).await;
                 began = rt.now();
+            }
+            if self.is_cancelled.get() {
+                return Err(Stop::Failed(Failure::Busy));
             }
             let attempt_began = rt.now();
             let result = self.attempt(registers, locks).await;

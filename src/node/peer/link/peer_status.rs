@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::peers::Peers;
-use super::state::Link;
+use super::state::{Link, LinkState};
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -28,6 +28,14 @@ impl Peers {
             return PeerState::Up;
         }
         if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
+    }
+
+    /// True if a peer has requests to answer, but has sent nothing on any of its links since this time.
+    pub(crate) fn is_any_silent(&self, since: Instant) -> bool {
+        let is_active =
+            |link: &Link| matches!(link.state, LinkState::Open { last_received, .. } if last_received > since);
+        let is_silent = |links: &[Link]| links.iter().any(|link| link.requests > 0) && !links.iter().any(is_active);
+        self.peers.iter().any(|peer| is_silent(&peer.links))
     }
 
     /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.

@@ -22,20 +22,20 @@ use crate::wire::proof::Secret;
 pub(super) const NODES: u16 = 3;
 pub(super) const NETWORK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of the simulated host on which clients run. It is not a node.
-pub(super) const CLIENTS: u16 = 9;
+pub(crate) const CLIENTS: u16 = 9;
 pub(super) const NAMES: [&str; NODES as usize] = ["a:1", "b:1", "c:1"];
 /// The indexes of the three nodes.
-pub(super) const A: u16 = 0;
+pub(crate) const A: u16 = 0;
 pub(super) const B: u16 = 1;
-pub(super) const C: u16 = 2;
+pub(crate) const C: u16 = 2;
 pub(super) const SHARDS: u16 = 3;
 /// A wait that is long enough for handshakes, failure detection and hinted handoff to finish.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// A simulated cluster, and a host for its clients.
-pub(super) struct TestCluster {
-    pub(super) world: World,
-    pub(super) client: Rt,
+pub(crate) struct TestCluster {
+    pub(crate) world: World,
+    pub(crate) client: Rt,
     /// The number of nodes, counted from the first, that the flags list as members. The others wait to be added.
     pub(super) members: u16,
     /// True if nodes start with `-reform`.
@@ -43,7 +43,7 @@ pub(super) struct TestCluster {
     /// The replication factor N.
     pub(super) replication_factor: usize,
     /// The default write and read quorums, W and R.
-    pub(super) quorum: u16,
+    pub(crate) quorum: u16,
     /// If true, memtables are tiny and there is no block cache, so rows are soon flushed and every read goes to the
     /// disk.
     pub(super) on_disk: bool,
@@ -55,30 +55,30 @@ pub(super) struct TestCluster {
     /// The name and the zone of each node.
     pub(super) identities: Vec<Member>,
     /// Makes further changes to the configuration of each node that starts.
-    pub(super) adjust: Box<dyn Fn(&mut NodeConfig)>,
-    pub(super) nodes: Vec<NodeSetup>,
+    pub(crate) adjust: Box<dyn Fn(&mut NodeConfig)>,
+    pub(crate) nodes: Vec<NodeSetup>,
 }
 
 /// The settings with which one node is started, together with its log and the results of its cores.
-pub(super) struct NodeSetup {
+pub(crate) struct NodeSetup {
     pub(super) uuid: Cell<u128>,
     pub(super) shards: Cell<u16>,
-    pub(super) cores: usize,
+    pub(crate) cores: usize,
     pub(super) accept: RefCell<Vec<NodeId>>,
     pub(super) address_cache: AddressCache,
-    pub(super) log: Log,
+    pub(crate) log: Log,
     pub(super) core_results: CoreResults,
 }
 
 impl TestCluster {
     /// Creates a cluster of three nodes and initializes its disks, without starting any node.
-    pub(super) fn new(seed: u64) -> TestCluster {
+    pub(crate) fn new(seed: u64) -> TestCluster {
         let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
         TestCluster::of(seed, NAMES.map(member).into(), SHARDS)
     }
 
     /// Like [`TestCluster::new`], with any nodes.
-    pub(super) fn of(seed: u64, identities: Vec<Member>, shards: u16) -> TestCluster {
+    pub(crate) fn of(seed: u64, identities: Vec<Member>, shards: u16) -> TestCluster {
         let count = identities.len() as u16;
         let world = World::new(seed);
         let client = world.boot(CLIENTS, 1).remove(0);
@@ -113,12 +113,12 @@ impl TestCluster {
     }
 
     /// Creates a cluster, starts all nodes, and waits until they have connected to each other.
-    pub(super) fn running(seed: u64) -> TestCluster {
+    pub(crate) fn running(seed: u64) -> TestCluster {
         TestCluster::new(seed).started()
     }
 
     /// Starts all nodes, and waits until each reports that it is healthy.
-    pub(super) fn started(self) -> TestCluster {
+    pub(crate) fn started(self) -> TestCluster {
         let cluster = self;
         for node in cluster.nodes() {
             cluster.boot(node);
@@ -129,7 +129,7 @@ impl TestCluster {
         cluster
     }
 
-    pub(super) fn nodes(&self) -> Range<u16> {
+    pub(crate) fn nodes(&self) -> Range<u16> {
         0..self.nodes.len() as u16
     }
 
@@ -190,7 +190,7 @@ impl TestCluster {
     }
 
     /// Starts or restarts a node, and waits until it announces that it has started.
-    pub(super) fn boot(&self, node: u16) {
+    pub(crate) fn boot(&self, node: u16) {
         until_announced(&self.world, &self.launch(node));
     }
 
@@ -224,7 +224,7 @@ impl TestCluster {
     }
 
     /// Sends one request on a new connection, and returns the response.
-    pub(super) fn request(&self, node: u16, request: &str) -> String {
+    pub(crate) fn request(&self, node: u16, request: &str) -> String {
         let send = async |client: &mut Client| client.request(request).await;
         with_client(&self.world, &self.client, address(node), send)
     }
@@ -294,7 +294,7 @@ impl TestCluster {
     }
 }
 
-pub(super) fn put_with(query: &str, key: &str, value: &str) -> String {
+pub(crate) fn put_with(query: &str, key: &str, value: &str) -> String {
     put(key, value).replace("/put ", &format!("/put?{query} "))
 }
 
@@ -306,7 +306,7 @@ pub(super) fn with_majorities(seed: u64) -> TestCluster {
 }
 
 /// Returns the simulated host number of a node. Hosts are numbered from 1.
-pub(super) fn ip_of(node: u16) -> u16 {
+pub(crate) fn ip_of(node: u16) -> u16 {
     node + 1
 }
 

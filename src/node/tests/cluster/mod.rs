@@ -22,7 +22,7 @@ mod clocks;
 mod counters;
 mod epoch_fence;
 mod failures;
-mod fixture;
+pub(crate) mod fixture;
 mod history;
 mod large_values;
 mod latency;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::boot::{CoreResults, Log, PORT, SERVER, config, init_disk, start, until_announced};
-use super::client::{Client, get, post, put, put_all, with_client};
+use super::client::{Client, by, get, post, put, put_all, with_client};
 use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };

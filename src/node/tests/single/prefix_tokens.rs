@@ -30,10 +30,6 @@ fn node_with(latest: &Latest<Credentials>) -> TestNode {
     node
 }
 
-fn by(token: &str, request: &str) -> String {
-    request.replacen("\r\n", &format!("\r\nAuthorization: Bearer {token}\r\n"), 1)
-}
-
 /// Returns a valid cursor for any key, as a client could compute it.
 fn cursor(direction: u8, key: &str) -> String {
     let mut bytes = [&[direction], key.as_bytes()].concat();

@@ -1,0 +1,134 @@
+#!/usr/bin/env python3
+"""Offers nodes more than they can do, and prints how many requests a second are answered within the timeout.
+
+    benches/compare/overload.py target/release/kvstore [OTHER_PROGRAM..]
+
+benches/README.md describes the rows. It needs root and Debian's libfuse3-dev, for the modelled volume.
+"""
+
+import argparse
+import contextlib
+import json
+import resource
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).parent.parent))
+
+from cloud_volume.volume import COMMON, UNLIMITED, Volume, mounted
+from kvstore_nodes import EXIT_FAILED
+from processes import CLIENT_CORE, SERVER_CORE, free_ports, output_of, running, wait_until_listening
+from relay import kvstore_cluster
+from results import exit_code, markdown_table, rounded, say
+from settings import program
+
+DATA = "-keys 200000 -value-size 1000"
+ORDER = '{"items":[{"key":"stock","by":1},{"key":"order:{{uuid}}","value":"v"}]}'
+ROUND_TRIP_MS = 1
+# A core takes 16,384 connections.
+CONNECTIONS_MAX = 15_000
+VOLUME_MIB = 4096
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    # A rate that the nodes keep up with.
+    rate: int
+    # The flags of `kvstore bench`, and the path if they name no workload.
+    flags: str
+    path: str = ""
+    members: int = 1
+    has_data: bool = True
+
+
+ROWS = {
+    "get": Row("GETs", 3000, f"-workload get {DATA}"),
+    "mget": Row("`/mget` of 20 keys", 120, f"-workload mget -batch-size 20 {DATA}"),
+    "scan": Row("scans of 10 rows", 2500, f"-workload scan -scan-len 10 {DATA}"),
+    "put": Row("PUTs of 10 KB", 6000, "-workload put -keys 100000000 -value-size 10000", has_data=False),
+    "quorum": Row("quorum GETs, three members on one volume", 1200, f"-workload get {DATA}", members=3),
+    "txn": Row("transactions that share one key", 60, f"-m POST -d {ORDER}", "/txn", members=3, has_data=False),
+}
+
+
+@contextlib.contextmanager
+def nodes(kvstore: str, row: Row, folder: Path) -> Iterator[list[str]]:
+    """Runs the nodes of a row in `folder`, and yields their URLs."""
+    with contextlib.ExitStack() as stack:
+        if row.members > 1:
+            cluster = stack.enter_context(kvstore_cluster(kvstore, [folder] * row.members, ["CACHE_SIZE=2MB"]))
+            cluster.relay.delay(0 if row.has_data else ROUND_TRIP_MS)
+            ports = cluster.ports
+        else:
+            ports = free_ports(1)
+            log = folder / "log"
+            command = ["env", "CACHE_SIZE=2MB", *SERVER_CORE, kvstore, *f"-port {ports[0]} -dir data -cores 1".split()]
+            wait_until_listening(stack.enter_context(running(command, log)), ports[0], log)
+        yield [f"http://127.0.0.1:{port}" for port in ports]
+
+
+def offer(client: str, row: Row, urls: Sequence[str], rate: int, timeout_s: float, seconds: int) -> str:
+    """Returns the answers a second, and the share that was given up, from three timeouts plus 2 s onwards."""
+    connections = min(int(rate * (timeout_s + 0.2)), CONNECTIONS_MAX)
+    flags = f"-rate {rate} -c {connections} -t {timeout_s}s -warmup {3 * timeout_s + 2:.1f}s -z {seconds}s {row.flags}"
+    command = [*CLIENT_CORE, client, "bench", "-o", "json", *flags.split(), *(url + row.path for url in urls)]
+    counts = json.loads(output_of(command, (0, EXIT_FAILED)))["within_timeout"]
+    say(f"{rate} a second with a timeout of {timeout_s} s: {counts}")
+    return f"{rounded(counts['answered'] / seconds)} ({100 * counts['given_up'] / rate / seconds:.0f} %)"
+
+
+def measure(kvstore: str, row: Row, volume: Volume, flags: argparse.Namespace) -> list[str]:
+    """Returns a cell for each load. The first program is the client, because older ones lack its report."""
+    client = flags.programs[0]
+    cells = []
+    with contextlib.ExitStack() as stack:
+        folder = Path(tempfile.mkdtemp(dir=volume.path if row.has_data or row.members == 1 else None))
+        stack.callback(shutil.rmtree, folder)
+        urls = stack.enter_context(nodes(kvstore, row, folder))
+        if row.has_data:
+            volume.limit(UNLIMITED)
+            output_of([client, "bench", *f"-workload get -load -n 1 -consistency all {DATA}".split(), *urls])
+            output_of([client, "compact", "-q", *urls])
+            volume.wait_until_idle()
+        volume.limit(COMMON)
+        for factor, timeout_s in flags.loads:
+            cells.append(offer(client, row, urls, int(factor * row.rate), timeout_s, flags.seconds))
+            volume.wait_until_idle()
+    return cells
+
+
+def loads(text: str) -> list[tuple[float, float]]:
+    pairs = (word.split("/") for word in text.split(","))
+    return [(float(factor), float(timeout_s)) for factor, timeout_s in pairs]
+
+
+def main() -> bool:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("programs", nargs="+", type=program)
+    parser.add_argument("-only", nargs="+", choices=ROWS, default=list(ROWS))
+    parser.add_argument("-loads", type=loads, default="1/1,2/0.3,2/1,2/3,5/1", help="pairs of factor/timeout")
+    parser.add_argument("-seconds", type=int, default=6, help="the length of one measurement")
+    flags = parser.parse_args()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    rows = [ROWS[name] for name in flags.only]
+    with mounted(VOLUME_MIB) as volume:
+        for kvstore in flags.programs:
+            lines = []
+            for row in rows:
+                say(f"{row.title}: {kvstore}")
+                lines.append(measure(kvstore, row, volume, flags))
+            columns = {"Rate": [rounded(row.rate) for row in rows]}
+            for at, (factor, timeout_s) in enumerate(flags.loads):
+                columns[f"{factor:g} times, {timeout_s:g} s"] = [line[at] for line in lines]
+            print(markdown_table(f"{kvstore}: answered a second (given up)", [row.title for row in rows], columns))
+    return True
+
+
+if __name__ == "__main__":
+    sys.exit(exit_code(main))

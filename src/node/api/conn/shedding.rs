@@ -1,0 +1,301 @@
+//! Applies the limits of `api::overload` to one connection: admits or refuses its first request, notices when its
+//! client leaves, and cancels the work that has not begun.
+//!
+//! A write is refused only here, before any part of it is sent or queued. Once it is admitted, only a transaction can
+//! be cancelled, and only between its attempts.
+
+use std::time::Duration;
+
+use super::Conn;
+use super::context::Context;
+use super::responder::Responder;
+use super::slot::State;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{BULK_BYTES_MIN, GIVE_UP_WAIT_MIN};
+use crate::base::time::{Instant, millis};
+use crate::http::server::parser::Phase;
+use crate::node::api::auth::tokens::Grant;
+use crate::node::api::overload::{Client, Ending, Waiter};
+use crate::node::api::request::op::{DataOp, Op};
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+use crate::node::shared::request_kind::RequestKind;
+use crate::rt::net::Unread;
+
+/// What a connection keeps for load shedding.
+#[derive(Default)]
+pub(super) struct Shedding {
+    first: First,
+    presence: Presence,
+    /// Set after a write has been refused, until all requests that had arrived behind it are parsed. Their writes are
+    /// refused too, because the retry of the first would overwrite them.
+    refused_write: Option<RequestKind>,
+    token_index: u8,
+    longest_wait_ms: u16,
+}
+
+/// The first request of a connection, until its response begins.
+#[derive(Clone, Copy, Default)]
+enum First {
+    /// There is none, or no limit applies to it.
+    #[default]
+    None,
+    Admitted(Waiter),
+    /// It is refused, unless it is a read that needs no disk.
+    BeyondLimit(RequestKind),
+    /// Its refusal has been held back since this time, to see whether the client leaves.
+    Probe(RequestKind, Instant),
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Presence {
+    #[default]
+    Connected,
+    /// The client has closed its sending side right after its requests, as `nc -N` does, and may still be waiting.
+    HalfClosed,
+    Left,
+}
+
+impl Shedding {
+    #[inline]
+    pub(super) fn set_token(&mut self, grant: &Grant) {
+        self.token_index = u8::try_from(grant.index + 1).unwrap_or(u8::MAX);
+    }
+
+    /// True while the end of the client's input would mean something, so that the socket must be read.
+    #[inline]
+    pub(super) fn has_first(&self) -> bool {
+        !matches!(self.first, First::None)
+    }
+
+    fn note_wait(&mut self, waited: Duration) {
+        self.longest_wait_ms = self.longest_wait_ms.max(u16::try_from(millis(waited)).unwrap_or(u16::MAX));
+    }
+}
+
+/// Returns the kind of an operation and the keys for which it may contend, or `None` if no limit applies to it.
+fn classify(op: &DataOp<'_>) -> Option<(RequestKind, Vec<u64>)> {
+    let fingerprint = |key: &[u8]| KeyHash::of(key).fingerprint();
+    let kind = match op {
+        DataOp::Write(write) if write.options.condition.is_some() => {
+            return Some((RequestKind::Conditional, vec![fingerprint(&write.key)]));
+        }
+        DataOp::Transaction(request) => {
+            let writes = request.items.iter().filter(|item| item.write.is_some());
+            return Some((RequestKind::Transaction, writes.map(|item| fingerprint(item.key.as_bytes())).collect()));
+        }
+        DataOp::Get { .. } => RequestKind::Get,
+        DataOp::MultiGet { .. } => RequestKind::MultiGet,
+        DataOp::Scan { .. } => RequestKind::Scan,
+        DataOp::Past(_) => RequestKind::Past,
+        DataOp::Write(_) => RequestKind::Write,
+        DataOp::Batch(..) => RequestKind::Batch,
+        DataOp::TerraformState(_) => RequestKind::Transaction,
+        // These take long by design, and end with their clients.
+        DataOp::Watch(_) | DataOp::DeletePrefix(_) => return None,
+    };
+    Some((kind, Vec::new()))
+}
+
+impl Responder {
+    /// Starts a request, unless a limit refuses it.
+    #[inline(always)] // Saves a copy of the options.
+    pub(super) fn start_within_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
+        let is_first = context.out.is_empty() && self.is_drained();
+        // Most gets are answered at once, so without a limit they are counted only if they turn out to wait.
+        let is_unlimited_get =
+            matches!(op, Op::Data(DataOp::Get { .. })) && !context.overload.is_limited(RequestKind::Get);
+        if !is_unlimited_get && !self.admit(context, op, is_first) {
+            return self.refuse(context, options, &Failure::Busy.into());
+        }
+        self.start_or_hold(context, options, op);
+        if is_unlimited_get && is_first && !self.pipeline.is_empty() {
+            let waiter = context.overload.add(context.now, RequestKind::Get, self.shedding.token_index);
+            self.shedding.first = First::Admitted(waiter);
+        }
+    }
+
+    /// Returns false if the request must be refused.
+    #[inline(never)]
+    fn admit(&mut self, context: &mut Context<'_>, op: &Op<'_>, is_first: bool) -> bool {
+        let Op::Data(op) = op else { return true };
+        let shedding = &mut self.shedding;
+        if let Some(kind) = shedding.refused_write
+            && op.writes()
+        {
+            context.encoder.counters.count_shed(kind, context.now);
+            return false;
+        }
+        let Some((kind, keys)) = is_first.then(|| classify(op)).flatten() else {
+            return true;
+        };
+        debug_assert!(!shedding.has_first(), "the previous request has been answered");
+        let longest_wait = Duration::from_millis(shedding.longest_wait_ms.into());
+        let client = Client { connection: self.token, token_index: shedding.token_index, longest_wait };
+        match context.overload.admit(context.now, client, kind, keys) {
+            Ok(waiter) => {
+                shedding.first = First::Admitted(waiter);
+                true
+            }
+            Err(kind) => {
+                shedding.first = First::BeyondLimit(kind);
+                if op.writes() {
+                    shedding.refused_write = Some(kind);
+                }
+                matches!(kind, RequestKind::Get | RequestKind::MultiGet)
+            }
+        }
+    }
+
+    /// True if the read that is about to start is beyond its limit, and so may be answered only from memory.
+    #[inline]
+    pub(super) fn is_memory_only(&self) -> bool {
+        matches!(self.shedding.first, First::BeyondLimit(_)) && self.pipeline.is_empty()
+    }
+
+    /// Calls [`Responder::on_first_response`] if the request that was just executed got no slot.
+    #[inline]
+    pub(super) fn end_first_if_answered(&mut self, context: &mut Context<'_>, from: usize) {
+        if self.shedding.has_first() && self.pipeline.is_empty() {
+            self.on_first_response(context, from, false);
+        }
+    }
+
+    /// Ends the wait of the first request, whose response begins at `from` in the out buffer. A refusal has no slot any
+    /// more, and may get a new one in which it is held back.
+    pub(super) fn on_first_response(&mut self, context: &mut Context<'_>, from: usize, has_waited: bool) {
+        let response = &context.out[from..];
+        match std::mem::take(&mut self.shedding.first) {
+            First::Admitted(waiter) => {
+                let ending = match self.shedding.presence {
+                    _ if !has_waited || response.starts_with(b"HTTP/1.1 5") => Ending::Unmeasured,
+                    Presence::Left => Ending::Wasted,
+                    Presence::Connected | Presence::HalfClosed => Ending::Answered,
+                };
+                if let Some(waited) = context.overload.end(context.now, self.token, waiter, ending) {
+                    self.shedding.note_wait(waited);
+                }
+            }
+            First::BeyondLimit(kind) if response.starts_with(b"HTTP/1.1 503") => self.on_refusal(context, kind, from),
+            First::Probe(_, since) => self.shedding.note_wait(context.now.since(since)),
+            First::BeyondLimit(_) | First::None => {}
+        }
+    }
+
+    #[cold]
+    fn on_refusal(&mut self, context: &mut Context<'_>, kind: RequestKind, from: usize) {
+        context.encoder.counters.count_shed(kind, context.now);
+        let may_probe = !self.eof && self.pipeline.is_empty();
+        if context.overload.on_refused(context.now, kind, may_probe.then_some(self.token)) {
+            self.pipeline.push_front(context.out.split_off(from));
+            self.shedding.first = First::Probe(kind, context.now);
+        }
+    }
+
+    /// True if the first response is a refusal that is being held back.
+    #[inline]
+    pub(super) fn is_probed(&self, context: &Context<'_>) -> bool {
+        matches!(self.shedding.first, First::Probe(kind, _)
+            if context.overload.is_probing(kind, self.token) && !context.stopping)
+    }
+
+    /// Handles the end of the client's input. If the client has left while its kind of request is limited, cancels what
+    /// has not begun. The client gets `503`, in case that it has only closed its sending side.
+    #[cold]
+    pub(super) fn shed_after_eof(&mut self, context: &mut Context<'_>) {
+        self.note_departure(context);
+        if let First::Admitted(waiter) = self.shedding.first
+            && self.shedding.presence == Presence::Left
+            && context.overload.is_limited(waiter.kind)
+        {
+            self.cancel_first(context);
+        }
+    }
+
+    /// Handles the end of the connection.
+    pub(super) fn shed_after_close(&mut self, context: &mut Context<'_>) {
+        self.note_departure(context);
+        let First::Admitted(waiter) = std::mem::take(&mut self.shedding.first) else {
+            return;
+        };
+        if self.shedding.presence == Presence::Left {
+            self.cancel_first(context);
+        }
+        let is_writing = self.pipeline.front().is_some_and(|slot| match &slot.state {
+            State::Write(..) => true,
+            State::Transaction(transaction) => transaction.outcome.is_none(),
+            _ => false,
+        });
+        if is_writing {
+            context.overload.add_orphan(self.token, waiter);
+        } else {
+            context.overload.end(context.now, self.token, waiter, Ending::Unmeasured);
+        }
+    }
+
+    /// Decides, once, whether the client that has closed or reset its connection has given up its first request.
+    fn note_departure(&mut self, context: &mut Context<'_>) {
+        if self.shedding.presence != Presence::Connected {
+            return;
+        }
+        self.shedding.presence = Presence::HalfClosed;
+        match self.shedding.first {
+            First::Admitted(waiter) if context.now.since(waiter.since) >= GIVE_UP_WAIT_MIN => {
+                self.shedding.presence = Presence::Left;
+                context.encoder.counters.count(Metric::GivenUp);
+                context.overload.on_given_up(context.now, waiter);
+            }
+            First::Probe(kind, _) => context.overload.on_probe_given_up(context.now, kind, self.token),
+            First::Admitted(_) | First::BeyondLimit(_) | First::None => {}
+        }
+    }
+
+    /// Lets the first request fail instead of beginning further work. The writes behind it are refused as abandoned.
+    fn cancel_first(&mut self, context: &mut Context<'_>) {
+        self.has_waited_in_stall = true;
+        let Some(slot) = self.pipeline.front() else { return };
+        let scan = match &mut slot.state {
+            State::Scan(scan) => Some(scan.ticket),
+            State::Past(read) => read.scan.as_ref().map(|scan| scan.ticket),
+            State::Transaction(transaction) => return transaction.cancel(),
+            State::Terraform(change) => return change.transaction.cancel(),
+            State::Held(_) | State::MultiGet(_) => {
+                context.scan_queue.remove(self.token);
+                return self.pipeline.cancel_first();
+            }
+            _ => None,
+        };
+        if let Some(ticket) = scan {
+            let (scans, mut core) = context.coordinator.scans();
+            scans.cancel(&mut core, ticket);
+        }
+    }
+}
+
+impl Conn {
+    /// True if the socket is read although no request may start, because only a read reveals that the client has left.
+    #[inline]
+    pub(super) fn watches_for_departure(&self, context: &Context<'_>) -> bool {
+        self.responder.shedding.has_first() && self.leftover.len() < BULK_BYTES_MIN && !context.is_memory_full
+    }
+
+    /// Accepts writes again once all requests that had arrived behind a refused one are parsed. It is called before the
+    /// refusal is sent, so a client that waits for that has not repeated its write yet.
+    #[inline]
+    pub(super) fn end_write_refusals(&mut self, context: &mut Context<'_>) {
+        if self.responder.shedding.refused_write.is_some()
+            && !self.responder.shedding.has_first()
+            && self.leftover.is_empty()
+            && self.parser.phase() == Phase::Idle
+            && context.net.unread(self.responder.token) == Unread::Nothing
+        {
+            self.responder.shedding.refused_write = None;
+        }
+    }
+
+    /// True if the client has given up its request, so that a new limit may cancel it.
+    pub(crate) fn has_client_left(&self) -> bool {
+        self.responder.shedding.presence == Presence::Left
+    }
+}

@@ -1,0 +1,295 @@
+//! Pure. Decides how many requests of one kind a core may have in progress (docs/decisions/0070-overload.md).
+//!
+//! ```text
+//!  idle ──a client gives up──▶ observing ──many give up──▶ limiting
+//!    ▲                            │                           │
+//!    └────────few give up─────────┘                           │
+//!    └────────the limit is not needed, or does not help───────┘
+//! ```
+//!
+//! The *position* of a request is the number of requests of its queue that are in progress when it arrives, including
+//! itself. The limit is the position from which the wait would exceed half of the clients' timeout.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::rt::net::Token;
+
+/// The positions that every limit admits, so that there is always a rate to measure. Every core of every member admits
+/// as many.
+const POSITIONS_MIN: u32 = 2;
+/// A limit ends when it has admitted no more than that for this long, in addition to the timeout. Its requests then
+/// take half of the timeout even without a queue, as they may between distant members.
+const MINIMUM_PERIOD_MAX: Duration = Duration::from_secs(5);
+/// A limit begins only after this many clients have given up within [`EVIDENCE_PERIOD`].
+const GIVEN_UP_MIN: u32 = 16;
+const EVIDENCE_PERIOD: Duration = Duration::from_secs(2);
+/// There is no limit if this many requests are answered for each that is given up.
+const ANSWERED_PER_GIVEN_UP: u32 = 4;
+/// There is no limit either if one patient client is answered for this many that give up.
+const GIVEN_UP_PER_PATIENT: u32 = 4;
+/// A client is patient if it has waited for this many times the timeout of the others.
+const PATIENT_FACTOR: f64 = 1.25;
+/// The share of the timeout for which an admitted request should wait. The rest allows for a slower disk.
+const WAIT_SHARE: f64 = 0.5;
+/// The factor by which the throughput may fall in one review, because writes finish in large groups.
+const THROUGHPUT_DECAY: f64 = 0.75;
+/// A limit ends when it has refused nothing for this long, in addition to the timeout.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// The time from a sign that clients still give up to the next probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A probe lasts for this many times the timeout.
+const PROBE_FACTOR: f64 = 1.5;
+/// A limit ends when the clients of this many probes in a row have stayed.
+const PATIENT_PROBES: u8 = 2;
+
+/// The limit of one kind of request on one core.
+pub(super) struct Limit {
+    positions_max: u32,
+    /// `None` while no client gives up.
+    observation: Option<Observation>,
+    limiting: Option<Limiting>,
+}
+
+struct Observation {
+    evidence: Evidence,
+    samples: Samples,
+    /// The requests per second that have lately been finished.
+    throughput: f64,
+    /// The positions per second by which the queue has lately advanced.
+    queue_speed: f64,
+}
+
+/// How the requests have ended since some time.
+#[derive(Default)]
+struct Evidence {
+    since: Instant,
+    given_up: u32,
+    /// The sum of the waits of those that were given up.
+    waited: Duration,
+    answered: u32,
+    /// The answered requests whose clients were patient.
+    patient: u32,
+}
+
+/// The requests that were finished since the last review, as sums for a least-squares fit of position to wait.
+#[derive(Default)]
+struct Samples {
+    since: Instant,
+    count: u32,
+    position_by_wait: f64,
+    wait_squared: f64,
+}
+
+struct Limiting {
+    timeout: Duration,
+    positions: u32,
+    above_minimum_at: Instant,
+    exceeded_at: Instant,
+    probe: Probe,
+    patient_probes: u8,
+}
+
+/// Under a limit, no request waits long enough to be given up. A probe delays one refusal beyond the timeout, to learn
+/// whether the clients still have that timeout.
+#[derive(Clone, Copy)]
+enum Probe {
+    DueAt(Instant),
+    Running { connection: Token, until: Instant },
+}
+
+/// What the caller of [`Limit::review`] must act on.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Review {
+    /// The clients' timeout, if the limit has just begun.
+    pub begun: Option<Duration>,
+    /// The connection whose refusal must be sent now.
+    pub probed: Option<Token>,
+}
+
+impl Evidence {
+    fn mean_wait(&self) -> Option<Duration> {
+        self.waited.checked_div(self.given_up)
+    }
+
+    fn shows_overload(&self) -> bool {
+        self.given_up >= GIVEN_UP_MIN
+            && self.answered < ANSWERED_PER_GIVEN_UP * self.given_up
+            && self.patient * GIVEN_UP_PER_PATIENT < self.given_up
+    }
+}
+
+impl Observation {
+    fn new(now: Instant) -> Observation {
+        Observation {
+            evidence: Evidence { since: now, ..Evidence::default() },
+            samples: Samples { since: now, ..Samples::default() },
+            throughput: 0.0,
+            queue_speed: 0.0,
+        }
+    }
+
+    /// Updates the rates, and returns the clients' timeout if the evidence shows an overload.
+    fn conclude(&mut self, now: Instant, is_stalled: bool) -> Option<Duration> {
+        let samples = std::mem::replace(&mut self.samples, Samples { since: now, ..Samples::default() });
+        if !is_stalled && now > samples.since {
+            let throughput = f64::from(samples.count) / now.since(samples.since).as_secs_f64();
+            self.throughput = throughput.max(self.throughput * THROUGHPUT_DECAY);
+            if samples.wait_squared > 0.0 {
+                self.queue_speed = samples.position_by_wait / samples.wait_squared;
+            }
+        }
+        let evidence = &self.evidence;
+        let timeout = evidence.mean_wait().filter(|_| !is_stalled && evidence.shows_overload());
+        let is_incomplete =
+            (1..GIVEN_UP_MIN).contains(&evidence.given_up) && now.since(evidence.since) < EVIDENCE_PERIOD;
+        if is_stalled || !is_incomplete {
+            self.evidence = Evidence { since: now, ..Evidence::default() };
+        }
+        timeout
+    }
+
+    /// Returns the requests per second that the queue serves. Either measure can be too high. The throughput includes
+    /// requests that need not queue, such as those for cached keys, and the queue also advances when clients leave it.
+    fn rate(&self) -> f64 {
+        self.throughput.min(self.queue_speed)
+    }
+}
+
+impl Limit {
+    pub(super) fn new(positions_max: u32) -> Limit {
+        Limit { positions_max, observation: None, limiting: None }
+    }
+
+    #[inline]
+    pub(super) fn is_limiting(&self) -> bool {
+        self.limiting.is_some()
+    }
+
+    /// True while the limit needs reviews, and the waits of finished requests.
+    #[inline]
+    pub(super) fn is_observing(&self) -> bool {
+        self.observation.is_some()
+    }
+
+    /// True if a request may wait at this position. `longest_wait` is the most that its connection has waited for an
+    /// answer. A connection that has proven to be patient is never refused.
+    pub(super) fn admits(&self, position: u32, longest_wait: Duration) -> bool {
+        self.limiting.as_ref().is_none_or(|limiting| {
+            position <= limiting.positions || longest_wait > limiting.timeout.mul_f64(PATIENT_FACTOR)
+        })
+    }
+
+    /// Notes that a request has been refused. Returns true if its refusal is a probe, and must be held back while
+    /// [`Limit::is_probing`] says so. A request without a `connection` cannot be a probe.
+    pub(super) fn on_refused(&mut self, now: Instant, connection: Option<Token>) -> bool {
+        let Some(limiting) = &mut self.limiting else {
+            return false;
+        };
+        limiting.exceeded_at = now;
+        match (limiting.probe, connection) {
+            (Probe::DueAt(due), Some(connection)) if due <= now => {
+                limiting.probe = Probe::Running { connection, until: now + limiting.timeout.mul_f64(PROBE_FACTOR) };
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn is_probing(&self, token: Token) -> bool {
+        let probe = self.limiting.as_ref().map(|limiting| limiting.probe);
+        matches!(probe, Some(Probe::Running { connection, .. }) if connection == token)
+    }
+
+    /// Notes that the client of a probe has left.
+    pub(super) fn on_probe_given_up(&mut self, now: Instant, connection: Token) {
+        if self.is_probing(connection)
+            && let Some(limiting) = &mut self.limiting
+        {
+            limiting.probe = Probe::DueAt(now + PROBE_INTERVAL);
+            limiting.patient_probes = 0;
+        }
+    }
+
+    /// Notes that the client of an admitted request has left.
+    pub(super) fn on_given_up(&mut self, now: Instant, position: u32, waited: Duration) {
+        // No limit would have refused this request, so it was slow for another reason than a queue.
+        if position <= POSITIONS_MIN {
+            return;
+        }
+        let evidence = &mut self.observation.get_or_insert_with(|| Observation::new(now)).evidence;
+        evidence.given_up += 1;
+        evidence.waited += waited;
+    }
+
+    /// Notes that an admitted request has been served. `is_answered` is false if its client had left.
+    pub(super) fn on_served(&mut self, position: u32, waited: Duration, is_answered: bool) {
+        let Some(Observation { evidence, samples, .. }) = &mut self.observation else {
+            return;
+        };
+        let seconds = waited.as_secs_f64();
+        samples.count += 1;
+        samples.position_by_wait += f64::from(position) * seconds;
+        samples.wait_squared += seconds * seconds;
+        if is_answered {
+            let is_patient = evidence.mean_wait().is_some_and(|timeout| waited > timeout.mul_f64(PATIENT_FACTOR));
+            evidence.answered += 1;
+            evidence.patient += u32::from(is_patient);
+        }
+    }
+
+    /// Begins, adjusts or ends the limit. `is_stalled` is true if the disk or a member has not answered since the last
+    /// review. Clients then give up whatever the load is, and the rate says nothing about the capacity.
+    pub(super) fn review(&mut self, now: Instant, is_stalled: bool) -> Review {
+        let mut review = Review::default();
+        let Some(observation) = &mut self.observation else {
+            return review;
+        };
+        if let Some(timeout) = observation.conclude(now, is_stalled) {
+            review.begun = self.limiting.is_none().then_some(timeout);
+            let probe = Probe::DueAt(now + PROBE_INTERVAL);
+            let limiting =
+                Limiting { timeout, positions: 0, above_minimum_at: now, exceeded_at: now, probe, patient_probes: 0 };
+            review.probed = self.limiting.replace(limiting).and_then(Limiting::probed_connection);
+        }
+        if let Some(limiting) = &mut self.limiting {
+            let positions = observation.rate() * limiting.timeout.as_secs_f64() * WAIT_SHARE;
+            limiting.positions = (positions.ceil() as u32).clamp(POSITIONS_MIN, self.positions_max);
+            if limiting.positions > POSITIONS_MIN {
+                limiting.above_minimum_at = now;
+            }
+            if let Probe::Running { connection, until } = limiting.probe
+                && until <= now
+            {
+                review.probed = Some(connection);
+                limiting.probe = Probe::DueAt(now);
+                limiting.patient_probes += 1;
+            }
+        }
+        if let Some(ended) = self.limiting.take_if(|limiting| limiting.must_end(now)) {
+            review.probed = review.probed.or(ended.probed_connection());
+        }
+        if self.limiting.is_none() && observation.evidence.given_up == 0 {
+            self.observation = None;
+        }
+        review
+    }
+}
+
+impl Limiting {
+    fn must_end(&self, now: Instant) -> bool {
+        self.patient_probes >= PATIENT_PROBES
+            || now.since(self.exceeded_at) >= QUIET_PERIOD + self.timeout
+            || now.since(self.above_minimum_at) >= MINIMUM_PERIOD_MAX + self.timeout
+    }
+
+    fn probed_connection(self) -> Option<Token> {
+        match self.probe {
+            Probe::Running { connection, .. } => Some(connection),
+            Probe::DueAt(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! Tests of when a limit begins, how high it is, and when it ends.
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const REVIEW: Duration = Duration::from_millis(250);
+
+fn at(reviews: u32) -> Instant {
+    Instant::default() + REVIEW * reviews
+}
+
+/// Returns a limit after one review, before which this many requests have ended in each way. The queue serves 100
+/// requests a second.
+fn reviewed(given_up: u32, quick: u32, patient: u32, is_stalled: bool) -> Limit {
+    let mut limit = Limit::new(1000);
+    for _ in 0..given_up {
+        limit.on_given_up(at(0), 100, TIMEOUT);
+    }
+    for _ in 0..25 {
+        limit.on_served(100, TIMEOUT, false);
+    }
+    for _ in 0..quick {
+        limit.on_served(100, Duration::from_micros(10), true);
+    }
+    for _ in 0..patient {
+        limit.on_served(200, 2 * TIMEOUT, true);
+    }
+    limit.review(at(1), is_stalled);
+    limit
+}
+
+#[test]
+fn a_limit_begins_only_if_many_clients_give_up_and_few_are_patient() {
+    for (given_up, quick, patient, is_stalled, begins) in [
+        (16, 0, 0, false, true),
+        (15, 0, 0, false, false),
+        (100, 399, 0, false, true),
+        (100, 400, 0, false, false),
+        (100, 0, 24, false, true),
+        (100, 0, 25, false, false),
+        (100, 0, 0, true, false),
+    ] {
+        let limit = reviewed(given_up, quick, patient, is_stalled);
+        assert_eq!(limit.is_limiting(), begins, "{given_up} {quick} {patient} {is_stalled}");
+    }
+}
+
+#[test]
+fn requests_without_a_queue_are_no_evidence() {
+    let mut limit = Limit::new(1000);
+    for _ in 0..100 {
+        limit.on_given_up(at(0), POSITIONS_MIN, TIMEOUT);
+    }
+    assert!(!limit.is_observing());
+}
+
+#[test]
+fn the_limit_is_half_a_timeout_of_work_however_many_quick_requests_there_are() {
+    for quick in [0, 300] {
+        let limit = reviewed(100, quick, 0, false);
+        assert!(limit.admits(50, Duration::ZERO) && !limit.admits(52, Duration::ZERO), "{quick}");
+        assert!(limit.admits(52, 2 * TIMEOUT) && !limit.admits(52, TIMEOUT));
+    }
+}
+
+#[test]
+fn a_limit_that_refuses_nothing_ends() {
+    let mut limit = reviewed(100, 0, 0, false);
+    limit.on_refused(at(4), None);
+    limit.review(at(11), false);
+    assert!(limit.is_limiting() && limit.admits(POSITIONS_MIN, Duration::ZERO));
+    limit.review(at(12), false);
+    assert!(!limit.is_limiting() && !limit.is_observing());
+}
+
+#[test]
+fn a_limit_ends_if_its_requests_are_slow_without_a_queue() {
+    let mut limit = reviewed(100, 0, 0, false);
+    for review in 2..100 {
+        let admitted = (1..100).filter(|position| limit.admits(*position, Duration::ZERO));
+        for position in admitted.collect::<Vec<_>>() {
+            limit.on_served(position, TIMEOUT * 7 / 10, true);
+        }
+        limit.on_refused(at(review), None);
+        limit.review(at(review), false);
+    }
+    assert!(!limit.is_limiting());
+}
+
+#[test]
+fn a_limit_ends_after_two_probes_in_a_row_whose_clients_have_stayed() {
+    let mut limit = reviewed(100, 0, 0, false);
+    assert!(!limit.on_refused(at(4), Some(Token(0))), "the evidence is fresh");
+    for (number, stays) in [(1, true), (2, false), (3, true), (4, true)] {
+        assert!(limit.is_limiting());
+        let began = 10 * number;
+        let connection = Token(number.into());
+        assert!(limit.on_refused(at(began), Some(connection)) && !limit.on_refused(at(began), Some(Token(0))));
+        for _ in 0..100 {
+            limit.on_served(50, TIMEOUT / 2, true);
+        }
+        assert_eq!(limit.review(at(began + 5), false).probed, None);
+        if !stays {
+            limit.on_probe_given_up(at(began + 5), connection);
+        }
+        assert_eq!(limit.review(at(began + 6), false).probed, stays.then_some(connection));
+        assert!(!limit.is_probing(connection));
+    }
+    assert!(!limit.is_limiting());
+}

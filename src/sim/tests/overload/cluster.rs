@@ -1,0 +1,54 @@
+//! Tests of three members that are overloaded, or only seem to be.
+
+use super::*;
+use crate::node::tests::cluster::fixture::{C, put_with};
+
+#[test]
+#[ignore = "long run"]
+fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_not_refused() {
+    let mut cluster = TestCluster::new(1);
+    cluster.quorum = 2;
+    cluster.adjust = Box::new(without_sharing);
+    let cluster = cluster.started();
+    let world = &cluster.world;
+    world.widen_sockets();
+    world.end_stalls();
+    assert!(cluster.request(A, &put_all("?consistency=all", (0..COLD_KEYS).map(cold_key))).starts_with("200 "));
+    for node in cluster.nodes() {
+        assert!(cluster.request(node, &post("/compact", "")).starts_with("20"));
+    }
+    world.run_for(5 * SECOND);
+    assert_eq!(cluster.request(A, &put_with("consistency=all", "warm", "v")), "200 OK");
+    for node in cluster.nodes() {
+        world.disk(ip_of(node)).set_limits(Some(SLOW_DISK));
+    }
+
+    let [cold, warm] = [(); 2].map(|()| Rush::new(&cluster.client, ip_of(A)..=ip_of(C)));
+    offer(&cold, 600, 8 * SECOND, TIMEOUT, cold_get);
+    world.run_for(5 * SECOND);
+    let began = world.now();
+    offer(&warm, 50, 3 * SECOND, TIMEOUT, |_| get("/kv/warm"));
+    for node in cluster.nodes() {
+        let health = cluster.request(node, &get("/health"));
+        assert!(health.contains("\"status\":\"ok\"") && health.contains("overload_warning"), "{health}");
+    }
+    // A read takes two of the 600 operations a second, and a hedged one takes three.
+    let found = tally(world, &cold, began..);
+    assert!(found.answered >= 3 * 200 * 8 / 10 && found.given_up <= 180, "{found:?}");
+    let found = tally(world, &warm, ..);
+    assert_eq!(found.answered, 150, "{found:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_frozen_member_begins_no_limit() {
+    let cluster = TestCluster::running(1);
+    let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(A));
+    // Only the first kind needs the frozen member, and the second keeps the node's replies coming.
+    let request = |number| put_with(if number % 2 == 0 { "consistency=all" } else { "" }, &format!("k{number}"), "v");
+    offer(&rush, 400, 4 * SECOND, TIMEOUT, request);
+    cluster.world.run_for(SECOND);
+    cluster.world.pause(ip_of(C));
+    let found = tally(&cluster.world, &rush, ..);
+    assert!(found.given_up > 50 && found.refused == 0, "{found:?}");
+}

@@ -1,0 +1,257 @@
+//! Tests of an overloaded standalone node.
+
+use super::*;
+use crate::cluster::ring::Member;
+use crate::node::Credentials;
+use crate::node::api::auth::tokens::{Right, Tokens};
+use crate::node::tests::client::by;
+use crate::node::tests::cluster::fixture::CLIENTS;
+use crate::rt::reload::Latest;
+
+/// The time from the start of a rush by which the node must have recovered.
+const SETTLING: Duration = Duration::from_millis(3500);
+
+/// Returns a node with a slow disk and keys that are only there. The keys `warm0` to `warm9` are in memory.
+fn slow_node(cores: usize) -> TestCluster {
+    slow_node_with(cores, |_| ())
+}
+
+fn slow_node_with(cores: usize, adjust: impl Fn(&mut NodeConfig) + 'static) -> TestCluster {
+    let mut node = TestCluster::of(1, vec![Member { name: "a:1".to_owned(), zone: String::new() }], cores as u16);
+    node.nodes[0].cores = cores;
+    node.adjust = Box::new(move |config| {
+        without_sharing(config);
+        config.cluster = None;
+        config.store.memtable_bytes = 16 << 20;
+        adjust(config);
+    });
+    node.world.widen_sockets();
+    node.world.end_stalls();
+    node.boot(A);
+    let send = |request: String| assert!(node.request(A, &by("busy", &request)).starts_with("20"));
+    send(put_all("", (0..COLD_KEYS).map(cold_key)));
+    send(post("/compact", ""));
+    node.world.run_for(5 * SECOND);
+    send(put_all("", (0..10).map(|number| format!("warm{number}"))));
+    node.world.disk(ip_of(A)).set_limits(Some(SLOW_DISK));
+    node
+}
+
+fn clients(node: &TestCluster) -> Rc<Rush> {
+    Rush::new(&node.client, ip_of(A)..=ip_of(A))
+}
+
+/// Begins a rush, and waits until the node has had time to limit it.
+fn overload(node: &TestCluster, per_second: u32, span: Duration, request: fn(u64) -> String) -> Rc<Rush> {
+    let rush = clients(node);
+    offer(&rush, per_second, SETTLING + span, TIMEOUT, request);
+    node.world.run_for(SETTLING);
+    rush
+}
+
+/// Returns the requests per second that a few patient clients get answered.
+fn capacity(node: &TestCluster, request: fn(u64) -> String) -> u32 {
+    let rush = clients(node);
+    let began = node.world.now();
+    rush.repeat(4, 2 * SECOND, request);
+    tally(&node.world, &rush, began + SECOND..).answered as u32
+}
+
+fn popular_order(number: u64) -> String {
+    order("popular", number)
+}
+
+fn assert_keeps_answering(name: &str, request: fn(u64) -> String) {
+    for (cores, resets) in [(1, false), (2, true)] {
+        let node = slow_node(cores);
+        if resets {
+            node.world.reset_on_close(CLIENTS);
+        }
+        let capacity = capacity(&node, request);
+        let offered = (5 * capacity / 2).max(60);
+        let rush = overload(&node, offered, 4 * SECOND, request);
+        let began = node.world.now();
+        let health = node.request(A, &get("/health"));
+        assert!(health.starts_with("200 ") && health.contains(&format!("`{name}`")), "{health}");
+        node.world.run_for((began + 4 * SECOND).since(node.world.now()));
+        let calm = clients(&node);
+        offer(&calm, capacity / 2, 4 * SECOND, TIMEOUT, request);
+
+        let found = tally(&node.world, &rush, began..);
+        let context = format!("{cores} cores, {capacity} a second: {found:?}");
+        assert!(found.answered as u32 >= 4 * capacity * 8 / 10, "{context}");
+        assert!(found.given_up as u32 <= 4 * offered / 10, "{context}");
+        assert!(found.refused > 0 && found.slow_refusals == 0, "{context}");
+        let later = tally(&node.world, &calm, began + 6 * SECOND..);
+        assert!(later.answered > 0 && later.refused + later.given_up == 0, "{later:?} after {context}");
+        assert!(node.nodes[0].log.borrow().len() < 20, "{:#?}", node.nodes[0].log.borrow());
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn gets_are_answered_at_the_capacity_of_the_disk() {
+    assert_keeps_answering("get", cold_get);
+}
+
+#[test]
+#[ignore = "long run"]
+fn multi_gets_are_answered_at_the_capacity_of_the_disk() {
+    assert_keeps_answering("mget", cold_mget);
+}
+
+#[test]
+#[ignore = "long run"]
+fn scans_are_answered_at_the_capacity_of_the_disk() {
+    assert_keeps_answering("scan", cold_scan);
+}
+
+#[test]
+#[ignore = "long run"]
+fn puts_are_answered_at_the_capacity_of_the_disk() {
+    assert_keeps_answering("write", new_put);
+}
+
+#[test]
+fn transactions_are_answered_at_the_capacity_of_their_key() {
+    assert_keeps_answering("contended_txn", popular_order);
+}
+
+#[test]
+#[ignore = "long run"]
+fn reads_from_memory_are_served_while_others_overload_the_disk() {
+    let node = slow_node(2);
+    let cold = overload(&node, 600, 2 * SECOND, cold_get);
+    let warm = clients(&node);
+    offer(&warm, 200, 2 * SECOND, TIMEOUT, |number| get(&format!("/kv/warm{}", number % 10)));
+    let found = tally(&node.world, &warm, ..);
+    assert!(found.answered == 400 && found.longest_answer < TIMEOUT / 10, "{found:?}");
+    assert!(tally(&node.world, &cold, ..).refused > 0);
+}
+
+#[test]
+fn a_popular_key_does_not_get_the_writes_of_other_keys_refused() {
+    let node = slow_node_with(1, |config| config.store.wal_records_per_group_max = 512);
+    node.world.disk(ip_of(A)).set_limits(None);
+    node.world.disk(ip_of(A)).slow_down(Duration::from_millis(4));
+    let popular = overload(&node, 120, 2 * SECOND, popular_order);
+    let others = clients(&node);
+    offer(&others, 150, 2 * SECOND, TIMEOUT, |number| order(&format!("other{number}"), 0));
+    offer(&others, 150, 2 * SECOND, TIMEOUT, |_| post("/incr?key=counter", ""));
+    let found = tally(&node.world, &others, ..);
+    assert_eq!(found.answered, 600, "{found:?}");
+    assert!(tally(&node.world, &popular, ..).refused > 0);
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_token_that_asks_for_little_keeps_its_reserve() {
+    let mut tokens = Tokens::default();
+    tokens.add("busy", Right::Write);
+    tokens.add("modest", Right::Write);
+    let credentials = Latest::new(Credentials { tokens, tls: None, is_stale: false });
+    let node = slow_node_with(1, move |config| config.credentials = Some(credentials.clone()));
+    let busy = overload(&node, 600, 2 * SECOND, |number| by("busy", &cold_get(number)));
+    let modest = clients(&node);
+    offer(&modest, 20, 2 * SECOND, TIMEOUT, |number| by("modest", &cold_get(number + 1500)));
+    let found = tally(&node.world, &modest, ..);
+    assert_eq!(found.answered, 40, "{found:?}");
+    assert!(tally(&node.world, &busy, ..).refused > 0);
+}
+
+#[test]
+#[ignore = "long run"]
+fn many_patient_clients_are_not_refused_for_some_that_leave() {
+    for (per_second, timeout) in [(10, TIMEOUT), (300, Duration::from_millis(20)), (100, Duration::from_millis(150))] {
+        let node = slow_node(1);
+        let (patient, impatient) = (clients(&node), clients(&node));
+        patient.repeat(200, 5 * SECOND, cold_get);
+        offer(&impatient, per_second, 5 * SECOND, timeout, |number| cold_get(number + 1500));
+        let found = tally(&node.world, &patient, ..);
+        assert!(found.answered > 0 && found.refused == 0, "{per_second} leave after {timeout:?}: {found:?}");
+        assert!(tally(&node.world, &impatient, ..).given_up > 0);
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_limit_ends_when_only_patient_clients_exceed_it() {
+    let node = slow_node(1);
+    overload(&node, 600, Duration::ZERO, cold_get);
+    let began = node.world.now();
+    let patient = clients(&node);
+    patient.repeat(200, 6 * SECOND, cold_get);
+    assert!(tally(&node.world, &patient, ..).refused > 0);
+    let found = tally(&node.world, &patient, began + 4 * SECOND..);
+    assert!(found.answered > 0 && found.refused == 0, "{found:?}");
+}
+
+#[test]
+fn a_pause_of_the_disk_gets_requests_refused_only_while_its_backlog_lasts() {
+    let node = slow_node(1);
+    let rush = clients(&node);
+    offer(&rush, 50, 8 * SECOND, TIMEOUT, |number| put(&format!("k{number}"), "v"));
+    node.world.run_for(SECOND);
+    let resumed = node.world.now() + 3 * SECOND;
+    node.world.disk(ip_of(A)).slow_down(3 * SECOND);
+    node.world.run_for(SECOND / 10);
+    node.world.disk(ip_of(A)).slow_down(Duration::ZERO);
+    let found = tally(&node.world, &rush, ..resumed);
+    assert!(found.given_up > 100 && found.refused == 0, "{found:?}");
+    let found = tally(&node.world, &rush, resumed + SECOND..);
+    assert!(found.answered > 100 && found.refused + found.given_up == 0, "{found:?}");
+}
+
+/// The requests are sent before the limit begins, and wait longer than all others.
+#[test]
+#[ignore = "long run"]
+fn requests_whose_clients_have_left_are_cancelled_with_an_answer() {
+    let cases = [(3000, cold_get as fn(u64) -> String), (600, cold_mget), (600, cold_scan), (200, popular_order)];
+    for (per_second, request) in cases {
+        let node = slow_node(1);
+        let rush = clients(&node);
+        rush.offer(per_second, TIMEOUT, move |number| {
+            (vec![request(number).into_bytes()], Patience::HalfCloses(TIMEOUT))
+        });
+        let found = tally(&node.world, &rush, ..);
+        assert!(found.slow_refusals > found.answered / 5 && found.given_up == 0, "{}: {found:?}", request(0));
+        assert_eq!(found.refused, found.slow_refusals, "no limit had begun");
+    }
+}
+
+#[test]
+fn a_client_that_closes_its_side_at_once_has_not_left() {
+    let node = slow_node(1);
+    let rush = clients(&node);
+    rush.offer(600, 2 * SECOND, |number| (vec![new_put(number).into_bytes()], Patience::HalfCloses(Duration::ZERO)));
+    let found = tally(&node.world, &rush, ..);
+    assert!(found.answered == 1200 && found.longest_answer > TIMEOUT, "{found:?}");
+}
+
+#[test]
+fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable() {
+    let node = slow_node(1);
+    let rush = overload(&node, 800, SECOND, new_put);
+    let pipelines = clients(&node);
+    pipelines.offer(20, SECOND, |number| {
+        let requests = [put(&format!("a{number}"), "v"), get("/kv/warm0"), put(&format!("b{number}"), "v")];
+        (requests.map(String::into_bytes).into(), Patience::Closes(10 * SECOND))
+    });
+    tally(&node.world, &rush, ..);
+    node.world.run_for(3 * SECOND);
+    assert!(tally(&node.world, &pipelines, ..).refused > 0);
+    let mut both_refused = 0;
+    for exchange in pipelines.exchanges.take() {
+        let [(first, _), (read, _), (last, _)] = &exchange.replies[..] else { panic!("three replies") };
+        assert!(matches!(read, Reply::Answer { status: 200, .. }), "{exchange:?}");
+        assert!(is_overloaded(first) || !is_overloaded(last), "a request behind others waits: {exchange:?}");
+        both_refused += usize::from(is_overloaded(last));
+        for (key, reply) in [("a", first), ("b", last)] {
+            let found = node.request(A, &get(&format!("/kv/{key}{}", exchange.number)));
+            assert!(found.starts_with(if is_overloaded(reply) { "404" } else { "200" }), "{found}: {exchange:?}");
+        }
+    }
+    assert!(both_refused > 0);
+    offer(&pipelines, 100, SECOND / 10, 10 * SECOND, new_put);
+    assert_eq!(tally(&node.world, &pipelines, ..).answered, 10);
+}
