@@ -293,11 +293,12 @@ impl Store {
             }
         };
         let ended = Rc::clone(&self.wal).run_async(apply, failed).await;
-        self.wal_ended.set(true);
-        self.scheduler.wake_waiter();
         if let Err(error) = ended {
             self.fail(&format!("write-ahead log: {error}"));
         }
+        self.wal.wait_for_segments().await;
+        self.wal_ended.set(true);
+        self.scheduler.wake_waiter();
     }
 
     /// Checks the free space and the backlog of background work, and sets whether writes are admitted, throttled,

@@ -629,6 +629,11 @@ impl Wal {
         self.work.notify();
     }
 
+    /// Waits, after [`Wal::run`] has returned, for the segment that is being prepared or removed.
+    pub(crate) async fn wait_for_segments(&self) {
+        self.pool.wait_until_stopped().await;
+    }
+
     #[must_use]
     #[inline]
     pub fn stats(&self) -> WalStats {

@@ -105,6 +105,8 @@ struct PoolState {
     is_low_space: bool,
     /// See [`SegmentPool::set_recycled_bytes`].
     recycled_bytes: u64,
+    /// True while the background task runs, which it does beyond `closed` until its job has ended.
+    is_running: bool,
     closed: bool,
 }
 
@@ -165,6 +167,7 @@ impl SegmentPool {
                 has_freed_space: false,
                 is_low_space: false,
                 recycled_bytes: 0,
+                is_running: false,
                 closed: false,
             }),
             work_available: Notify::default(),
@@ -179,7 +182,13 @@ impl SegmentPool {
         self.state.borrow_mut().requested_bytes = first;
         self.create_what_fits(first).await?;
         self.state.borrow_mut().requested_bytes = 0;
-        self.rt.spawn(Rc::clone(self).run());
+        self.state.borrow_mut().is_running = true;
+        let pool = Rc::clone(self);
+        self.rt.spawn(async move {
+            pool.run().await;
+            pool.state.borrow_mut().is_running = false;
+            pool.segment_ready.notify();
+        });
         Ok(())
     }
 
@@ -305,8 +314,17 @@ impl SegmentPool {
         self.work_available.notify();
     }
 
+    /// Waits until a closed pool changes no more files, so that its directory can be removed or opened again.
+    pub(crate) async fn wait_until_stopped(&self) {
+        poll_fn(|cx| {
+            self.segment_ready.register(cx);
+            if self.state.borrow().is_running { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+
     /// The background task, which creates, recycles and removes segments, and retries with backoff.
-    async fn run(self: Rc<Self>) {
+    async fn run(&self) {
         let mut retry = RETRY_FIRST;
         loop {
             let done = match self.next_job().await {
@@ -374,7 +392,8 @@ impl SegmentPool {
     async fn wait_before_retry(&self, time: Duration) {
         let mut sleep = pin!(self.rt.sleep(time));
         poll_fn(|cx| {
-            if std::mem::take(&mut self.state.borrow_mut().retry_now) {
+            let mut state = self.state.borrow_mut();
+            if std::mem::take(&mut state.retry_now) || state.closed {
                 return Poll::Ready(());
             }
             self.work_available.register(cx);

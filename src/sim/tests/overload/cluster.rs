@@ -3,9 +3,8 @@
 use super::*;
 use crate::node::tests::cluster::fixture::{C, put_with};
 
-#[test]
-#[ignore = "long run"]
-fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_not_refused() {
+/// Returns members with slow disks, which have the cold keys in tables and the key `warm` in memory.
+fn slow_cluster() -> TestCluster {
     let mut cluster = TestCluster::new(1);
     cluster.quorum = 2;
     cluster.adjust = Box::new(without_sharing);
@@ -22,7 +21,14 @@ fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_no
     for node in cluster.nodes() {
         world.disk(ip_of(node)).set_limits(Some(SLOW_DISK));
     }
+    cluster
+}
 
+#[test]
+#[ignore = "long run"]
+fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_not_refused() {
+    let cluster = slow_cluster();
+    let world = &cluster.world;
     let [cold, warm] = [(); 2].map(|()| Rush::new(&cluster.client, ip_of(A)..=ip_of(C)));
     offer(&cold, 600, 8 * SECOND, TIMEOUT, cold_get);
     world.run_for(5 * SECOND);
@@ -37,6 +43,17 @@ fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_no
     assert!(found.answered >= 3 * 200 * 8 / 10 && found.given_up <= 180, "{found:?}");
     let found = tally(world, &warm, ..);
     assert_eq!(found.answered, 150, "{found:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn quorum_reads_are_answered_if_clients_wait_longer_than_members_do() {
+    let cluster = slow_cluster();
+    let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
+    let began = cluster.world.now();
+    offer(&rush, 600, 16 * SECOND, 3 * SECOND, cold_get);
+    let found = tally(&cluster.world, &rush, began + 11 * SECOND..);
+    assert!(found.answered >= 5 * 300 * 8 / 10 && found.given_up + found.failed <= 300, "{found:?}");
 }
 
 #[test]
