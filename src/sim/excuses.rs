@@ -61,8 +61,8 @@ pub(super) struct Excuses {
     pub(super) changing_until: Cell<Instant>,
     /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
     pub(super) forgets_promises: Cell<bool>,
-    /// True if tables hold only a few rows. Compactions then sync so often that each write may wait tenths of a second.
-    pub(super) has_tiny_tables: Cell<bool>,
+    /// True if writes may wait for compactions for so long that a few in a row outlast the timeout.
+    pub(super) has_slow_replicas: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -78,7 +78,7 @@ impl Excuses {
     /// Excuses a request that has outlasted the timeout, if it is `contended` and compactions make the replicas slow.
     pub(super) fn for_slow_replicas(&self, reply: &Reply) -> Option<Excuse> {
         let is_contended = reply.error_code().as_deref() == Some("contended");
-        (is_contended && self.has_tiny_tables.get()).then_some(Excuse::ShortTimeout)
+        (is_contended && self.has_slow_replicas.get()).then_some(Excuse::ShortTimeout)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.

@@ -141,7 +141,7 @@ fn run_recorded(
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
-    recorder.excuses.has_tiny_tables.set(variation.has_tiny_tables());
+    recorder.excuses.has_slow_replicas.set(variation.has_slow_replicas(&plan));
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);

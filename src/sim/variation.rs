@@ -199,8 +199,11 @@ impl Variation {
         self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
-    pub(super) fn has_tiny_tables(&self) -> bool {
+    /// With tables of a few rows, compactions sync so often that each write may wait tenths of a second. An early
+    /// throttle delays it by up to one tenth.
+    pub(super) fn has_slow_replicas(&self, plan: &Plan) -> bool {
         self.shrunk.contains(&Limit::MergeSteps)
+            || self.shrunk.contains(&Limit::Level0Stall) && plan.has_short_timeout()
     }
 
     pub(super) fn disk_limits(&self, is_healed: bool) -> Option<Limits> {
