@@ -106,7 +106,7 @@ impl<'a> RequestContext<'a> {
         let timeout = cluster.members.config.timeout;
         cluster.deadlines.push_back((now + timeout, timer));
         let delay = cluster.members.peers.latencies.start_request(asked);
-        cluster.schedule_hedge(now + delay.min(timeout / 2), timer);
+        cluster.schedule_hedge(now + delay.min(cluster.members.config.hedge_delay_max()), timer);
     }
 
     /// Counts a hedged request that has been sent.

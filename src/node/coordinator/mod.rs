@@ -178,7 +178,7 @@ impl Coordinator {
             queries: QuorumQueries::new(),
             cas: Cas::new(),
             past: Past::new(),
-            waiting_reads: WaitingReads::default(),
+            waiting_reads: WaitingReads::new(),
             scans: Scans::new(),
             watches: Watches::new(),
             planner: SourcePlanner::default(),

@@ -67,6 +67,7 @@ pub(super) struct PendingRead {
     saw_bootstrapping: bool,
     /// The number of times that the read has been restarted.
     repeats: usize,
+    started_at: Instant,
     pub is_answered: bool,
 }
 
@@ -396,6 +397,7 @@ impl Coordinator {
             must_repeat: false,
             saw_bootstrapping: false,
             repeats: read.repeats,
+            started_at: now,
             is_answered: false,
         });
         self.pending.put_back(ticket, pending);
@@ -493,6 +495,8 @@ impl Coordinator {
         }
         let client = pending.client;
         let hash = pending.hash;
+        let started_at = pending.started_at;
+        let is_unanswered = matches!(found, Err(Failure::TimedOut { answered: 0, .. }));
         match found {
             // Only a row with metadata can have an intent.
             Ok(Some(row))
@@ -508,6 +512,22 @@ impl Coordinator {
                 let why = self.add_failure_detail(why, hash.shard(self.shards.owners.shards()));
                 self.reply(client, Reply::Got(Err(why)))
             }
+        }
+        if is_unanswered || self.waiting_reads.is_lowered() {
+            self.adapt_waiting_reads(started_at);
+        }
+    }
+
+    /// Moves the limit on waiting reads towards the number that end well before they would be hedged. A silent member
+    /// makes reads slow however few they are.
+    #[cold]
+    fn adapt_waiting_reads(&mut self, started_at: Instant) {
+        let members = &self.cluster.as_ref().expect("only a cluster reads from replicas").members;
+        let slow_since = self.shards.rt.now().earlier_by(members.config.hedge_delay_max() / 2);
+        if started_at > slow_since {
+            self.waiting_reads.raise();
+        } else if !members.peers.is_any_silent(slow_since) {
+            self.waiting_reads.lower();
         }
     }
 

@@ -1,5 +1,9 @@
 //! Pure. Limits the client reads that wait for the disk, another core or other replicas, because each may return a
 //! value of the maximum length. Connections whose reads have found no room queue here for their turn.
+//!
+//! On slow disks, that many reads can take longer than `NETWORK_TIMEOUT`, and would then all fail. So a read that no
+//! replica has answered lowers the limit. It then falls with each slow read and rises with each quick one, until it is
+//! back at its maximum.
 
 use std::collections::VecDeque;
 
@@ -8,9 +12,12 @@ use crate::base::time::Instant;
 use crate::node::shared::mesh::Failure;
 use crate::rt::net::Token;
 
-#[derive(Default)]
+/// The limit never falls below this, which keeps a slow disk busy.
+const LIMIT_MIN: usize = 32;
+
 pub(crate) struct WaitingReads {
     count: usize,
+    limit: usize,
     /// In order of arrival. A connection that closes stays until its turn.
     held: VecDeque<HeldRead>,
 }
@@ -24,6 +31,23 @@ pub(crate) struct HeldRead {
 }
 
 impl WaitingReads {
+    pub(super) fn new() -> WaitingReads {
+        WaitingReads { count: 0, limit: READS_WAITING_MAX, held: VecDeque::new() }
+    }
+
+    #[inline]
+    pub(super) fn is_lowered(&self) -> bool {
+        self.limit < READS_WAITING_MAX
+    }
+
+    pub(super) fn lower(&mut self) {
+        self.limit = self.limit.min(self.count).saturating_sub(1).max(LIMIT_MIN);
+    }
+
+    pub(super) fn raise(&mut self) {
+        self.limit = READS_WAITING_MAX.min(self.limit + 1);
+    }
+
     pub(super) fn admit(&mut self) -> Result<(), Failure> {
         if self.is_full() {
             return Err(Failure::Busy);
@@ -41,12 +65,12 @@ impl WaitingReads {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.count >= READS_WAITING_MAX
+        self.count >= self.limit
     }
 
     /// Returns the number of further reads that may wait.
     pub(crate) fn free(&self) -> usize {
-        READS_WAITING_MAX - self.count
+        self.limit.saturating_sub(self.count)
     }
 
     pub(crate) fn hold(&mut self, read: HeldRead) {
@@ -69,7 +93,7 @@ impl WaitingReads {
     /// Returns the number of reads that the next wave of a multi-get may leave waiting. A wave takes only a part of
     /// what is free, so that many multi-gets at once slow each other down instead of having other reads held.
     pub(crate) fn wave_max(&self) -> usize {
-        let free = (READS_WAITING_MAX / 4 * 3).saturating_sub(self.count);
+        let free = (self.limit / 4 * 3).saturating_sub(self.count);
         (free / 3).max(1)
     }
 }

@@ -71,6 +71,7 @@ impl Clients {
         logger: Logger,
         wall_ms: u64,
         spare_buffers: Spares<Vec<u8>>,
+        overload: Overload,
     ) -> Clients {
         Clients {
             conns: Map::default(),
@@ -85,7 +86,7 @@ impl Clients {
                 logger,
                 prefix_rules: None,
             },
-            overload: Overload::new(),
+            overload,
             scan_queue: ScanQueue::default(),
             hold_timers: VecDeque::new(),
             sweep_at: None,

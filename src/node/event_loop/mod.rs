@@ -49,6 +49,7 @@ use self::shutdown::Shutdown;
 use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
 use super::api::monitor::MonitorConfig;
+use super::api::overload::Overload;
 use super::api::prefix_rules::PrefixRules;
 use super::coordinator::Coordinator;
 use super::replica::link::InboundLink;
@@ -130,13 +131,15 @@ impl<'r> EventLoop<'r> {
         let announce = (rt.core() == 0).then_some(announce);
         let cores = coordinator.shards.owners.cores();
         let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
+        let hedge_delay_max = coordinator.cluster.as_ref().map(|cluster| cluster.members.config.hedge_delay_max());
+        let overload = Overload::new(hedge_delay_max);
         EventLoop {
             rt: rt.clone(),
             net,
             startup: Startup::new(cores, announce),
             secrets: coordinator.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
             coordinator,
-            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms(), spare_buffers),
+            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms(), spare_buffers, overload),
             counters,
             inbound_links: Map::default(),
             loads: rt.core_loads().clone(),

@@ -108,6 +108,11 @@ impl Default for AntiEntropyConfig {
 }
 
 impl ClusterSettings {
+    /// Returns the time after which a request is hedged at the latest, so that another replica can still answer it.
+    pub(crate) fn hedge_delay_max(&self) -> Duration {
+        self.timeout / 2
+    }
+
     /// Returns W and R for keys with the given number of replicas.
     pub(crate) fn quorums(&self, replication_factor: u16) -> (u16, u16) {
         scale_quorums((self.write_quorum, self.read_quorum), self.configured_replication_factor(), replication_factor)

@@ -46,6 +46,8 @@ const PATIENT_PROBES: u8 = 2;
 /// The limit of one kind of request on one core.
 pub(super) struct Limit {
     positions_max: u32,
+    /// The time within which requests should end even if their clients would wait longer.
+    timeout_max: Duration,
     /// `None` while no client gives up.
     observation: Option<Observation>,
     limiting: Option<Limiting>,
@@ -154,11 +156,16 @@ impl Observation {
     fn rate(&self) -> f64 {
         self.throughput.min(self.queue_speed)
     }
+
+    /// Returns the position at which a request waits for its share of `timeout`.
+    fn positions_within(&self, timeout: Duration) -> u32 {
+        (self.rate() * timeout.as_secs_f64() * WAIT_SHARE).ceil() as u32
+    }
 }
 
 impl Limit {
-    pub(super) fn new(positions_max: u32) -> Limit {
-        Limit { positions_max, observation: None, limiting: None }
+    pub(super) fn new(positions_max: u32, timeout_max: Duration) -> Limit {
+        Limit { positions_max, timeout_max, observation: None, limiting: None }
     }
 
     #[inline]
@@ -253,9 +260,9 @@ impl Limit {
             review.probed = self.limiting.replace(limiting).and_then(Limiting::probed_connection);
         }
         if let Some(limiting) = &mut self.limiting {
-            let positions = observation.rate() * limiting.timeout.as_secs_f64() * WAIT_SHARE;
-            limiting.positions = (positions.ceil() as u32).clamp(POSITIONS_MIN, self.positions_max);
-            if limiting.positions > POSITIONS_MIN {
+            let positions = observation.positions_within(limiting.timeout.min(self.timeout_max));
+            limiting.positions = positions.clamp(POSITIONS_MIN, self.positions_max);
+            if observation.positions_within(limiting.timeout) > POSITIONS_MIN {
                 limiting.above_minimum_at = now;
             }
             if let Probe::Running { connection, until } = limiting.probe

@@ -79,14 +79,16 @@ pub(crate) struct Changes {
 }
 
 impl Queue {
-    fn new(kind: RequestKind) -> Queue {
+    fn new(kind: RequestKind, hedge_delay_max: Option<Duration>) -> Queue {
         let positions_max = match kind {
             RequestKind::Get => READS_WAITING_MAX as u32 - FREE_READS,
             // Multi-gets leave those reads free by themselves, except for one read each.
             RequestKind::MultiGet => FREE_READS,
             _ => u32::MAX,
         };
-        Queue { limit: Limit::new(positions_max), total: 0, by_token: [0; 256] }
+        // If reads waited longer, each would be hedged, which makes the queues of the replicas longer still.
+        let timeout_max = hedge_delay_max.filter(|_| matches!(kind, RequestKind::Get | RequestKind::MultiGet));
+        Queue { limit: Limit::new(positions_max, timeout_max.unwrap_or(Duration::MAX)), total: 0, by_token: [0; 256] }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -97,9 +99,10 @@ impl Queue {
 }
 
 impl Overload {
-    pub(crate) fn new() -> Overload {
+    /// `hedge_delay_max` is the time after which a member hedges every read. A single node has none.
+    pub(crate) fn new(hedge_delay_max: Option<Duration>) -> Overload {
         Overload {
-            queues: Box::new(RequestKind::ALL.map(Queue::new)),
+            queues: Box::new(RequestKind::ALL.map(|kind| Queue::new(kind, hedge_delay_max))),
             writers: Map::default(),
             keys: Map::default(),
             orphans: Map::default(),

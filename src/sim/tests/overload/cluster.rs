@@ -51,9 +51,9 @@ fn quorum_reads_are_answered_if_clients_wait_longer_than_members_do() {
     let cluster = slow_cluster();
     let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
     let began = cluster.world.now();
-    offer(&rush, 600, 16 * SECOND, 3 * SECOND, cold_get);
+    offer(&rush, 600, 16 * SECOND, 10 * SECOND, cold_get);
     let found = tally(&cluster.world, &rush, began + 11 * SECOND..);
-    assert!(found.answered >= 5 * 300 * 8 / 10 && found.given_up + found.failed <= 300, "{found:?}");
+    assert!(found.answered >= 5 * 300 * 8 / 10 && found.given_up + found.failed == 0, "{found:?}");
 }
 
 #[test]

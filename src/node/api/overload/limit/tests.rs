@@ -12,7 +12,7 @@ fn at(reviews: u32) -> Instant {
 /// Returns a limit after one review, before which this many requests have ended in each way. The queue serves 100
 /// requests a second.
 fn reviewed(given_up: u32, quick: u32, patient: u32, is_stalled: bool) -> Limit {
-    let mut limit = Limit::new(1000);
+    let mut limit = Limit::new(1000, Duration::MAX);
     for _ in 0..given_up {
         limit.on_given_up(at(0), 100, TIMEOUT);
     }
@@ -47,7 +47,7 @@ fn a_limit_begins_only_if_many_clients_give_up_and_few_are_patient() {
 
 #[test]
 fn requests_without_a_queue_are_no_evidence() {
-    let mut limit = Limit::new(1000);
+    let mut limit = Limit::new(1000, Duration::MAX);
     for _ in 0..100 {
         limit.on_given_up(at(0), POSITIONS_MIN, TIMEOUT);
     }
@@ -61,6 +61,17 @@ fn the_limit_is_half_a_timeout_of_work_however_many_quick_requests_there_are() {
         assert!(limit.admits(50, Duration::ZERO) && !limit.admits(52, Duration::ZERO), "{quick}");
         assert!(limit.admits(52, 2 * TIMEOUT) && !limit.admits(52, TIMEOUT));
     }
+}
+
+#[test]
+fn a_shorter_timeout_of_the_node_lowers_the_limit() {
+    let mut limit = reviewed(100, 0, 0, false);
+    limit.timeout_max = TIMEOUT / 2;
+    for _ in 0..25 {
+        limit.on_served(50, TIMEOUT / 2, true);
+    }
+    limit.review(at(2), false);
+    assert!(limit.admits(25, Duration::ZERO) && !limit.admits(27, Duration::ZERO));
 }
 
 #[test]
