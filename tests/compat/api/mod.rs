@@ -7,6 +7,8 @@ mod v3a7e3a6e;
 #[rustfmt::skip]
 mod v5689e8a9;
 #[rustfmt::skip]
+mod v59b5133e;
+#[rustfmt::skip]
 mod v7357970;
 #[rustfmt::skip]
 mod v83fb99f;
