@@ -34,7 +34,7 @@ const SHARD_BYTES_MIN: u64 = 4 << 20;
 /// The memory that a container keeps free, unless that is more than a quarter of it.
 const CONTAINER_RESERVE_BYTES_MIN: u64 = 64 << 20;
 /// The memory of the program's code and of its threads outside the cores.
-const PROGRAM_BYTES: u64 = 12 << 20;
+const PROGRAM_BYTES: u64 = 16 << 20;
 /// The memory of a core's stacks, and of the buffers of its logs, flushes and compactions.
 const CORE_BUFFER_BYTES: u64 = 4 << 20;
 /// The memory of an idle shard.

@@ -17,9 +17,13 @@ const MB: usize = 1_000_000;
 
 /// The most memory that the process has had so far.
 fn peak_bytes(node: &Node) -> u64 {
+    status_bytes(node, "VmHWM:")
+}
+
+fn status_bytes(node: &Node, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()));
     let status = status.expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
     let kilobytes = kilobytes.and_then(|text| text.parse::<u64>().ok());
     kilobytes.expect("a number of kB") << 10
@@ -111,6 +115,18 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
     });
     check_peak(&node);
     assert!(node.stop().success());
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_cache_leaves_room_for_many_shards() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[("MEMORY_LIMIT", "128MB")], &["-cores", "1", "-shards", "32"]);
+    node.run("bench -workload get -load -keys 200000 -value-size 1000 -n 200000").exits(0);
+    assert!(metric(&node, "memory_cache_bytes") > 32 << 20);
+    // This leaves out the pages of the program, whose size depends on the build.
+    let bytes = status_bytes(&node, "RssAnon:");
+    assert!(bytes < 128 << 20, "{} MiB", bytes >> 20);
 }
 
 #[test]
