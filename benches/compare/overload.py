@@ -8,30 +8,36 @@ benches/README.md describes the rows. It needs root and Debian's libfuse3-dev, f
 
 import argparse
 import contextlib
+import ctypes
 import json
 import resource
+import secrets
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent))
 
-from cloud_volume.volume import COMMON, UNLIMITED, Volume, mounted
+from cloud_volume.volume import COMMON, UNLIMITED, Volume, can_mount, mounted
 from kvstore_nodes import EXIT_FAILED
-from processes import CLIENT_CORE, SERVER_CORE, free_ports, output_of, running, wait_until_listening
+from processes import CLIENT_CORE, SERVER_CORE, Failed, free_ports, output_of, running, wait_until_listening
 from relay import kvstore_cluster
 from results import exit_code, markdown_table, rounded, say
 from settings import program
 
 DATA = "-keys 200000 -value-size 1000"
 ORDER = '{"items":[{"key":"stock","by":1},{"key":"order:{{uuid}}","value":"v"}]}'
+# With a new value for each request, the client would be slower than the node.
+LARGE_VALUE = secrets.token_urlsafe(7500)
 ROUND_TRIP_MS = 1
 # A core takes 16,384 connections.
 CONNECTIONS_MAX = 15_000
 VOLUME_MIB = 4096
+CLONE_NEWNET = 0x40000000
 
 
 @dataclass(frozen=True)
@@ -50,9 +56,9 @@ ROWS = {
     "get": Row("GETs", 3000, f"-workload get {DATA}"),
     "mget": Row("`/mget` of 20 keys", 120, f"-workload mget -batch-size 20 {DATA}"),
     "scan": Row("scans of 10 rows", 2500, f"-workload scan -scan-len 10 {DATA}"),
-    "put": Row("PUTs of 10 KB", 6000, "-workload put -keys 100000000 -value-size 10000", has_data=False),
+    "put": Row("PUTs of 10 KB", 4500, f"-m PUT -d={LARGE_VALUE}", "/kv/{{uuid}}", has_data=False),
     "quorum": Row("quorum GETs, three members on one volume", 1200, f"-workload get {DATA}", members=3),
-    "txn": Row("transactions that share one key", 60, f"-m POST -d {ORDER}", "/txn", members=3, has_data=False),
+    "txn": Row("transactions that share one key", 50, f"-m POST -d {ORDER}", "/txn", members=3, has_data=False),
 }
 
 
@@ -99,7 +105,19 @@ def measure(kvstore: str, row: Row, volume: Volume, flags: argparse.Namespace) -
         for factor, timeout_s in flags.loads:
             cells.append(offer(client, row, urls, int(factor * row.rate), timeout_s, flags.seconds))
             volume.wait_until_idle()
+            # Each load must begin without the limit that the last one has caused.
+            time.sleep(timeout_s + 1)
     return cells
+
+
+def allow_many_connections() -> None:
+    """Moves into a network of its own with more local ports. The search for a free one would take the client's core."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
+        raise Failed("cannot create a network namespace")
+    output_of(["ip", "link", "set", "lo", "up"])
+    Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("1024 65535")
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 def loads(text: str) -> list[tuple[float, float]]:
@@ -114,8 +132,9 @@ def main() -> bool:
     parser.add_argument("-loads", type=loads, default="1/1,2/0.3,2/1,2/3,5/1", help="pairs of factor/timeout")
     parser.add_argument("-seconds", type=int, default=6, help="the length of one measurement")
     flags = parser.parse_args()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    if not can_mount():
+        raise Failed("the modelled volume needs root and libfuse3-dev")
+    allow_many_connections()
     rows = [ROWS[name] for name in flags.only]
     with mounted(VOLUME_MIB) as volume:
         for kvstore in flags.programs:
