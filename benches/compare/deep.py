@@ -28,13 +28,14 @@ BATCH_ROWS = 50
 L0_FILES_MAX = 5
 ZIPF_EXPONENT = 0.99
 MEMTABLES = f"data, in memtables of {BYTES_MEMTABLE_KB} KB"
-RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL = (
+RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SEQUENCES, SMALL = (
     f"bytes written to tables per byte: {work}"
     for work in [
         "load in random order",
         "then as many uniform overwrites",
         "Zipfian overwrites instead",
         "load in key order",
+        "load of three ascending sequences",
         "uniform overwrites of a tenth of the data",
     ]
 )
@@ -54,7 +55,7 @@ LARGE_STORE = [
 SCAN_MISSES = f"large store: cache misses of a cold scan of {SCAN_ROWS} rows"
 
 FIGURES = {
-    "deepbytes": [MEMTABLES, RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SMALL, *SPACE],
+    "deepbytes": [MEMTABLES, RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SEQUENCES, SMALL, *SPACE],
     "deeprate": [EMPTY_PUTS, *LARGE_STORE, SCAN_MISSES],
 }
 
@@ -117,6 +118,8 @@ def bytes_figures(settings: Settings, program: str) -> Iterable[tuple[str, float
         yield ZIPFIAN, writer.write(random.choices(keys, cum_weights=weights, k=count))
     with new_writer(settings, program) as writer:
         yield ORDERED_LOAD, writer.write(sorted(keys))
+    with new_writer(settings, program) as writer:
+        yield SEQUENCES, writer.write([at % 3 * count + at for at in range(count)])
     with new_writer(settings, program) as writer:
         tenth = keys[: count // 10]
         writer.write(tenth)
