@@ -23,6 +23,9 @@ use crate::sim::rush::{Exchange, Patience, Rush, is_overloaded};
 use crate::sim::{CONNECT_WAIT, CONVERGENCE_WAIT, Violation, advance, until_all_serve};
 
 const RUSH_SPAN: Duration = Duration::from_secs(4);
+/// The disks recover after this time at the latest. If they answer nothing during the rush, no limit begins, and the
+/// admitted requests could outlast any client.
+const SLOW_SPAN_MAX: Duration = Duration::from_secs(40);
 const EXCHANGES_PER_SECOND: u32 = 300;
 const VALUE_BYTES: usize = 1500;
 /// The counter that all transactions increment.
@@ -110,11 +113,15 @@ fn run_phases(cluster: &mut SimCluster, plan: &Plan) -> Result<u64, Violation> {
         advance(cluster, RUSH_SPAN.mul_f64(rng.f64()))?;
         cluster.pause(rng.u16(cluster.node_ids()), Duration::from_millis(rng.u64(100..1500)));
     }
-    while !rush.is_done() {
+    let slow_until = cluster.world.now() + SLOW_SPAN_MAX;
+    while !rush.is_done() && cluster.world.now() < slow_until {
         advance(cluster, Duration::from_millis(100))?;
     }
     for node in cluster.node_ids() {
         cluster.disk(node).set_limits(None);
+    }
+    while !rush.is_done() {
+        advance(cluster, Duration::from_millis(100))?;
     }
     advance(cluster, CONVERGENCE_WAIT)?;
 
@@ -185,7 +192,7 @@ fn check(
     for Exchange { number, sent_at, patience, replies } in exchanges {
         let work = work_of(*number);
         let is_stored = [0, 1].map(|part| stored.contains_key(&key(*number, part)));
-        for (at, (reply, _)) in replies.iter().enumerate() {
+        for (at, (reply, ended_at)) in replies.iter().enumerate() {
             let parts = match work {
                 Work::Put | Work::Puts | Work::Conditional => &is_stored[at..=at],
                 Work::Batch | Work::Transaction => &is_stored[..],
@@ -200,7 +207,8 @@ fn check(
             let is_partial = work == Work::Transaction && is_stored[0] != is_stored[1];
             if is_wrong || is_partial || is_applied(reply).is_some_and(|applied| parts.contains(&!applied)) {
                 let request = format!("request {at} of exchange {number} at {sent_at:?}, which {patience:?}");
-                return Err(format!("{request}, got {:.300}, and its keys are stored: {parts:?}", reply.show()));
+                let reply = format!("{:.300} at {ended_at:?}", reply.show());
+                return Err(format!("{request}, got {reply}, and its keys are stored: {parts:?}"));
             }
         }
         transactions += u64::from(work == Work::Transaction && is_stored[0]);

@@ -334,6 +334,12 @@ fn full_clusters_accept_writes_again() {
     });
 }
 
+#[test]
+#[ignore = "long run"]
+fn transactions_that_were_admitted_without_a_limit_are_answered() {
+    sim::scenarios::overload::run(&sim::plan::Plan::draw(4_773_521, NODES_MAX)).unwrap();
+}
+
 /// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
 fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1, "{sum:?}");
