@@ -352,8 +352,7 @@ impl Coordinator {
             return self.reply(client, Reply::Got(Err(failure)));
         };
         let has_local_replica = targets.first().is_some_and(|first| first.node == me);
-        let shard = hash.shard(self.shards.owners.shards());
-        let has_rows = self.shards.has_rows(shard);
+        let has_rows = self.shards.has_rows(hash.shard(self.shards.owners.shards()));
         let mut bootstrapping = bootstrapping || has_local_replica && !has_rows;
         if needed == Required::LocalQuorum {
             confine_to_zone(targets, quorum, after, std::mem::take(&mut bootstrapping));
