@@ -80,6 +80,9 @@ def nodes(kvstore: str, row: Row, folder: Path) -> Iterator[list[str]]:
 
 def offer(client: str, row: Row, urls: Sequence[str], rate: int, timeout_s: float, seconds: int) -> str:
     """Returns the answers a second, and the share that was given up, from three timeouts plus 2 s onwards."""
+    if row.rate * timeout_s > CONNECTIONS_MAX * 3 / 4:
+        say(f"skipped: with {CONNECTIONS_MAX} connections, requests would wait in the client and not in the node")
+        return ""
     connections = min(int(rate * (timeout_s + 0.2)), CONNECTIONS_MAX)
     flags = f"-rate {rate} -c {connections} -t {timeout_s}s -warmup {3 * timeout_s + 2:.1f}s -z {seconds}s {row.flags}"
     command = [*CLIENT_CORE, client, "bench", "-o", "json", *flags.split(), *(url + row.path for url in urls)]
