@@ -54,7 +54,11 @@ fn a_full_cluster_grows_and_accepts_puts_again() {
     assert!(replace.contains("will be full afterwards"), "{replace}");
     let added = run(&nodes, &format!("cluster add {new}")).exits(0).text();
     assert!(!added.contains("will be full") && !added.contains("-lost"), "{added}");
-    run(&nodes, &format!("status -wait 2m {all_members}")).exits(0);
+    // Three quarters of a full disk can still count as nearly full, so `status` may go on warning.
+    wait_until("no disk is full", || {
+        let status = run(&nodes, &format!("status {all_members}")).text();
+        if status.contains("the disk is full") { Err(status) } else { Ok(()) }
+    });
 
     for key in 0..8 {
         wait_until("puts work again", || {

@@ -122,7 +122,8 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
 fn the_cache_leaves_room_for_many_shards() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[("MEMORY_LIMIT", "128MB")], &["-cores", "1", "-shards", "32"]);
-    node.run("bench -workload get -load -keys 200000 -value-size 1000 -n 200000").exits(0);
+    let load = "bench -workload get -load -keys 200000 -value-size 1000 -n 200000";
+    node.run(&format!("{load} localhost:{}", node.port)).exits(0);
     assert!(metric(&node, "memory_cache_bytes") > 32 << 20);
     // This leaves out the pages of the program, whose size depends on the build.
     let bytes = status_bytes(&node, "RssAnon:");
