@@ -524,9 +524,9 @@ impl Coordinator {
         let members = &self.cluster.as_ref().expect("only a cluster reads from replicas").members;
         let slow_since = self.shards.rt.now().earlier_by(members.config.hedge_delay_max() / 2);
         if started_at > slow_since {
-            self.waiting_reads.raise();
+            self.waiting_reads.on_quick_read();
         } else if !members.peers.is_any_silent(slow_since) {
-            self.waiting_reads.lower();
+            self.waiting_reads.on_slow_read();
         }
     }
 

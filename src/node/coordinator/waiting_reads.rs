@@ -3,7 +3,7 @@
 //!
 //! On slow disks, that many reads can take longer than `NETWORK_TIMEOUT`, and would then all fail. So a read that no
 //! replica has answered lowers the limit. It then falls with each slow read and rises with each quick one, until it is
-//! back at its maximum.
+//! back at its maximum. If most reads stay slow at the minimum, the queue is not the cause, and the limit is restored.
 
 use std::collections::VecDeque;
 
@@ -14,10 +14,15 @@ use crate::rt::net::Token;
 
 /// The limit never falls below this, which keeps a slow disk busy.
 const LIMIT_MIN: usize = 32;
+/// The limit is restored once the slow reads at its minimum outnumber the quick ones by this many. That is 16 rounds of
+/// reads, in which the queues of other cores and members have shortened too.
+const SLOW_AT_MINIMUM_MAX: usize = 16 * LIMIT_MIN;
 
 pub(crate) struct WaitingReads {
     count: usize,
     limit: usize,
+    /// The slow reads since the limit reached its minimum, less the quick ones.
+    slow_at_minimum: usize,
     /// In order of arrival. A connection that closes stays until its turn.
     held: VecDeque<HeldRead>,
 }
@@ -32,7 +37,7 @@ pub(crate) struct HeldRead {
 
 impl WaitingReads {
     pub(super) fn new() -> WaitingReads {
-        WaitingReads { count: 0, limit: READS_WAITING_MAX, held: VecDeque::new() }
+        WaitingReads { count: 0, limit: READS_WAITING_MAX, slow_at_minimum: 0, held: VecDeque::new() }
     }
 
     #[inline]
@@ -40,12 +45,23 @@ impl WaitingReads {
         self.limit < READS_WAITING_MAX
     }
 
-    pub(super) fn lower(&mut self) {
-        self.limit = self.limit.min(self.count).saturating_sub(1).max(LIMIT_MIN);
+    pub(super) fn on_slow_read(&mut self) {
+        if self.limit > LIMIT_MIN {
+            self.limit = self.limit.min(self.count).saturating_sub(1).max(LIMIT_MIN);
+        } else if self.slow_at_minimum < SLOW_AT_MINIMUM_MAX {
+            self.slow_at_minimum += 1;
+        } else {
+            self.limit = READS_WAITING_MAX;
+            self.slow_at_minimum = 0;
+        }
     }
 
-    pub(super) fn raise(&mut self) {
-        self.limit = READS_WAITING_MAX.min(self.limit + 1);
+    pub(super) fn on_quick_read(&mut self) {
+        if self.slow_at_minimum > 0 {
+            self.slow_at_minimum -= 1;
+        } else {
+            self.limit = READS_WAITING_MAX.min(self.limit + 1);
+        }
     }
 
     pub(super) fn admit(&mut self) -> Result<(), Failure> {
@@ -95,5 +111,53 @@ impl WaitingReads {
     pub(crate) fn wave_max(&self) -> usize {
         let free = (self.limit / 4 * 3).saturating_sub(self.count);
         (free / 3).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Keeps the queue full from its first slow read on, and ends one read at a time. `is_quick` is given the number
+    /// of the read and the length of the queue. Returns the limit after each read, until it is back at its maximum.
+    fn limits(is_quick: impl Fn(usize, usize) -> bool) -> Vec<usize> {
+        let mut reads = WaitingReads::new();
+        let mut limits = Vec::new();
+        for number in 0..20_000 {
+            while reads.admit().is_ok() {}
+            reads.release(1);
+            if number > 0 && is_quick(number, reads.count) {
+                reads.on_quick_read();
+            } else {
+                reads.on_slow_read();
+            }
+            limits.push(reads.limit);
+            if !reads.is_lowered() {
+                break;
+            }
+        }
+        limits
+    }
+
+    #[test]
+    fn the_limit_stays_where_reads_are_just_quick_enough() {
+        let limits = limits(|_, waiting| waiting < 50);
+        assert!(limits[10_000..].iter().all(|limit| (45..55).contains(limit)));
+    }
+
+    #[test]
+    fn the_limit_returns_when_the_disk_is_quick_again() {
+        let limits = limits(|number, _| number > READS_WAITING_MAX);
+        assert!(limits.contains(&LIMIT_MIN));
+        assert_eq!(limits.last(), Some(&READS_WAITING_MAX));
+    }
+
+    #[test]
+    fn the_limit_returns_if_most_reads_are_slow_without_a_queue() {
+        for quick_of_three in [0, 1] {
+            let limits = limits(|number, _| number % 3 < quick_of_three);
+            assert!(limits.contains(&LIMIT_MIN));
+            assert_eq!(limits.last(), Some(&READS_WAITING_MAX));
+        }
     }
 }
