@@ -60,7 +60,7 @@ impl Context<'_> {
 
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
     /// worth asking again.
-    #[inline]
+    #[inline(always)] // The call would cost more than the usual answer.
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
         let Op::Data(op) = op else { return false };
         self.connectivity != Connectivity::All && self.must_wait_for_peers(op)
@@ -68,6 +68,7 @@ impl Context<'_> {
     }
 
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
+    #[inline(never)]
     pub(in crate::node::api) fn admit_scan(&mut self, token: Token, tenant: Tenant) -> bool {
         let (scans, core) = self.coordinator.scans();
         let places = if scans.has_reserve_for(tenant) { usize::MAX } else { scans.places(&core) };
@@ -76,6 +77,7 @@ impl Context<'_> {
 
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
     /// `op` needs.
+    #[cold]
     fn must_wait_for_peers(&self, op: &DataOp<'_>) -> bool {
         if self.stopping {
             return false;

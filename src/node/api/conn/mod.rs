@@ -360,11 +360,7 @@ impl Conn {
                     self.arrived_at_since = 0;
                     self.reservation.mark_received();
                     self.responder.needs_continue = false;
-                    let mut options = ResponseOptions::of(request);
-                    // During a shutdown, the requests that are pipelined behind this one are still answered.
-                    let is_last = context.closing || used == input.len();
-                    options.frame.keep_alive &= !(context.stopping && is_last);
-                    options.frame.cors = policy.cross_origin_fields(request);
+                    let mut options = response_options(context, request, used < input.len());
                     let mut caller = request::Caller::default();
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
                     if let Some(limit) = self.beyond {
@@ -381,17 +377,20 @@ impl Conn {
                     {
                         prefetched_to = used + lookahead::prefetch_gets(context, key, &input[used..]);
                     }
-                    let responder = &mut self.responder;
-                    let received = (request, &caller);
                     match &mut decoded {
                         Ok(Op::Node(NodeOp::Peer)) => {
                             let fields = request.fields.to_vec();
                             if self.accept_peer(context, options, &fields, &input[used..]) {
                                 return input.len();
                             }
+                            continue;
                         }
-                        Ok(op) => responder.start_traced(context, received, options, op),
-                        Err(why) => responder.refuse_undecoded(context, request, options, why),
+                        Ok(op) => self.responder.start_traced(context, (request, &caller), options, op),
+                        Err(why) => self.responder.refuse_undecoded(context, request, options, why),
+                    }
+                    if decoded.as_ref().is_ok_and(Op::is_borrowed_get) {
+                        // There is nothing to free, which dropping would take 40 instructions to find out.
+                        std::mem::forget(decoded);
                     }
                 }
                 Next::Reject { reject } => {
@@ -562,6 +561,17 @@ impl Conn {
         context.encoder.logger.warn_once_a_minute("unread answer", &line);
         ConnAction::Close
     }
+}
+
+/// Returns how a request is to be answered. `has_successor` is true if further input has arrived behind it.
+#[inline(always)]
+fn response_options(context: &Context<'_>, request: &Request<'_>, has_successor: bool) -> ResponseOptions {
+    let mut options = ResponseOptions::of(request);
+    // During a shutdown, the requests that are pipelined behind this one are still answered.
+    let is_last = context.closing || !has_successor;
+    options.frame.keep_alive &= !(context.stopping && is_last);
+    options.frame.cors = context.policy.cross_origin_fields(request);
+    options
 }
 
 /// Refuses a request on a connection beyond `limit`, unless it comes from a member or checks the node's health.

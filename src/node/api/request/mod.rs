@@ -117,6 +117,7 @@ pub(crate) fn body_limit(request: &Request<'_>, policy: &AccessPolicy, checks_ho
 
 /// Validates a complete request and returns its operation. If `checks_host` is true, `Host` must name this node (see
 /// `auth::access_policy::is_own_host`).
+#[inline(always)] // Saves a copy of the operation.
 pub(crate) fn decode<'a, 'p>(
     request: &Request<'a>,
     policy: &'p AccessPolicy,

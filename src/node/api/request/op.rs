@@ -280,6 +280,12 @@ impl<'a> Op<'a> {
         Op::Data(DataOp::Write(KeyWrite { key, content, effect, options }))
     }
 
+    /// True for a get that owns no memory.
+    #[inline]
+    pub(crate) fn is_borrowed_get(&self) -> bool {
+        matches!(self, Op::Data(DataOp::Get { key: Cow::Borrowed(_), level: _, after: _, tags: None }))
+    }
+
     /// Moves the operation out, and leaves a placeholder. Operations are large, so they are passed by reference until
     /// something has to keep one.
     pub(crate) fn take(&mut self) -> Op<'a> {
