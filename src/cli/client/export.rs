@@ -87,6 +87,7 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
         output.beginning.warn_if_moment_is_unknown(&options);
         output.record_present();
     }
+    linux::keep_buffers();
     let mut pages = Pages::new(&export.range, None, false);
     loop {
         match pages.next(&mut nodes) {

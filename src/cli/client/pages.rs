@@ -1,5 +1,7 @@
 //! Runs a scan as a series of requests, one for each page.
 
+use std::borrow::Cow;
+
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -105,8 +107,9 @@ impl Pages {
         };
         let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
         let response = nodes.read(format!("{}{next}&limit={rows_max}{parameters}", self.target), None)?;
-        let page = Page::of_response(&response)?;
-        self.next = response.next;
+        let next = response.next.clone();
+        let page = Page::of_response(response)?;
+        self.next = next;
         self.rows_left -= page.rows.min(self.rows_left);
         Ok(Some(page))
     }
@@ -115,11 +118,14 @@ impl Pages {
 impl Page {
     /// Reads the row of one key. The page is empty if the key has no value.
     pub(super) fn of_key(nodes: &mut Client, key: &[u8]) -> Result<Page, Error> {
-        Page::of_response(&nodes.read(key_target("/mget?format=ndjson", key), None)?)
+        Page::of_response(nodes.read(key_target("/mget?format=ndjson", key), None)?)
     }
 
-    fn of_response(response: &Response) -> Result<Page, Error> {
-        let body = ndjson::escape_separators(&response.body).into_owned();
+    fn of_response(response: Response) -> Result<Page, Error> {
+        let body = match ndjson::escape_separators(&response.body) {
+            Cow::Owned(escaped) => escaped,
+            Cow::Borrowed(_) => response.body,
+        };
         let mut text = String::from_utf8(body).map_err(|_| malformed_page())?;
         if response.next.is_none() {
             // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.

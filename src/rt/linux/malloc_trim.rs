@@ -60,8 +60,9 @@ pub fn keep_little() {
 #[cfg(not(target_env = "gnu"))]
 pub fn keep_little() {}
 
-/// Makes the allocator reuse the buffers of long scans, whose page faults would take 7 % of their time. glibc raises
-/// its thresholds to the largest buffer that was freed. `mallopt` would also keep them from rising further.
+/// Makes the allocator reuse the buffers of long scans. Their page faults would take 7 % of a node's time, and most of
+/// an export's. glibc raises its thresholds to the largest buffer that was freed. `mallopt` would also keep them from
+/// rising further.
 pub(crate) fn keep_buffers() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_BUFFER_BYTES)));
 }
