@@ -17,15 +17,57 @@ use crate::base::hash::KeyHash;
 
 /// A snapshot of the tree. `levels[0]` is ordered newest first, and deeper levels are disjoint and in key order.
 pub(crate) struct Levels {
-    levels: Vec<Vec<Rc<Table>>>,
-    /// The key bounds of each table, in the same order as `levels`.
-    bounds: Vec<Vec<Bounds>>,
-    /// The totals of each level.
-    totals: Vec<Totals>,
-    /// The id of each table, with its level and its position there, by ascending id.
-    places: Vec<(u64, u32, u32)>,
+    levels: Vec<Level>,
     /// The number of each level in the manifest.
     numbers: Vec<u8>,
+}
+
+/// The tables of one level. Snapshots share the levels that an edit leaves alone, so a flush is quick in any tree.
+#[derive(Clone, Default)]
+struct Level {
+    tables: Rc<[Rc<Table>]>,
+    /// The key bounds of each table, in the same order.
+    bounds: Rc<[Bounds]>,
+    /// The id of each table with its position, by ascending id.
+    positions: Rc<[(u64, usize)]>,
+    totals: Totals,
+}
+
+impl Level {
+    fn find(&self, id: u64) -> Option<&Rc<Table>> {
+        let (_, at) = self.positions[self.positions.binary_search_by_key(&id, |(id, _)| *id).ok()?];
+        Some(&self.tables[at])
+    }
+
+    /// Returns the level with the given number after an edit.
+    fn with_edit(&self, number: u8, removed: &BTreeSet<u64>, added: &[Rc<Table>]) -> Level {
+        let mut entries: Vec<_> = self.tables.iter().zip(self.bounds.iter().copied()).collect();
+        entries.retain(|(table, _)| !removed.contains(&table.meta().id));
+        entries.extend(added.iter().map(|table| (table, Bounds::of(table))));
+        if number == 0 {
+            // Flushes run one after the other, so a larger id is a newer table.
+            entries.sort_by_key(|(table, _)| std::cmp::Reverse(table.meta().id));
+        } else {
+            entries.sort_by(|(a, a_bounds), (b, b_bounds)| {
+                a_bounds.first.cmp(&b_bounds.first).then_with(|| a.meta().smallest.cmp(&b.meta().smallest))
+            });
+            for ((before, before_bounds), (after, after_bounds)) in entries.iter().zip(entries.iter().skip(1)) {
+                let is_disjoint = before_bounds.ends_before(before, after_bounds.first, &after.meta().smallest);
+                assert!(is_disjoint, "tables of level {number} overlap");
+            }
+        }
+        let mut tables = Vec::with_capacity(entries.len());
+        let mut positions = Vec::with_capacity(entries.len());
+        let mut totals = Totals::default();
+        for (table, _) in &entries {
+            positions.push((table.meta().id, tables.len()));
+            tables.push(Rc::clone(table));
+            totals = totals.plus(Totals::of(table));
+        }
+        positions.sort_unstable();
+        let bounds = entries.iter().map(|(_, bounds)| *bounds).collect();
+        Level { tables: tables.into(), bounds, positions: positions.into(), totals }
+    }
 }
 
 /// Sums over some tables. They are computed when the tree changes, so that no frequent question needs every table.
@@ -65,6 +107,7 @@ const RUNS_PER_PROBE: usize = 4;
 
 /// The prefixes of the smallest and the largest key of a table. The bounds of a level are contiguous in memory, and
 /// nearly always decide a comparison without touching the table.
+#[derive(Clone, Copy)]
 struct Bounds {
     first: u128,
     last: u128,
@@ -98,56 +141,49 @@ fn key_prefix(key: &[u8]) -> u128 {
 impl Levels {
     /// Sorts the tables, which may come in any order, into levels by their numbers.
     pub(crate) fn new(tables: impl IntoIterator<Item = (u8, Rc<Table>)>) -> Levels {
-        let mut by_number = BTreeMap::from([(0, Vec::new())]);
-        for (number, table) in tables {
-            by_number.entry(number).or_default().push(table);
-        }
-        let (numbers, mut levels): (Vec<u8>, Vec<Vec<Rc<Table>>>) = by_number.into_iter().unzip();
-        for (level, tables) in levels.iter_mut().enumerate() {
-            if level == 0 {
-                // Flushes run one after the other, so a larger id is a newer table.
-                tables.sort_by_key(|table| std::cmp::Reverse(table.meta().id));
-            } else {
-                tables.sort_by(|a, b| a.meta().smallest.cmp(&b.meta().smallest));
-                let disjoint = tables.windows(2).all(|pair| pair[0].meta().largest < pair[1].meta().smallest);
-                assert!(disjoint, "tables of level {level} overlap");
-            }
-        }
-        let mut places = Vec::new();
-        for (level, tables) in (0..).zip(&levels) {
-            places.extend((0..).zip(tables).map(|(at, table)| (table.meta().id, level, at)));
-        }
-        places.sort_unstable();
-        let totals = |tables: &Vec<Rc<Table>>| tables.iter().map(Totals::of).fold(Totals::default(), Totals::plus);
-        Levels {
-            bounds: levels.iter().map(|tables| tables.iter().map(Bounds::of).collect()).collect(),
-            totals: levels.iter().map(totals).collect(),
-            places,
-            numbers,
-            levels,
-        }
+        Levels { levels: vec![Level::default()], numbers: vec![0] }.with_edit(&[], tables)
     }
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
-    pub(crate) fn with_edit(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Levels {
+    pub(crate) fn with_edit(&self, removed: &[u64], added: impl IntoIterator<Item = (u8, Rc<Table>)>) -> Levels {
+        // The tables to add to each level that changes, by its number.
+        let mut changed: BTreeMap<u8, Vec<Rc<Table>>> = BTreeMap::new();
+        for (number, _) in removed.iter().filter_map(|id| self.find(*id)) {
+            changed.entry(number).or_default();
+        }
+        for (number, table) in added {
+            changed.entry(number).or_default().push(table);
+        }
         let removed: BTreeSet<u64> = removed.iter().copied().collect();
-        let kept = self.numbered().filter(|(_, table)| !removed.contains(&table.meta().id));
-        Levels::new(kept.map(|(number, table)| (number, Rc::clone(table))).chain(added))
+        let mut by_number: BTreeMap<u8, Level> = self.numbers.iter().copied().zip(self.levels.clone()).collect();
+        for (number, added) in changed {
+            let level = by_number.entry(number).or_default();
+            *level = level.with_edit(number, &removed, &added);
+        }
+        by_number.retain(|number, level| *number == 0 || !level.tables.is_empty());
+        let (numbers, levels) = by_number.into_iter().unzip();
+        Levels { levels, numbers }
+    }
+
+    /// The snapshot in which the runs have these numbers.
+    pub(crate) fn renumbered(&self, run_numbers: &[u8]) -> Levels {
+        let numbers = [&[0], run_numbers].concat();
+        assert!(numbers.len() == self.depth() && numbers.is_sorted_by(|a, b| a < b), "the runs keep their order");
+        Levels { levels: self.levels.clone(), numbers }
     }
 
     /// Returns the table with this id, and the number of its level.
     pub(crate) fn find(&self, id: u64) -> Option<(u8, &Rc<Table>)> {
-        let (_, level, at) = self.places[self.places.binary_search_by_key(&id, |(id, ..)| *id).ok()?];
-        Some((self.numbers[level as usize], &self.levels[level as usize][at as usize]))
+        self.numbers.iter().zip(&self.levels).find_map(|(number, level)| Some((*number, level.find(id)?)))
     }
 
     /// Returns the totals of all tables.
     pub(crate) fn totals(&self) -> Totals {
-        self.totals.iter().copied().fold(Totals::default(), Totals::plus)
+        self.levels.iter().map(|level| level.totals).fold(Totals::default(), Totals::plus)
     }
 
     pub(crate) fn totals_of(&self, level: usize) -> Totals {
-        self.totals[level]
+        self.levels[level].totals
     }
 
     /// Bytes of the indexes and filters of all tables.
@@ -167,13 +203,13 @@ impl Levels {
 
     /// Returns every table, level by level.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Rc<Table>> {
-        self.levels.iter().flatten()
+        self.levels.iter().flat_map(|level| level.tables.iter())
     }
 
     /// Returns every table with the number of its level.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = (u8, &Rc<Table>)> {
         let levels = self.numbers.iter().zip(&self.levels);
-        levels.flat_map(|(number, tables)| tables.iter().map(move |table| (*number, table)))
+        levels.flat_map(|(number, level)| level.tables.iter().map(move |table| (*number, table)))
     }
 
     /// Returns the tables whose key range contains `key`, newest first.
@@ -202,7 +238,7 @@ impl Levels {
         let has = move |(table, bounds): &(&Rc<Table>, &Bounds)| {
             !bounds.starts_after(table, key_start, key) && !bounds.ends_before(table, key_start, key)
         };
-        self.levels[0].iter().zip(&self.bounds[0]).filter(has).map(|(table, _)| table)
+        self.levels[0].tables.iter().zip(self.levels[0].bounds.iter()).filter(has).map(|(table, _)| table)
     }
 
     /// Returns the table of a deeper level whose key range contains `key`.
@@ -210,7 +246,7 @@ impl Levels {
     fn in_run(&self, level: usize, key_start: u128, key: &[u8]) -> Option<&Rc<Table>> {
         let at = self.position(level, key_start, key);
         let table = self.level(level).get(at)?;
-        (!self.bounds[level][at].starts_after(table, key_start, key)).then_some(table)
+        (!self.levels[level].bounds[at].starts_after(table, key_start, key)).then_some(table)
     }
 
     /// Returns the tables of `level` that overlap the key range of `range`.
@@ -234,34 +270,34 @@ impl Levels {
 
     #[inline]
     fn position(&self, level: usize, key_start: u128, key: &[u8]) -> usize {
-        let bounds = self.bounds.get(level).map_or(&[][..], Vec::as_slice);
+        let bounds = self.levels.get(level).map_or(&[][..], |level| &level.bounds);
         let at = bounds.partition_point(|bounds| bounds.last < key_start);
         if bounds.get(at).is_none_or(|bounds| bounds.last != key_start) {
             return at;
         }
-        at + self.levels[level][at..].partition_point(|table| &table.meta().largest[..] < key)
+        at + self.levels[level].tables[at..].partition_point(|table| &table.meta().largest[..] < key)
     }
 
     /// Estimates how many of `rows` consecutive rows come from a table or level with this many entries, assuming that
     /// keys are spread evenly.
     pub(crate) fn expected_rows(&self, rows: usize, entries: u64) -> usize {
-        let all = self.totals.iter().map(|totals| totals.entries).sum::<u64>().max(1);
+        let all = self.levels.iter().map(|level| level.totals.entries).sum::<u64>().max(1);
         (rows as u64).saturating_mul(entries).div_ceil(all) as usize
     }
 
     /// Entries of all tables of one level.
     pub(crate) fn entries(&self, level: usize) -> u64 {
-        self.totals[level].entries
+        self.levels[level].totals.entries
     }
 
     /// Tables of one level, in that level's order.
     pub(crate) fn level(&self, level: usize) -> &[Rc<Table>] {
-        self.levels.get(level).map_or(&[], Vec::as_slice)
+        self.levels.get(level).map_or(&[], |level| &level.tables)
     }
 
     /// Returns the table metadata by level, which is the input of the compaction picker. The sizes include blobs.
     pub(crate) fn metas(&self) -> Vec<Vec<&TableMeta>> {
-        self.levels.iter().map(|tables| tables.iter().map(|table| table.meta_with_blobs()).collect()).collect()
+        self.levels.iter().map(|level| level.tables.iter().map(|table| table.meta_with_blobs()).collect()).collect()
     }
 }
 
@@ -295,6 +331,35 @@ mod tests {
 
     fn ids<'a>(tables: impl Iterator<Item = &'a Rc<Table>>) -> Vec<u64> {
         tables.map(|table| table.meta().id).collect()
+    }
+
+    #[test]
+    fn an_edit_gives_the_tree_of_its_tables_and_shares_the_other_levels() {
+        for seed in 0..20 {
+            let mut rng = Rng::with_seed(seed);
+            let world = World::new(seed);
+            let rt = world.boot(0, 1).remove(0);
+            let rows = random_rows(&mut rng, 100);
+            let whole = world.run(&rt, random_levels(&rt, &mut rng, &rows));
+            let numbered = whole.numbered().map(|(number, table)| (number, Rc::clone(table)));
+            let (moved, kept): (Vec<_>, Vec<_>) = numbered.partition(|(number, _)| *number < 10 && rng.bool());
+            let moved_ids = ids(moved.iter().map(|(_, table)| table));
+
+            let part = whole.with_edit(&moved_ids, []);
+            assert_eq!(ids(part.tables()), ids(kept.iter().map(|(_, table)| table)), "SEED={seed}");
+            assert!(moved_ids.iter().all(|id| part.find(*id).is_none()), "SEED={seed}");
+            assert!((1..part.depth()).all(|level| !part.level(level).is_empty()), "SEED={seed}");
+            assert_eq!(part.totals().tables, kept.len() as u64, "SEED={seed}");
+
+            let again = part.with_edit(&[], moved.into_iter().rev());
+            assert_eq!((ids(again.tables()), again.numbers()), (ids(whole.tables()), whole.numbers()), "SEED={seed}");
+            for (number, table) in whole.numbered() {
+                let (found_number, found) = again.find(table.meta().id).unwrap();
+                assert!(found_number == number && Rc::ptr_eq(found, table), "SEED={seed}");
+            }
+            let last = whole.depth() - 1;
+            assert!(std::ptr::eq(again.level(last), whole.level(last)), "SEED={seed}");
+        }
     }
 
     #[test]

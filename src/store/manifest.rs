@@ -377,6 +377,7 @@ impl Manifest {
         spare_pages: Option<usize>,
     ) -> io::Result<LogWriter> {
         let snapshot = &contents.snapshot()[..];
+        self.yield_after(contents.tables.len()).await;
         let snapshot_bytes = group_bytes(snapshot.len());
         let bytes = match spare_pages {
             None => (SNAPSHOT_SHARE * snapshot_bytes).max(self.bytes_min),
@@ -395,6 +396,7 @@ impl Manifest {
         let path = self.dir.join(name);
         let file = self.rt.open(&tmp, Mode::Create).await?;
         let mut buf = file.alloc(bytes);
+        self.yield_after(contents.tables.len()).await;
         let mut chain = Chain::new(&header);
         header.encode_as(contents.format(), &mut buf);
         let at = PAGE + snapshot_bytes;

@@ -16,6 +16,8 @@ use crate::rt::Rt;
 
 /// The pause between two searches for tables that are not cached.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two estimates of whether most data fits, each of which looks at every table.
+const ESTIMATE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Warmer {
     shared: Rc<Shared>,
@@ -87,12 +89,17 @@ impl Warmer {
             }
         }
         tables.sort_by_key(|(number, ..)| *number);
+        let mut estimate_at = rt.now();
         for (_, store, table) in tables {
+            pace.yield_if_due(|| false).await;
             let Some(table) = table.upgrade().filter(|table| table.cold_bytes(cache) > 0) else {
                 continue;
             };
             // After a start, the cache grows from its base size while it is being filled.
-            rt.disk().prefer_warming(self.does_most_data_fit());
+            if rt.now() >= estimate_at {
+                rt.disk().prefer_warming(self.does_most_data_fit());
+                estimate_at = rt.now() + ESTIMATE_INTERVAL;
+            }
             let is_wanted = || store.upgrade().is_some_and(|store| serves(&store, &table));
             let warmer = TableWarmer { table: &table, cache, pace, is_wanted: &is_wanted };
             match warmer.run().await {

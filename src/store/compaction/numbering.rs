@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use super::job::{Job, JobError};
 use crate::base::limits::RUNS_MAX;
-use crate::store::format::edit::{GAPS, LEVEL_MAX, LEVELS};
+use crate::store::format::edit::{Edit, GAPS, LEVEL_MAX, LEVELS};
 use crate::store::levels::Levels;
 
 const _: () = assert!(RUNS_MAX < LEVEL_MAX as usize, "each run needs a number, and gaps have one");
@@ -30,18 +30,26 @@ pub(super) async fn renumber(job: &Job<'_>, numbers: &[u8]) -> Result<(), JobErr
     let store = job.store;
     let levels = store.levels();
     assert_eq!(numbers.len(), levels.depth() - 1, "only the compaction lane changes runs");
-    let mut moved = Vec::new();
+    let mut removed = Vec::new();
+    let mut added = Vec::new();
     for (level, &number) in (1..).zip(numbers) {
-        if levels.numbers()[level] != number {
-            moved.extend(levels.level(level).iter().map(|table| (number, Rc::clone(table))));
+        let old_number = levels.numbers()[level];
+        if old_number == number {
+            continue;
+        }
+        for table in levels.level(level) {
+            removed.push((old_number, table.meta().id));
+            added.push((number, table.meta().clone()));
+            job.yield_if_due().await?;
         }
     }
-    if moved.is_empty() {
+    if added.is_empty() {
         return Ok(());
     }
-    let ids: Vec<u64> = moved.iter().map(|(_, table)| table.meta().id).collect();
-    job.yield_if_due().await?;
-    store.replace_tables(&ids, moved).await
+    store.commit_edit(Edit { removed, added, ..store.empty_edit() }).await?;
+    let mut state = store.state.borrow_mut();
+    state.levels = Rc::new(state.levels.renumbered(numbers));
+    Ok(())
 }
 
 /// Returns the numbers of a new run and of the existing ones, of which as few as possible change.
