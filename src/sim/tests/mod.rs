@@ -336,6 +336,12 @@ fn full_clusters_accept_writes_again() {
 
 #[test]
 #[ignore = "long run"]
+fn a_merge_that_does_not_fit_lets_deleted_values_be_reclaimed() {
+    full_cluster::run(&sim::plan::Plan::draw(2412, NODES_MAX)).unwrap();
+}
+
+#[test]
+#[ignore = "long run"]
 fn transactions_that_were_admitted_without_a_limit_are_answered() {
     sim::scenarios::overload::run(&sim::plan::Plan::draw(4_773_521, NODES_MAX)).unwrap();
 }

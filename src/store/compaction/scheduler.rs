@@ -40,6 +40,8 @@ pub(crate) enum Priority {
 enum Turn {
     Merge,
     Collection,
+    /// A rewrite that a survey has planned.
+    Reclamation,
     #[default]
     Other,
 }
@@ -125,8 +127,18 @@ impl Scheduler {
     /// 2. a job that frees space, which takes turns with the steps of a long merge unless the disk is full;
     /// 3. a step of a long merge;
     /// 4. a job of a manual compaction.
+    ///
+    /// While compactions fail on a full disk, they take turns with reclamation, which needs space for only one table.
     pub(in crate::store) fn next_compaction(&self, store: &Store, state: &State) -> Option<(Priority, Work)> {
         let policy = picker_policy(store, state);
+        let is_full = store.admission.must_reclaim();
+        if is_full
+            && !self.is_compaction_working()
+            && self.last_turn.get() != Turn::Reclamation
+            && let Some(work) = store.reclaimer.next_work(store, state, &policy)
+        {
+            return Some((Priority::Backlog(store.options.l0_files_max), work));
+        }
         let levels = state.levels.metas();
         let cleanup = store.cleanup.next_job(store, state, &policy);
         let to_free_space = || match garbage::pick(&levels, &policy) {
@@ -139,7 +151,6 @@ impl Scheduler {
         };
         let backlog = store.admission.backlog(&state.levels);
         let awaited = Priority::Backlog(backlog.max(store.options.l0_files_max));
-        let is_full = store.admission.must_reclaim();
         if !due.is_long || store.is_compaction_behind() && !is_full {
             return Some((awaited, Work::Merge(due.plan)));
         }
@@ -154,6 +165,7 @@ impl Scheduler {
         self.last_turn.set(match work {
             Work::Merge(_) => Turn::Merge,
             Work::Collect(_) => Turn::Collection,
+            Work::Compact(Goal::SupersededRows, _) => Turn::Reclamation,
             _ => Turn::Other,
         });
     }
