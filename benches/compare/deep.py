@@ -1,4 +1,4 @@
-"""The rows deepbytes and deeprate: writes to a tree of about a thousand memtables, which are small to save time."""
+"""The rows deeprate, for writes to a large store, and deepbytes, for a deeper tree of small memtables."""
 
 import base64
 import contextlib
@@ -41,13 +41,14 @@ RANDOM_LOAD, UNIFORM, ZIPFIAN, ORDERED_LOAD, SEQUENCES, SMALL = (
 )
 SPACE = [f"tables ÷ live data during uniform overwrites: {figure}" for figure in ("mean", "peak")]
 
-RATE_MEMTABLE_MB = 2
-# The default of kvstore. With small memtables, an empty store would have a deep tree within seconds.
-EMPTY_MEMTABLE_MB = 64
+# Kvrocks gets the default memtable of kvstore. The cache is small, so that scans are cold.
+KVROCKS_MEMTABLES = ["rocksdb.write_buffer_size=64", "rocksdb.max_write_buffer_number=4"]
+LAUNCHER = ["env", "CACHE_SIZE=64MB"]
 SCANS, SCAN_ROWS = 500, 20
 EMPTY_PUTS, LARGE_PUTS = "empty store: PUTs/s", "large store: PUTs/s"
+LARGE_DATA = "large store: data, MB"
 LARGE_STORE = [
-    "large store: data, MB",
+    LARGE_DATA,
     "large store: rows/s of the load, in random order",
     LARGE_PUTS,
     "large store: longest wait of a PUT, ms",
@@ -158,34 +159,24 @@ def scan_misses(node: kvstore_nodes.Cluster) -> float:
 
 
 def measure_empty_stores(settings: Settings, results: Results) -> None:
-    launcher = ["env", f"MEMTABLE_SIZE={EMPTY_MEMTABLE_MB}MB"]
-    same_memtable = replace(settings, kvrocks=[f"rocksdb.write_buffer_size={EMPTY_MEMTABLE_MB}", *settings.kvrocks])
     for _ in range(settings.rounds):
         for name, program in settings.builds().items():
-            cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
+            cluster = kvstore_nodes.cluster(settings, program, launcher=LAUNCHER)
             with results.measuring(name, [EMPTY_PUTS]), cluster as node:
                 results.add(name, EMPTY_PUTS, empty_store_rate(settings, "http", node.port))
-        with results.measuring("kvrocks", [EMPTY_PUTS]), kvrocks.server(same_memtable, []) as server:
+        with results.measuring("kvrocks", [EMPTY_PUTS]), kvrocks.server(settings, []) as server:
             results.add("kvrocks", EMPTY_PUTS, empty_store_rate(settings, "resp", server.port))
 
 
 def measure_large_stores(settings: Settings, results: Results) -> None:
-    launcher = ["env", f"MEMTABLE_SIZE={RATE_MEMTABLE_MB}MB", "CACHE_SIZE=8MB"]
     for name, program in settings.builds().items():
         say(f"loading {settings.deep_mb} MB into {name}")
-        cluster = kvstore_nodes.cluster(settings, program, launcher=launcher)
+        cluster = kvstore_nodes.cluster(settings, program, launcher=LAUNCHER)
         with results.measuring(name, [*LARGE_STORE, SCAN_MISSES]), cluster as node:
             results.add_all(name, LARGE_STORE, large_store_figures(settings, "http", node.port))
             results.add(name, SCAN_MISSES, scan_misses(node))
-    # The tables and levels of RocksDB shrink with the memtable, as those of kvstore do.
-    scaled = [
-        f"rocksdb.write_buffer_size={RATE_MEMTABLE_MB}",
-        "rocksdb.max_write_buffer_number=4",
-        f"rocksdb.target_file_size_base={RATE_MEMTABLE_MB}",
-        f"rocksdb.max_bytes_for_level_base={4 * RATE_MEMTABLE_MB << 20}",
-    ]
-    scaled_settings = replace(settings, kvrocks=scaled + settings.kvrocks)
-    with results.measuring("kvrocks", LARGE_STORE), kvrocks.server(scaled_settings, []) as server:
+    say(f"loading {settings.deep_mb} MB into kvrocks")
+    with results.measuring("kvrocks", LARGE_STORE), kvrocks.server(settings, []) as server:
         results.add_all("kvrocks", LARGE_STORE, large_store_figures(settings, "resp", server.port))
 
 
@@ -196,7 +187,8 @@ def run(settings: Settings, results: Results) -> None:
                 for figure, value in bytes_figures(settings, program):
                     results.add(name, figure, value)
     if "deeprate" in settings.rows:
-        measure_empty_stores(settings, results)
-        measure_large_stores(settings, results)
+        same_memtables = replace(settings, kvrocks=KVROCKS_MEMTABLES + settings.kvrocks)
+        measure_empty_stores(same_memtables, results)
+        measure_large_stores(same_memtables, results)
     lines = [(figure, "") for row, figures in FIGURES.items() if row in settings.rows for figure in figures]
     print_table("A deep tree", results, [*settings.builds(), "kvrocks"], lines)

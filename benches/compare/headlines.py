@@ -102,10 +102,12 @@ def beside_kvrocks(page: str) -> str:
     """Returns the README's table. Of YCSB it has only workload B, because the chart below it shows all three."""
     local, cloud = ycsb_lines("ycsbb")
     mix = f"{ycsb.WORKLOADS['ycsbb'].read_percent} % reads"
-    large_store, volume = f"[a large store]({PAGE}#a-large-store)", f"[modelled cloud volume]({PAGE}#on-a-cloud-volume)"
+    large_gb = figures_of(page, DEEP_RATES, deep.LARGE_DATA).get("kvstore", 0) / 1000
+    large_store = f"[a store of {large_gb:g} GB]({PAGE}#a-large-store)"
+    volume = f"[modelled cloud volume]({PAGE}#on-a-cloud-volume)"
     lines = {
         "durable writes to an empty store": figures_of(page, DEEP_RATES, deep.EMPTY_PUTS),
-        f"durable writes that {large_store} sustains (scaled down)": figures_of(page, DEEP_RATES, deep.LARGE_PUTS),
+        f"durable writes that {large_store} sustains": figures_of(page, DEEP_RATES, deep.LARGE_PUTS),
         f"{mix}, {local_size(page)} of memory, local disk": local.read(page),
         f"{mix}, {cloud_size('ycsb')} of memory, {volume}": cloud.read(page),
     }

@@ -2,6 +2,8 @@
 
 import re
 import textwrap
+from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 
 import headlines
@@ -9,13 +11,29 @@ import published
 from journal import Saved
 from origin import Origin
 from processes import Failed
-from results import say
+from results import Results, say
 
 BEGIN, END = "<!-- Written by benches/compare.sh -publish. -->\n", "<!-- End of the written part. -->\n"
 WRITTEN_PART = re.compile(f"{re.escape(BEGIN)}(.*?){re.escape(END)}", re.DOTALL)
 # The written parts of the performance page, in their order.
 LOCAL_DISK, LARGE_STORE, CLOUD_VOLUME, REQUESTS, PROVENANCE = PAGE_PARTS = range(5)
-LOCAL_DISK_ALONE = "The table of the local disk was measured"
+
+
+@dataclass(frozen=True)
+class SeparatePart:
+    """A part of the performance page that can be published without the others."""
+
+    number: int
+    rows: list[str]
+    text: Callable[[Results], str]
+    # The beginning of the paragraph on its provenance.
+    subject: str
+
+
+SEPARATE_PARTS = [
+    SeparatePart(LOCAL_DISK, published.YCSB_ROWS, published.local_disk, "The table of the local disk was measured"),
+    SeparatePart(LARGE_STORE, published.DEEP_ROWS, published.large_store, "The tables of a large store were measured"),
+]
 
 
 def describe(subject: str, origins: list[Origin]) -> str:
@@ -58,14 +76,14 @@ def all_parts(saved: Saved) -> dict[int, str]:
     }
 
 
-def local_disk_alone(saved: Saved, old_provenance: str) -> dict[int, str]:
-    require_rows(saved, published.YCSB_ROWS)
-    table = published.local_disk(saved.results)
-    if not table:
-        raise Failed("nothing was published, because the YCSB rows were skipped")
-    kept = [text for text in old_provenance.strip().split("\n\n") if not text.startswith(LOCAL_DISK_ALONE)]
-    new = describe(LOCAL_DISK_ALONE, [saved.origins[row] for row in published.YCSB_ROWS])
-    return {LOCAL_DISK: table, PROVENANCE: "\n\n".join([*kept, new])}
+def part_alone(saved: Saved, part: SeparatePart, old_provenance: str) -> dict[int, str]:
+    require_rows(saved, part.rows)
+    text = part.text(saved.results)
+    if not text:
+        raise Failed("nothing was published, because the rows were skipped")
+    kept = [text for text in old_provenance.strip().split("\n\n") if not text.startswith(part.subject)]
+    new = describe(part.subject, [saved.origins[row] for row in part.rows])
+    return {part.number: text, PROVENANCE: "\n\n".join([*kept, new])}
 
 
 def read_parts(page: Path, count: int) -> list[str]:
@@ -82,12 +100,13 @@ def with_parts(page: Path, parts: list[str]) -> str:
 
 
 def write(saved: Saved, root: Path) -> None:
-    """Rewrites the pages below `root`. If only the local YCSB rows were measured, the other tables stay as they are."""
+    """Rewrites the pages below `root`. If only one separate part was measured, the other tables stay as they are."""
     page, readme = root / headlines.PAGE, root / "README.md"
     parts = read_parts(page, len(PAGE_PARTS))
     read_parts(readme, 1)
-    has_others = any(row in saved.origins for row in published.ROWS if row not in published.YCSB_ROWS)
-    new_parts = all_parts(saved) if has_others else local_disk_alone(saved, parts[PROVENANCE])
+    measured = set(published.ROWS) & set(saved.origins)
+    alone = next((part for part in SEPARATE_PARTS if measured <= set(part.rows)), None)
+    new_parts = part_alone(saved, alone, parts[PROVENANCE]) if alone else all_parts(saved)
     for number, part in new_parts.items():
         # Without the empty line, some renderers take the end marker for a row of the table.
         parts[number] = f"{part or 'This table was not measured.'}\n\n"

@@ -56,7 +56,8 @@ CLOUD_LINES = {
 }
 
 YCSB_ROWS = ["ycsbload", *sorted(ycsb.WORKLOADS)]
-ROWS = [*REQUESTS, "scaling", *YCSB_ROWS, *expanded(["deep", "cloud"])]
+DEEP_ROWS = expanded(["deep"])
+ROWS = [*REQUESTS, "scaling", *YCSB_ROWS, *DEEP_ROWS, *expanded(["cloud"])]
 
 
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:

@@ -48,8 +48,8 @@ SIZES = {
     "ycsb-write-mb": (900, "ycsb: A and B take turns until they have written this many MB, for several compactions"),
     "ycsb-max-seconds": (1800, "ycsb: A and B end early for a store that has had this much time"),
     "deep-memtables": (1000, "deepbytes: the data, in memtables of 256 KB"),
-    "deep-mb": (1600, "deeprate: MB of values that each store is given, with memtables of 2 MB"),
-    "deep-seconds": (60, "deeprate: length of the PUTs after the load"),
+    "deep-mb": (15_000, "deeprate: MB of values that each store is given"),
+    "deep-seconds": (300, "deeprate: length of the PUTs after the load"),
     "cloud-seconds": (30, "cloud: length of one measurement, in place of -seconds"),
     "cloud-percent": (100, "cloud: scales data and fixed rates, for a smoke test"),
     "timeout": (60, "seconds after which a request has failed"),
@@ -159,7 +159,7 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
         parser.exit(EXIT_USAGE, parser.format_help())
     if flags.jobs < JOBS_MIN:
         parser.error(f"-jobs must be at least {JOBS_MIN}")
-    if flags.publish and flags.only not in (None, "ycsb") and not flags.results:
+    if flags.publish and flags.only not in (None, "ycsb", "deep") and not flags.results:
         parser.error("-publish with -only needs -results, a file with the samples of the other rows")
     if flags.publish and not os.access(flags.publish / "docs/performance.md", os.W_OK):
         parser.error(f"cannot write {flags.publish}/docs/performance.md")
