@@ -1,5 +1,7 @@
 //! Follows docs/full-disk.md with real nodes, each on a small tmpfs. Mounting needs root.
 
+use std::process::Command;
+
 use crate::node::resource_limits::in_mount_namespace;
 use crate::nodes::Nodes;
 use crate::process::{Ended, command, output};
@@ -19,6 +21,13 @@ fn start(nodes: &mut Nodes, at: usize) {
     program.env("KVSTORE_PEERS", peer_list(&nodes.ports[..3])).env("KVSTORE_JOIN", "true");
     program.env("NETWORK_TIMEOUT", "30s");
     nodes.launch(at, program, &["-cores", "1", "-consistency", "quorum"]).expect("the node starts");
+}
+
+/// Grows the file system of a running node.
+fn enlarge_disk(nodes: &Nodes, at: usize) {
+    let mut nsenter = Command::new("nsenter");
+    nsenter.args(["-m", "-t", &nodes.node(at).pid().to_string(), "mount", "-o", "remount,size=96m"]);
+    output(nsenter.arg(nodes.cwd(at).join("data"))).exits(0);
 }
 
 fn run(nodes: &Nodes, line: &str) -> Ended {
@@ -54,7 +63,6 @@ fn a_full_cluster_grows_and_accepts_puts_again() {
     assert!(replace.contains("will be full afterwards"), "{replace}");
     let added = run(&nodes, &format!("cluster add {new}")).exits(0).text();
     assert!(!added.contains("will be full") && !added.contains("-lost"), "{added}");
-    // Three quarters of a full disk can still count as nearly full, so `status` may go on warning.
     wait_until("no disk is full", || {
         let status = run(&nodes, &format!("status {all_members}")).text();
         if status.contains("the disk is full") { Err(status) } else { Ok(()) }
@@ -71,4 +79,8 @@ fn a_full_cluster_grows_and_accepts_puts_again() {
         assert!(client.get(&format!("/kv/{key}")).expect("an answer").text() == value(key), "key {key}");
     }
     assert_eq!(client.get(&format!("/kv/{deleted}")).expect("an answer").status, 404);
+
+    // Three quarters of a full disk can still count as nearly full, so all is well only on larger disks.
+    (0..4).for_each(|at| enlarge_disk(&nodes, at));
+    run(&nodes, &format!("status -wait 2m {all_members}")).exits(0);
 }
