@@ -40,8 +40,10 @@ pub(super) fn check_fits(name: &str, report: &NodeReport, received: Received) ->
         return Ok(());
     }
     let [free, bytes, headroom, missing] = [free_bytes, received.bytes, headroom_bytes, missing_bytes].map(show_bytes);
+    // A replica that gains no slice is still sent the rows of those that leave, because it may have missed some.
+    let gain = if received.bytes == 0 { "the rows that it may have missed".to_owned() } else { bytes + &history };
     refused(format!(
-        "{name} has {free} free and would get {bytes}{history}; {headroom} must stay free, so {missing} are missing; \
+        "{name} has {free} free and would get {gain}; {headroom} must stay free, so {missing} are missing; \
          enlarge its disk, or use -force to proceed anyway"
     ))
 }

@@ -227,6 +227,16 @@ fn a_receiver_must_still_accept_puts_after_the_change() {
 }
 
 #[test]
+fn a_full_member_that_gains_no_slice_is_told_why_it_needs_space() {
+    let cluster = with("a:1", |report| {
+        report.free_bytes = Some(GB);
+        report.headroom_bytes = 3 * GB;
+    });
+    let why = planned(&cluster, r#"{"set":{"n":2}}"#).unwrap_err().to_string();
+    assert!(why.contains("would get the rows that it may have missed; 3.0 GB must stay free"), "{why}");
+}
+
+#[test]
 fn the_plan_and_the_check_count_history() {
     let with_disk = |gigabytes| {
         let mut cluster = with("c:1", |report| report.history_bytes = 28 * GB);

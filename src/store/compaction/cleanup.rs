@@ -1,6 +1,6 @@
 //! Cleanup: removes the rows of slices that this node no longer replicates. Every compaction omits these rows, and each
-//! table from before the cleanup is rewritten once. The blob files from before it are then collected, however little
-//! garbage is usually worth that, because the members were probably changed for the sake of that space.
+//! table from before the cleanup is rewritten once. The blob files from before it are then collected as on a full
+//! disk, because the members were probably changed for the sake of that space.
 //!
 //! The state is not persisted: after a restart, the node names the slices again. During cleanup a key may show an older
 //! value, so these slices must not be read.
@@ -10,8 +10,7 @@ use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use super::gc::full_collection;
-use super::gc_picker::{FULL_GARBAGE_DIVISOR, FileUsage};
+use super::gc::cleanup_collection;
 use super::job::Work;
 use super::picker::{self, Goal, PickerPolicy};
 use crate::base::bugs::{self, Bug};
@@ -91,12 +90,10 @@ impl Cleanup {
         }
         let clean_from = *clean_from.get_or_insert(store.next_table_id.get());
         let rewrite = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
-        let is_due =
-            |file: &FileUsage| file.id < clean_from && file.garbage_bytes() * FULL_GARBAGE_DIVISOR > file.bytes;
         // The rows are gone by now, so a collection that fails must not hold up the next change.
         let may_collect = *frees_blobs && store.scheduler.is_compaction_working();
         let job = match rewrite {
-            None if may_collect => full_collection(store, state, is_due).map(Work::Collect),
+            None if may_collect => cleanup_collection(store, state, clean_from).map(Work::Collect),
             rewrite => rewrite.map(|plan| Work::Compact(Goal::Cleanup, plan)),
         };
         if job.is_none() {

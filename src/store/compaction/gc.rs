@@ -51,6 +51,12 @@ pub(super) fn full_collection(store: &Store, state: &State, is_due: impl Fn(&Fil
     gc_picker::pick_smallest(files.collect(), &gc_policy(store, state))
 }
 
+/// Returns the next collection of a cleanup, which covers the files with an id below `clean_from`.
+pub(super) fn cleanup_collection(store: &Store, state: &State, clean_from: u64) -> Option<Collection> {
+    let files: Vec<FileUsage> = collectable_files(state).filter(|file| file.id < clean_from).collect();
+    gc_picker::pick_for_cleanup(&files, &gc_policy(store, state))
+}
+
 fn collectable_files(state: &State) -> impl Iterator<Item = FileUsage> {
     state.blobs.usage().filter(|file| {
         let mut tables = state.levels.level(0).iter();

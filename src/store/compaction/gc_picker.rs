@@ -10,7 +10,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 use crate::store::space::disk_space::DiskSpace;
 
 /// On a full disk, garbage is tolerated up to the size of the blob files divided by this number.
-pub(super) const FULL_GARBAGE_DIVISOR: u64 = 64;
+const FULL_GARBAGE_DIVISOR: u64 = 64;
 /// A collection may always rewrite this many bytes of tables for each byte that it frees.
 const TABLE_BYTES_PER_GAIN: u64 = 4;
 /// A collection stops adding files once it frees all garbage divided by this number. The other files get emptier while
@@ -96,6 +96,15 @@ impl GcPolicy {
         sum(files, |file| file.table_bytes).min(self.table_bytes)
     }
 
+    /// Returns the files whose garbage exceeds their size divided by `divisor`, unless that garbage is too little for
+    /// the tables that a collection would rewrite.
+    fn worth_collecting(&self, files: &[FileUsage], divisor: u64) -> Option<Vec<FileUsage>> {
+        let mut worst = files.to_vec();
+        worst.retain(|file| file.garbage_bytes() * divisor > file.bytes);
+        let gain = sum(&worst, FileUsage::garbage_bytes);
+        (gain * divisor.max(TABLE_BYTES_PER_GAIN) >= self.rewritten_bytes(&worst)).then_some(worst)
+    }
+
     /// Returns the first of `files`, as many as one collection may move.
     fn within_budget<'a>(&self, files: &'a [FileUsage]) -> &'a [FileUsage] {
         let budget = (MOVED_TABLES * self.table_target).max(self.table_bytes);
@@ -127,6 +136,11 @@ pub(crate) fn pick_smallest(mut files: Vec<FileUsage>, policy: &GcPolicy) -> Opt
     Collection::of(policy.within_budget(&files), false)
 }
 
+/// Returns a collection of some of `files`, if they have more garbage than a full disk tolerates.
+pub(super) fn pick_for_cleanup(files: &[FileUsage], policy: &GcPolicy) -> Option<Collection> {
+    pick_smallest(policy.worth_collecting(files, FULL_GARBAGE_DIVISOR)?, policy)
+}
+
 /// Returns the rest of a paused collection, if it still fits on the disk. `paused` holds its file ids in ascending
 /// order. A new choice of files would rewrite the finished tables again, and might never reach the last table.
 pub(crate) fn resume(files: &[FileUsage], paused: &[u64], policy: &GcPolicy) -> Option<Collection> {
@@ -141,12 +155,8 @@ fn for_garbage(files: &[FileUsage], policy: &GcPolicy) -> Option<Vec<FileUsage>>
     if garbage * divisor <= sum(files, |file| file.bytes) {
         return None;
     }
-    let mut worst = files.to_vec();
-    worst.retain(|file| file.garbage_bytes() * divisor > file.bytes);
+    let mut worst = policy.worth_collecting(files, divisor)?;
     let rewritten = policy.rewritten_bytes(&worst);
-    if sum(&worst, FileUsage::garbage_bytes) * divisor.max(TABLE_BYTES_PER_GAIN) < rewritten {
-        return None;
-    }
     let live_share = |file: &FileUsage| file.live_bytes as f64 / file.bytes as f64;
     worst.sort_by(|a, b| live_share(a).total_cmp(&live_share(b)));
     let mut freed = 0;
@@ -223,6 +233,14 @@ mod tests {
         assert_eq!(picked(64, &[10; 5], policy).len(), 5);
         let spare_bytes = 0;
         assert_eq!(picked(64, &[10; 5], GcPolicy { spare_bytes, ..policy }), [0]);
+    }
+
+    #[test]
+    fn a_cleanup_collects_little_garbage_but_does_not_rewrite_huge_tables_for_it() {
+        for (table_bytes, is_collected) in [(256 * MIB, true), (257 * MIB, false)] {
+            let file = FileUsage { live_bytes: 60 * MIB, table_bytes, ..FileUsage::unused(1, 64 * MIB) };
+            assert_eq!(pick_for_cleanup(&[file], &GcPolicy { table_bytes, ..POLICY }).is_some(), is_collected);
+        }
     }
 
     #[test]

@@ -137,6 +137,26 @@ fn a_shard_frees_its_garbage_for_a_batch_that_another_has_refused() {
 }
 
 #[test]
+fn a_shard_that_frees_space_for_another_is_not_surveyed_after_each_write() {
+    let world = world(32);
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
+    disk.set_capacity(2 * DISK);
+    world.run(&rt, async {
+        let mut shard = open_one_of_two(&rt, &disk, 0).await;
+        assert_eq!(shard.put_pipelined("large", DISK as usize / 2).await, Err(WriteRejected::Full));
+        let mut surveys = 0;
+        for n in 0..100 {
+            shard.write(&[(&key(n), Some("value"))]).await;
+            assert!(shard.store.must_reclaim());
+            surveys += u32::from(shard.store.reclaimer.needs_survey(&shard.store));
+            rt.sleep(Duration::from_millis(10)).await;
+        }
+        assert!(surveys <= 1, "{surveys}");
+    });
+}
+
+#[test]
 fn deletions_free_a_disk_filled_by_other_programs() {
     let world = world(31);
     let rt = world.boot(1, 1).remove(0);

@@ -7,7 +7,8 @@
 //!
 //! A row is dropped only if its successor is in a table, because a checkpoint contains no memtable.
 //!
-//! A shard that has changed is surveyed in each round of maintenance or, if its disk is full, at once.
+//! A shard that has changed is surveyed in each round of maintenance or, if it is full, at once. A shard that only frees
+//! space for another one still takes puts, so surveying it at once would leave no time for its merges.
 
 mod plan;
 mod sample;
@@ -23,6 +24,7 @@ use super::job::{Job, JobError, Work};
 use super::picker::{self, Goal, PickerPolicy};
 use crate::store::format::edit::TableMeta;
 use crate::store::levels::Levels;
+use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
 
@@ -42,7 +44,7 @@ pub(crate) struct Reclaimer {
     has_writes: Cell<bool>,
     /// True if there has been no write since the round before that.
     is_idle: Cell<bool>,
-    /// True if a survey may start although the disk is not full.
+    /// True if a survey may start although the shard is not full.
     may_survey: Cell<bool>,
     /// True if the last job of the compaction lane was a survey that failed.
     has_failed: Cell<bool>,
@@ -73,7 +75,7 @@ impl Reclaimer {
         self.has_writes.set(true);
         self.is_idle.set(false);
         self.surveyed_under.set(None);
-        if self.pressure(store) == Pressure::Full {
+        if store.admission.space_state() == DiskSpace::Full {
             store.shared.wake();
         }
     }
@@ -114,7 +116,7 @@ impl Reclaimer {
     /// Returns true if a survey is running or due.
     pub(in crate::store) fn needs_survey(&self, store: &Store) -> bool {
         let pressure = self.pressure(store);
-        let may_start = self.may_survey.get() || pressure == Pressure::Full;
+        let may_start = self.may_survey.get() || store.admission.space_state() == DiskSpace::Full;
         may_start && self.surveyed_under.get() != Some(pressure) || !self.unvisited.borrow().is_empty()
     }
 
