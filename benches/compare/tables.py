@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Measures what compression saves and costs, and the memory of a node whose indexes and filters do not fit.
+"""Measures what compression saves and costs, and a node with too many indexes for its memory or with very many tables.
 
-    benches/compare/tables.py target/release/kvstore [documents] [puts] [memory]
+    benches/compare/tables.py target/release/kvstore [documents] [puts] [memory] [many]
 
-`documents` needs RocksDB's `ldb`, `puts` needs valgrind, and `memory` needs 15 GB in TMPDIR.
+`documents` needs RocksDB's `ldb`, `puts` needs valgrind, and `memory` needs 15 GB in TMPDIR. `many` has about as many
+tables as a shard of a terabyte, each of 64 KB, and shows the time of a start and the waits of GETs beside PUTs.
 """
 
 import contextlib
@@ -14,13 +15,23 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from instructions import Connection, get, post, wait_until_healthy
-from processes import Process, free_ports, output_of, running, wait_until_idle, wait_until_listening
+from processes import (
+    CLIENT_CORE,
+    SERVER_CORE,
+    Process,
+    free_ports,
+    output_of,
+    running,
+    wait_until_idle,
+    wait_until_listening,
+)
 
 MIB = 1 << 20
 SETTINGS = ["off", "lz4"]
@@ -29,6 +40,8 @@ GETS = 20_000
 GET_ROUNDS = 15
 PUTS = 96_000
 MEMORY_KEYS = 90_000_000
+MANY_DATA = "-keys 1000000 -value-size 1000"
+STARTS = 3
 WORDS = "order parcel invoice delivery customer please before after door call leave office morning return gift"
 
 
@@ -158,8 +171,28 @@ def memory(program: str, folder: Path) -> None:
         print(node.run("status"), end="")
 
 
+def many(program: str, folder: Path) -> None:
+    with start(program, folder, []) as node:
+        node.bench(f"-workload batch {MANY_DATA} -load -n 1 -t 0")
+    small_tables = ["MEMTABLE_SIZE=64KB", *SERVER_CORE]
+    with start(program, folder, small_tables) as node:
+        node.run("compact", "-q")
+    start_times = []
+    for _ in range(STARTS):
+        began = time.monotonic()
+        with start(program, folder, small_tables):
+            start_times.append(time.monotonic() - began)
+    with start(program, folder, small_tables) as node:
+        print(f"{node.metric('sstables')} tables: a start takes {statistics.median(start_times):.1f} s")
+        bench = [*CLIENT_CORE, program, "bench", "-o", "json", "-z", "30s", *MANY_DATA.split(), f"127.0.0.1:{node.port}"]
+        with running([*bench, "-workload", "put", "-rate", "2000"], folder / "puts.log"):
+            waits = json.loads(output_of([*bench, "-workload", "get", "-rate", "1000"]))["totals"]["response"]
+        p99, p999, longest = (waits[name] / 1e6 for name in ["p99_ns", "p999_ns", "max_ns"])
+        print(f"GETs beside PUTs: p99 {p99:.1f} ms, p99.9 {p999:.1f} ms, longest {longest:.1f} ms")
+
+
 def main() -> None:
-    parts = {"documents": documents, "puts": puts, "memory": memory}
+    parts = {"documents": documents, "puts": puts, "memory": memory, "many": many}
     if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(parts):
         sys.exit(__doc__)
     for name in sys.argv[2:] or parts:

@@ -25,11 +25,20 @@ pub(crate) struct Warmer {
     filled_capacity: Cell<u64>,
     /// The room that was left when the cache last refused a block.
     unusable_room: Cell<u64>,
+    /// The calls of [`Warmer::does_most_data_fit`].
+    #[cfg(test)]
+    pub(super) estimates: Cell<u32>,
 }
 
 impl Warmer {
     pub(crate) fn new(shared: &Rc<Shared>) -> Rc<Warmer> {
-        Rc::new(Warmer { shared: Rc::clone(shared), filled_capacity: Cell::new(0), unusable_room: Cell::new(0) })
+        Rc::new(Warmer {
+            shared: Rc::clone(shared),
+            filled_capacity: Cell::new(0),
+            unusable_room: Cell::new(0),
+            #[cfg(test)]
+            estimates: Cell::new(0),
+        })
     }
 
     /// Estimates the bytes that are still to be read. The cache is warm if this is 0.
@@ -51,6 +60,8 @@ impl Warmer {
 
     /// Returns true if the warm cache will hold more than half of the data. Otherwise warming saves requests few reads.
     pub(crate) fn does_most_data_fit(&self) -> bool {
+        #[cfg(test)]
+        self.estimates.update(|count| count + 1);
         let cache = self.shared.cache();
         let mut data_bytes = cache.raw_capacity().saturating_sub(cache.room());
         for store in self.shared.open_stores() {

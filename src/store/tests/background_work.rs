@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::limits::tunables::Tunables;
+use crate::rt::Rt;
 use crate::rt::sim::disk::{Disk, Op};
 use crate::store::Store;
 use crate::store::format::table_name;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
+use crate::store::warming::Warmer;
+
+const MANY_TABLES: u32 = 40;
 
 fn key(number: usize) -> String {
     format!("{number:04}")
@@ -132,24 +136,47 @@ fn a_steady_load_recycles_every_segment_until_space_is_low() {
     });
 }
 
+/// Leaves a closed shard with [`MANY_TABLES`] tables on the disk.
+async fn write_many_tables(rt: &Rt) {
+    let tunables = Tunables { table_bytes_max: 1, ..Tunables::default() };
+    let shared = Shared::with_tunables(rt, 0, Rc::new(|_: &str| {}), tunables);
+    let mut shard = TestShard::open_on(&shared, rt, Options { l0_files_max: 1, ..options() }, 0).await;
+    for number in 0..MANY_TABLES as usize {
+        shard.write(&[(&key(number), Some("value"))]).await;
+    }
+    shard.store.flush().await;
+    rt.sleep(LONG_WAIT).await;
+    shard.store.close().await;
+}
+
 #[test]
 fn a_start_opens_several_tables_at_once() {
     const LATENCY: Duration = Duration::from_millis(10);
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let tunables = Tunables { table_bytes_max: 1, ..Tunables::default() };
-        let shared = Shared::with_tunables(&rt, 0, Rc::new(|_: &str| {}), tunables);
-        let mut shard = TestShard::open_on(&shared, &rt, Options { l0_files_max: 1, ..options() }, 0).await;
-        for number in 0..40 {
-            shard.write(&[(&key(number), Some("value"))]).await;
-        }
-        shard.store.flush().await;
-        rt.sleep(LONG_WAIT).await;
-        shard.store.close().await;
-
+        write_many_tables(&rt).await;
         world.disk(1).slow_down(LATENCY);
+        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
         let (_, opened) = Store::open(&rt, options(), &shared).await.unwrap();
-        assert!(opened.tables == 40 && opened.tables_time < 40 * LATENCY, "{opened:?}");
+        assert!(opened.tables == u64::from(MANY_TABLES) && opened.tables_time < MANY_TABLES * LATENCY, "{opened:?}");
+    });
+}
+
+#[test]
+fn warming_does_not_look_at_all_tables_for_each_that_it_reads() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        write_many_tables(&rt).await;
+        let shared = Shared::new(&rt, 8 << 20, Rc::new(|_: &str| {}));
+        shared.limit_table_memory(8 << 20);
+        let _shard = TestShard::open_on(&shared, &rt, options(), 0).await;
+        let warmer = Warmer::new(&shared);
+        assert!(warmer.remaining_bytes() > 0);
+        rt.spawn(Rc::clone(&warmer).run(rt.clone()));
+        rt.sleep(Duration::from_secs(5)).await;
+        assert_eq!(warmer.remaining_bytes(), 0);
+        assert!(warmer.estimates.get() < MANY_TABLES / 4, "{}", warmer.estimates.get());
     });
 }
