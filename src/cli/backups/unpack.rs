@@ -16,15 +16,17 @@ pub(in crate::cli) struct Unpacker<'a> {
     /// The file that is being written.
     file: Option<tree::NewFile>,
     paths: Vec<String>,
+    fed_bytes: u64,
 }
 
 impl<'a> Unpacker<'a> {
     pub(in crate::cli) fn new(dir: &'a Path) -> Unpacker<'a> {
-        Unpacker { dir, reader: TarReader::default(), file: None, paths: Vec::new() }
+        Unpacker { dir, reader: TarReader::default(), file: None, paths: Vec::new(), fed_bytes: 0 }
     }
 
     /// Processes the next bytes of the archive. Fails with `InvalidData` if they are not what a node sends.
     pub(in crate::cli) fn feed(&mut self, mut input: &[u8]) -> io::Result<()> {
+        self.fed_bytes += input.len() as u64;
         while let Some(piece) = self.reader.next(&mut input)? {
             self.write(&piece)?;
         }
@@ -62,6 +64,11 @@ impl<'a> Unpacker<'a> {
 
     pub(in crate::cli) fn file_count(&self) -> usize {
         self.paths.len()
+    }
+
+    /// Returns the bytes of all archives so far, including those that were abandoned.
+    pub(in crate::cli) fn fed_bytes(&self) -> u64 {
+        self.fed_bytes
     }
 
     /// Returns the files that the backup lists and the directory lacks. The metadata must have been unpacked.

@@ -108,6 +108,24 @@ fn a_download_that_breaks_off_goes_on_with_the_missing_files() {
 }
 
 #[test]
+fn a_download_outlasts_a_restart_behind_a_proxy() {
+    let test_node = TestNode::with(&rows(200));
+    let answers = Mutex::new(0);
+    let proxy = |all: Vec<u8>| {
+        let mut answers = answers.lock().expect("no panic");
+        *answers += 1;
+        match *answers {
+            // The proxy ends the first response properly, and then closes each connection at once.
+            1 => b"HTTP/1.1 200 OK\r\nServer: kvstore\r\nContent-Length: 1\r\nConnection: close\r\n\r\ns".to_vec(),
+            2..=10 => Vec::new(),
+            _ => all,
+        }
+    };
+    relayed(&test_node.0, proxy, |port| test_node.run_ok(&format!("backup -q -timeout 2m -to b {port}")));
+    assert_eq!(test_node.run_ok("export -q -dir b"), test_node.run_ok("export -q"));
+}
+
+#[test]
 fn a_download_with_a_changed_byte_or_a_strange_path_is_refused() {
     let test_node = TestNode::with(&rows(3));
     let text = fails_and_keeps_the_backup(&test_node, |mut all| {

@@ -20,13 +20,34 @@ use crate::rt::tree;
 
 const PROXY_HINT: &str = "a proxy must pass on the body as it is";
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// A download ends after this many broken connections without a new file, because the node probably cannot read one.
+/// A download ends after it has broken off this often without a new file, because the node probably cannot read one.
 const BREAKS_MAX: u32 = 4;
 
 /// Why a part of a backup has not arrived.
 enum FetchError {
     Request(Error),
+    /// The response has ended before its archive. A proxy can end it properly although the node has gone.
+    CutOff(StartError),
     Other(StartError),
+}
+
+impl FetchError {
+    fn is_broken_connection(&self) -> bool {
+        matches!(self, FetchError::CutOff(_) | FetchError::Request(Error { cause: Cause::NoAnswer(_), .. }))
+    }
+
+    fn is_unavailable(&self) -> bool {
+        matches!(self, FetchError::Request(Error { cause: Cause::Refused(502..=504) | Cause::NotANode(502..=504), .. }))
+    }
+}
+
+impl From<FetchError> for StartError {
+    fn from(error: FetchError) -> StartError {
+        match error {
+            FetchError::Request(error) => error.into(),
+            FetchError::CutOff(error) | FetchError::Other(error) => error,
+        }
+    }
 }
 
 impl From<Error> for FetchError {
@@ -99,26 +120,26 @@ impl Fetch<'_> {
     /// Completes a download after a `failure`, if that passes. It waits for a node that is down until `-timeout`.
     fn resume(&mut self, mut failure: FetchError, unpacker: &mut Unpacker<'_>) -> Result<(), StartError> {
         let mut files = 0;
+        let mut fed_bytes = 0;
         let mut breaks = 0;
         let mut since_progress = Clock::start();
         loop {
-            let error = match failure {
-                FetchError::Request(error) => error,
-                FetchError::Other(error) => return Err(error),
-            };
+            if !failure.is_broken_connection() && !failure.is_unavailable() {
+                return Err(failure.into());
+            }
             unpacker.abandon_archive().map_err(io_failure(self.dir))?;
             if unpacker.file_count() > files {
                 files = unpacker.file_count();
                 breaks = 0;
                 since_progress = Clock::start();
             }
-            match &error.cause {
-                Cause::Refused(502..=504) | Cause::NotANode(502..=504) => {}
-                Cause::NoAnswer(cause) => breaks += u32::from(is_broken_connection(cause)),
-                _ => return Err(error.into()),
+            // An attempt that has received nothing did not reach the node, whatever a proxy or the resolver said.
+            if failure.is_broken_connection() && unpacker.fed_bytes() > fed_bytes {
+                breaks += 1;
             }
+            fed_bytes = unpacker.fed_bytes();
             if breaks == BREAKS_MAX || Duration::from_nanos(since_progress.now().0) >= self.node.options().timeout {
-                return Err(error.into());
+                return Err(failure.into());
             }
             self.node.sleep(RETRY_PAUSE);
             check_not_stopped(self.stop)?;
@@ -160,19 +181,13 @@ impl Fetch<'_> {
             (self.notify)(Event::Received(piece.len() as u64));
             unpacker.feed(piece).map_err(|error| FetchError::Other(failure(error)))
         })?;
-        Ok(unpacker.end_archive().map_err(failure)?)
+        unpacker.end_archive().map_err(|error| FetchError::CutOff(failure(error)))
     }
 
     fn target(&self, part: Option<&str>) -> String {
         let part = part.map(|part| format!("&part={part}")).unwrap_or_default();
         format!("/backup?name={}{part}", self.member.backup)
     }
-}
-
-/// True if the node was reached, and false if it is down.
-fn is_broken_connection(error: &io::Error) -> bool {
-    use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-    !matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
 }
 
 fn unpack_failure(member: &MemberBackup, dir: &Path) -> impl Fn(io::Error) -> StartError {
