@@ -143,14 +143,14 @@ impl Schedule {
         waited.is_some_and(|waited| waited > STOP_TIMEOUT)
     }
 
-    /// Returns the number of requests that were due but never sent. It is 0 unless the run has a rate and no request
-    /// count.
+    /// Returns the number of requests that were due after the warm-up but never sent. It is 0 unless the run has a rate
+    /// and no request count.
     pub(super) fn unsent(&self, now: Instant) -> u64 {
         let (Some(pace), None) = (&self.pace, self.left) else {
             return 0;
         };
         let ends = [self.until, self.stopped].into_iter().flatten();
-        pace.due_before(ends.fold(now, Instant::min))
+        pace.due_before(ends.fold(now, Instant::min)).saturating_sub(pace.due_before(self.measure_from))
     }
 }
 
@@ -173,5 +173,13 @@ mod tests {
         let next = (true, false);
         assert_eq!(flags.collect::<Vec<_>>(), [warm, warm, first, next]);
         assert!(!schedule.may_send(ms(100)), "all are sent");
+    }
+
+    #[test]
+    fn warmup_requests_do_not_count_as_unsent() {
+        let plan = LoadPlan { rate: Some(100.0), warmup: Duration::from_millis(50), ..plan() };
+        let thread = Thread { index: 0, count: 1, connections: plan.connections, first: Some(0) };
+        let schedule = Schedule::new(&plan, thread, ms(0), None);
+        assert_eq!([30, 80].map(|now| schedule.unsent(ms(now))), [0, 3]);
     }
 }
