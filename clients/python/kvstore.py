@@ -392,8 +392,6 @@ class _Cluster:
         self.set_nodes(addresses)
         self._preferred = self._nodes[0]
         self._budget = _RetryBudget()
-        # Each process has its own queues, because a fork copies locks and requests without their threads.
-        self._key_queues: WeakValueDictionary[tuple[int, str], _KeyQueue] = WeakValueDictionary()
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
         self._times_closed = 0
@@ -452,11 +450,13 @@ class _Cluster:
                     return answer
 
     def _attempt(self, request: _Request, timeout: float, queue_deadline: float) -> tuple[HTTPResponse, bytes]:
+        keys = sorted(set(request.locked_keys))
+        queues = [_key_queues.setdefault((os.getpid(), id(self), key), _KeyQueue()) for key in keys]
+        queues.sort(key=_KeyQueue.length, reverse=True)
         with ExitStack() as turns:
-            # All requests take their keys in ascending order, so they cannot deadlock.
-            for key in sorted(set(request.locked_keys)):
-                queue = self._key_queues.setdefault((os.getpid(), key), _KeyQueue())
-                turns.enter_context(queue.turn(queue_deadline))
+            # A request waits only in the longest of its queues, so it holds up no other key meanwhile.
+            for queue in queues:
+                turns.enter_context(queue.turn(queue_deadline if queue is queues[0] else None))
             node = self.choose_node(timeout)
             try:
                 return node.request(request, timeout)
@@ -523,14 +523,19 @@ class _KeyQueue:
         # The first REQUESTS_PER_KEY are under way, and their events are set.
         self._requests: list[threading.Event] = []
 
+    def length(self) -> int:
+        return len(self._requests)
+
     @contextmanager
-    def turn(self, deadline: float) -> Iterator[None]:
+    def turn(self, deadline: float | None) -> Iterator[None]:
+        """Counts a request as under way. Without a deadline it does not wait, and counts only if there is room."""
         may_send = threading.Event()
         try:
             with self._lock:
-                self._requests.append(may_send)
-                self._wake_first()
-            if not may_send.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+                if deadline is not None or len(self._requests) < REQUESTS_PER_KEY:
+                    self._requests.append(may_send)
+                    self._wake_first()
+            if deadline is not None and not may_send.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
                 raise Unavailable("the request has waited too long behind others of this client")
             yield
         finally:
@@ -541,6 +546,11 @@ class _KeyQueue:
     def _wake_first(self) -> None:
         for may_send in self._requests[:REQUESTS_PER_KEY]:
             may_send.set()
+
+
+# The queues by process, cluster and key. Each process has its own, because a fork copies locks and requests without
+# their threads. They are not a part of the client, which could then not be pickled for a pool of processes.
+_key_queues: WeakValueDictionary[tuple[int, int, str], _KeyQueue] = WeakValueDictionary()
 
 
 class _RetryBudget:

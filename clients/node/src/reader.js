@@ -14,8 +14,8 @@ const MERGED_GETS_MAX = 100;
 
 export class Reader {
   /**
-   * Only gets with the same settings can share a request.
-   * @type {Map<Settings, Get[]>}
+   * Only gets with equal settings can share a request.
+   * @type {Map<string, { settings: Settings, gets: Get[] }>}
    */
   #gets = new Map();
   #cluster;
@@ -32,9 +32,10 @@ export class Reader {
     }
     const { promise, resolve, reject } = deferred();
     const row = onAbort(promise, signal, () => reject(signal?.reason));
-    const gets = this.#gets.get(settings) ?? [];
-    gets.push({ key, signal, promise, resolve, reject });
-    this.#gets.set(settings, gets);
+    const id = `${settings.consistency} ${settings.timeoutMs} ${settings.retryForMs}`;
+    const group = this.#gets.get(id) ?? { settings, gets: [] };
+    group.gets.push({ key, signal, promise, resolve, reject });
+    this.#gets.set(id, group);
     return row;
   }
 
@@ -50,7 +51,7 @@ export class Reader {
   flush() {
     const waiting = this.#gets;
     this.#gets = new Map();
-    for (const [settings, all] of waiting) {
+    for (const { settings, gets: all } of waiting.values()) {
       const gets = all.filter((get) => !get.signal?.aborted);
       while (gets.length > 0) {
         const group = gets.splice(0, MERGED_GETS_MAX);

@@ -118,14 +118,23 @@ export class RequestQueue {
     this.#limit = limit;
   }
 
-  get isEmpty() {
-    return this.#underWay === 0;
+  /** The requests that are under way or waiting. */
+  get length() {
+    return this.#underWay + this.#waiting.size;
+  }
+
+  /** Enters if that needs no waiting. */
+  tryEnter() {
+    if (this.#underWay >= this.#limit) {
+      return false;
+    }
+    this.#underWay += 1;
+    return true;
   }
 
   /** @param {number} deadline @param {AbortSignal | undefined} signal */
   async enter(deadline, signal) {
-    if (this.#underWay < this.#limit) {
-      this.#underWay += 1;
+    if (this.tryEnter()) {
       return;
     }
     const { promise, resolve, reject } = deferred();
@@ -160,25 +169,31 @@ export class KeyQueues {
   #queues = new Map();
 
   /**
-   * Runs `send` in its turn. All requests take their keys in the same order, so they cannot deadlock.
+   * Runs `send` in its turn. It waits only in the longest of its queues, so it holds up no other key meanwhile.
    * @template T
    * @param {string[]} keys @param {number} deadline @param {AbortSignal | undefined} signal
    * @param {() => Promise<T>} send
    */
   async run(keys, deadline, signal, send) {
+    const length = (/** @type {string} */ key) => this.#queues.get(key)?.length ?? 0;
+    const longestFirst = [...new Set(keys)].sort().sort((a, b) => length(b) - length(a));
     const entered = new Map();
     try {
-      for (const key of new Set(keys.toSorted())) {
+      for (const key of longestFirst) {
         const queue = this.#queues.get(key) ?? new RequestQueue(REQUESTS_PER_KEY);
         this.#queues.set(key, queue);
-        await queue.enter(deadline, signal);
-        entered.set(key, queue);
+        if (queue.tryEnter()) {
+          entered.set(key, queue);
+        } else if (key === longestFirst[0]) {
+          await queue.enter(deadline, signal);
+          entered.set(key, queue);
+        }
       }
       return await send();
     } finally {
       for (const [key, queue] of entered) {
         queue.leave();
-        if (queue.isEmpty) {
+        if (queue.length === 0) {
           this.#queues.delete(key);
         }
       }

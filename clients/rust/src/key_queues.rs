@@ -3,10 +3,11 @@
 //! The cluster applies them one after the other. Sent all at once, they would take every connection of the client, and
 //! time out in the node with an unknown outcome.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::node::lock;
 
@@ -21,7 +22,7 @@ pub(crate) struct KeyQueues {
 
 struct Queue {
     permits: Arc<Semaphore>,
-    /// The requests that have a permit or wait for one.
+    /// The requests for the key, whether they are under way or waiting.
     requests: usize,
 }
 
@@ -29,29 +30,35 @@ struct Queue {
 pub(crate) struct Place<'a> {
     queues: &'a KeyQueues,
     key: &'a str,
-    has_permit: bool,
+    /// The number of requests that were there before it.
+    ahead: usize,
+    permits: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl KeyQueues {
-    /// Waits until a request may be sent. All requests take their keys in ascending order, so they cannot deadlock.
+    /// Waits until a request may be sent. It waits only in the longest of its queues, so it holds up no other key
+    /// meanwhile. Of the others, it then takes the permits that are free.
     pub(crate) async fn enter<'a>(&'a self, keys: &'a BTreeSet<String>) -> Vec<Place<'a>> {
-        let mut places = Vec::new();
-        for key in keys {
-            let permits = self.join(key);
-            let mut place = Place { queues: self, key, has_permit: false };
-            permits.acquire().await.expect("the semaphore is never closed").forget();
-            place.has_permit = true;
-            places.push(place);
+        let mut places: Vec<Place<'a>> = keys.iter().map(|key| self.join(key)).collect();
+        places.sort_by_key(|place| Reverse(place.ahead));
+        if let Some((longest, others)) = places.split_first_mut() {
+            let permit = Arc::clone(&longest.permits).acquire_owned().await;
+            longest.permit = Some(permit.expect("the semaphore is never closed"));
+            for place in others {
+                place.permit = Arc::clone(&place.permits).try_acquire_owned().ok();
+            }
         }
         places
     }
 
-    fn join(&self, key: &str) -> Arc<Semaphore> {
+    fn join<'a>(&'a self, key: &'a str) -> Place<'a> {
         let mut queues = lock(&self.queues);
         let new_queue = || Queue { permits: Arc::new(Semaphore::new(REQUESTS_PER_KEY)), requests: 0 };
         let queue = queues.entry(key.to_owned()).or_insert_with(new_queue);
+        let ahead = queue.requests;
         queue.requests += 1;
-        Arc::clone(&queue.permits)
+        Place { queues: self, key, ahead, permits: Arc::clone(&queue.permits), permit: None }
     }
 }
 
@@ -62,8 +69,6 @@ impl Drop for Place<'_> {
         queue.requests -= 1;
         if queue.requests == 0 {
             queues.remove(self.key);
-        } else if self.has_permit {
-            queue.permits.add_permits(1);
         }
     }
 }

@@ -299,8 +299,8 @@ test("a slow lookup is shared, and does not count as connecting", async (t) => {
 
 test("only gets with the same options are merged", async (t) => {
   const paths = recordPaths(t);
-  const other = kv.withOptions({ consistency: "one" });
-  await Promise.all([kv.get("own/a"), other.get("own/b"), kv.get("own/c")]);
+  const other = () => kv.withOptions({ consistency: "one" });
+  await Promise.all([other().get("own/a"), kv.get("own/b"), other().get("own/c")]);
   assert.deepEqual(paths.sort(), ["/get", "/mget"]);
 });
 

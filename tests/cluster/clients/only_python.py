@@ -132,6 +132,11 @@ class PythonClient(unittest.TestCase):
                 server.release.set()
                 fork.join()
 
+    def test_a_client_can_be_passed_to_a_pool_of_processes(self):
+        self.kv.transaction({"key": "own/pool", "value": "passed"})
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            self.assertEqual(pool.apply(Client.get, [self.kv, "own/pool"]), self.kv.get("own/pool"))
+
     def test_forks_choose_their_own_nodes(self):
         with stub() as first, stub() as second, Client([first.name, second.name]) as kv:
             for _ in range(24):

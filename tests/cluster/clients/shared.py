@@ -246,6 +246,27 @@ def a_popular_key_does_not_hold_up_other_calls(Client, key):
                 call.result()
 
 
+def a_transaction_that_waits_for_one_key_does_not_hold_up_its_others(Client, key):
+    with stub() as server, ThreadPoolExecutor(RUSH) as pool:
+        server.usual_answer = NO_ITEMS
+        kv = Client([server.name], timeout=FOR_EVER)
+        account, popular = {"key": "account", "by": 1}, {"key": "held", "by": -1}
+        try:
+            rush = start_all(pool, [partial(kv.transaction, popular)] * (RUSH // 2))
+            for _ in range(kvstore.REQUESTS_PER_KEY):
+                server.held.get()
+            rush += start_all(pool, [partial(kv.transaction, account, popular)] * (RUSH // 2))
+            impatient = kv.with_options(timeout=20, retry_for=0)
+            # This gives the transactions time to reach their queues.
+            with raises(Unavailable):
+                impatient.with_options(timeout=0.05).transaction(popular)
+            impatient.transaction(account)
+        finally:
+            server.release.set()
+        for call in rush:
+            call.result()
+
+
 def transactions_with_keys_in_any_order_do_not_deadlock(Client, key):
     with stub() as server, ThreadPoolExecutor(RUSH) as pool:
         server.usual_answer = NO_ITEMS
@@ -529,6 +550,7 @@ def calls():
         a_failed_transaction_has_its_items,
         a_transaction_is_repeated_if_it_only_reads,
         a_popular_key_does_not_hold_up_other_calls,
+        a_transaction_that_waits_for_one_key_does_not_hold_up_its_others,
         transactions_with_keys_in_any_order_do_not_deadlock,
         refused_writes_end_as_unavailable_within_a_budget,
         calls_with_other_options_share_the_connections,
