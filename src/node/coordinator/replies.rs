@@ -92,6 +92,7 @@ impl Coordinator {
 
     /// Handles the result of a read that another core could not answer in its batch.
     pub(crate) fn on_read_reply(&mut self, from: usize, client: RequestId, reply: Reply) {
+        self.has_replied = true;
         self.shards.on_reads_answered(from, 1);
         self.reply_to_client(client, reply);
     }

@@ -49,7 +49,6 @@ use self::shutdown::Shutdown;
 use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
 use super::api::monitor::MonitorConfig;
-use super::api::overload::Overload;
 use super::api::prefix_rules::PrefixRules;
 use super::coordinator::Coordinator;
 use super::replica::link::InboundLink;
@@ -131,8 +130,7 @@ impl<'r> EventLoop<'r> {
         let announce = (rt.core() == 0).then_some(announce);
         let cores = coordinator.shards.owners.cores();
         let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
-        let hedge_delay_max = coordinator.cluster.as_ref().map(|cluster| cluster.members.config.hedge_delay_max());
-        let overload = Overload::new(hedge_delay_max);
+        let overload = overload::for_core(&coordinator);
         EventLoop {
             rt: rt.clone(),
             net,

@@ -2,6 +2,16 @@
 
 use super::EventLoop;
 use crate::base::limits::OVERLOAD_REVIEW_INTERVAL;
+use crate::node::api::overload::{ClusterTimes, Overload};
+use crate::node::coordinator::Coordinator;
+
+pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
+    let times = coordinator.cluster.as_ref().map(|cluster| {
+        let config = &cluster.members.config;
+        ClusterTimes { hedge_delay_max: config.hedge_delay_max(), network_timeout: config.timeout }
+    });
+    Overload::new(times)
+}
 
 impl EventLoop<'_> {
     #[inline]
@@ -23,8 +33,8 @@ impl EventLoop<'_> {
         self.coordinator.writable.extend(changes.probed);
         for (kind, timeout) in &changes.begun {
             let line = format!(
-                "overloaded: clients give up on `{}` requests after about {} ms, so those that would wait more than \
-                 half as long are refused",
+                "overloaded: `{}` requests are given up or time out after about {} ms, so those that would wait more \
+                 than half as long are refused",
                 kind.name(),
                 timeout.as_millis()
             );

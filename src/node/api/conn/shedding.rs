@@ -168,10 +168,13 @@ impl Responder {
         let response = &context.out[from..];
         match std::mem::take(&mut self.shedding.first) {
             First::Admitted(waiter) => {
-                let ending = match self.shedding.presence {
-                    _ if !has_waited || response.starts_with(b"HTTP/1.1 5") => Ending::Unmeasured,
-                    Presence::Left => Ending::Wasted,
-                    Presence::Connected | Presence::HalfClosed => Ending::Answered,
+                let has_failed = response.starts_with(b"HTTP/1.1 5");
+                let ending = match (self.shedding.presence == Presence::Left, has_failed) {
+                    _ if !has_waited => Ending::Unmeasured,
+                    (false, false) => Ending::Answered,
+                    (false, true) => Ending::Failed,
+                    (true, false) => Ending::Wasted,
+                    (true, true) => Ending::Unmeasured,
                 };
                 if let Some(waited) = context.overload.end(context.now, self.token, waiter, ending) {
                     self.shedding.note_wait(waited);

@@ -19,14 +19,22 @@ use crate::rt::net::Token;
 /// as many.
 const POSITIONS_MIN: u32 = 2;
 /// A limit ends when it has admitted no more than that for this long, in addition to the timeout. Its requests then
-/// take half of the timeout even without a queue, as they may between distant members.
+/// take half of the timeout even without a queue, as they may between distant members. That does not hold for a queue
+/// that other cores share, because the wait may then be for their requests.
 const MINIMUM_PERIOD_MAX: Duration = Duration::from_secs(5);
-/// A limit begins only after this many clients have given up within [`EVIDENCE_PERIOD`].
+/// A limit begins only after this many clients have given up, each within [`EVIDENCE_GAP_MAX`] of the one before. That
+/// may take seconds, because many cores can share the clients of one popular key.
 const GIVEN_UP_MIN: u32 = 16;
-const EVIDENCE_PERIOD: Duration = Duration::from_secs(2);
+const EVIDENCE_GAP_MAX: Duration = Duration::from_secs(2);
 /// There is no limit if this many requests are answered for each that is given up.
 const ANSWERED_PER_GIVEN_UP: u32 = 4;
-/// There is no limit either if one patient client is answered for this many that give up.
+/// Answers from memory can outnumber the reads that queue for a disk. So many answers do not prevent a limit on reads
+/// if they have waited less in all than the reads that were given up, and those had at least this position on average.
+const LONG_QUEUE_POSITION: u64 = 16;
+/// Requests that time out between the members begin a limit only if there are this many for each that is answered. A
+/// smaller share may be due to one slow member, and a limit would then refuse requests that do not need it.
+const TIMED_OUT_PER_ANSWERED: u32 = 4;
+/// There is no limit if one patient client is answered for this many that give up.
 const GIVEN_UP_PER_PATIENT: u32 = 4;
 /// A client is patient if it has waited for this many times the timeout of the others.
 const PATIENT_FACTOR: f64 = 1.25;
@@ -43,11 +51,21 @@ const PROBE_FACTOR: f64 = 1.5;
 /// A limit ends when the clients of this many probes in a row have stayed.
 const PATIENT_PROBES: u8 = 2;
 
+/// What distinguishes the limits of the kinds.
+#[derive(Clone, Copy)]
+pub(super) struct Rules {
+    pub positions_max: u32,
+    /// The time within which requests should end even if their clients would wait longer.
+    pub timeout_max: Duration,
+    /// True if the requests of all cores and members wait in one queue, as those for one key do.
+    pub is_shared: bool,
+    /// True if requests beyond the limit are still answered from memory.
+    pub serves_from_memory: bool,
+}
+
 /// The limit of one kind of request on one core.
 pub(super) struct Limit {
-    positions_max: u32,
-    /// The time within which requests should end even if their clients would wait longer.
-    timeout_max: Duration,
+    rules: Rules,
     /// `None` while no client gives up.
     observation: Option<Observation>,
     limiting: Option<Limiting>,
@@ -55,6 +73,8 @@ pub(super) struct Limit {
 
 struct Observation {
     evidence: Evidence,
+    /// The evidence at the last review.
+    reviewed_evidence: Evidence,
     samples: Samples,
     /// The requests per second that have lately been finished.
     throughput: f64,
@@ -63,13 +83,19 @@ struct Observation {
 }
 
 /// How the requests have ended since some time.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Evidence {
-    since: Instant,
+    /// The requests that were given up, by their clients or by the node.
     given_up: u32,
-    /// The sum of the waits of those that were given up.
+    /// Those that the node has given up, because other members did not answer in time.
+    timed_out: u32,
+    last_given_up_at: Instant,
+    /// The sums of the waits and of the positions of those that were given up.
     waited: Duration,
+    positions: u64,
     answered: u32,
+    /// The sum of the waits of those that were answered.
+    answered_waited: Duration,
     /// The answered requests whose clients were patient.
     patient: u32,
 }
@@ -86,7 +112,8 @@ struct Samples {
 struct Limiting {
     timeout: Duration,
     positions: u32,
-    above_minimum_at: Instant,
+    /// The last sign that requests are slow because of a queue.
+    saw_queue_at: Instant,
     exceeded_at: Instant,
     probe: Probe,
     patient_probes: u8,
@@ -96,8 +123,13 @@ struct Limiting {
 /// whether the clients still have that timeout.
 #[derive(Clone, Copy)]
 enum Probe {
+    /// The timeout is the node's own, so it does not matter how patient the clients are.
+    Needless,
     DueAt(Instant),
-    Running { connection: Token, until: Instant },
+    Running {
+        connection: Token,
+        until: Instant,
+    },
 }
 
 /// What the caller of [`Limit::review`] must act on.
@@ -114,25 +146,36 @@ impl Evidence {
         self.waited.checked_div(self.given_up)
     }
 
-    fn shows_overload(&self) -> bool {
-        self.given_up >= GIVEN_UP_MIN
-            && self.answered < ANSWERED_PER_GIVEN_UP * self.given_up
-            && self.patient * GIVEN_UP_PER_PATIENT < self.given_up
+    fn is_mostly_timeouts(&self) -> bool {
+        self.timed_out > self.given_up / 2
+    }
+
+    fn shows_overload(&self, rules: Rules) -> bool {
+        if self.given_up < GIVEN_UP_MIN || self.patient * GIVEN_UP_PER_PATIENT >= self.given_up {
+            return false;
+        }
+        if self.is_mostly_timeouts() {
+            return self.answered * TIMED_OUT_PER_ANSWERED <= self.given_up;
+        }
+        let is_queue_long = self.positions >= LONG_QUEUE_POSITION * u64::from(self.given_up);
+        let are_answers_from_memory = rules.serves_from_memory && is_queue_long && self.answered_waited < self.waited;
+        self.answered < ANSWERED_PER_GIVEN_UP * self.given_up || are_answers_from_memory
     }
 }
 
 impl Observation {
     fn new(now: Instant) -> Observation {
         Observation {
-            evidence: Evidence { since: now, ..Evidence::default() },
+            evidence: Evidence::default(),
+            reviewed_evidence: Evidence::default(),
             samples: Samples { since: now, ..Samples::default() },
             throughput: 0.0,
             queue_speed: 0.0,
         }
     }
 
-    /// Updates the rates, and returns the clients' timeout if the evidence shows an overload.
-    fn conclude(&mut self, now: Instant, is_stalled: bool) -> Option<Duration> {
+    /// Updates the rates, and returns the evidence so far. It keeps that only if more is needed.
+    fn conclude(&mut self, now: Instant, is_stalled: bool) -> Evidence {
         let samples = std::mem::replace(&mut self.samples, Samples { since: now, ..Samples::default() });
         if !is_stalled && now > samples.since {
             let throughput = f64::from(samples.count) / now.since(samples.since).as_secs_f64();
@@ -141,14 +184,13 @@ impl Observation {
                 self.queue_speed = samples.position_by_wait / samples.wait_squared;
             }
         }
-        let evidence = &self.evidence;
-        let timeout = evidence.mean_wait().filter(|_| !is_stalled && evidence.shows_overload());
+        // A core with few requests often has no reply between two reviews, so a stall voids only what happened in it.
+        let evidence = if is_stalled { self.reviewed_evidence } else { self.evidence };
         let is_incomplete =
-            (1..GIVEN_UP_MIN).contains(&evidence.given_up) && now.since(evidence.since) < EVIDENCE_PERIOD;
-        if is_stalled || !is_incomplete {
-            self.evidence = Evidence { since: now, ..Evidence::default() };
-        }
-        timeout
+            (1..GIVEN_UP_MIN).contains(&evidence.given_up) && now.since(evidence.last_given_up_at) < EVIDENCE_GAP_MAX;
+        self.evidence = if is_incomplete { evidence } else { Evidence::default() };
+        self.reviewed_evidence = self.evidence;
+        evidence
     }
 
     /// Returns the requests per second that the queue serves. Either measure can be too high. The throughput includes
@@ -164,8 +206,8 @@ impl Observation {
 }
 
 impl Limit {
-    pub(super) fn new(positions_max: u32, timeout_max: Duration) -> Limit {
-        Limit { positions_max, timeout_max, observation: None, limiting: None }
+    pub(super) fn new(rules: Rules) -> Limit {
+        Limit { rules, observation: None, limiting: None }
     }
 
     #[inline]
@@ -226,7 +268,21 @@ impl Limit {
         }
         let evidence = &mut self.observation.get_or_insert_with(|| Observation::new(now)).evidence;
         evidence.given_up += 1;
+        evidence.last_given_up_at = now;
         evidence.waited += waited;
+        evidence.positions += u64::from(position);
+    }
+
+    /// Notes that an admitted request has failed, because other members did not answer it in time.
+    pub(super) fn on_timed_out(&mut self, now: Instant, position: u32, waited: Duration) {
+        self.on_given_up(now, position, waited);
+        if let Some(observation) = self.observation.as_mut().filter(|_| position > POSITIONS_MIN) {
+            observation.evidence.timed_out += 1;
+        }
+        // The members still work on the requests that have timed out, which may take longer than `MINIMUM_PERIOD_MAX`.
+        if let Some(limiting) = &mut self.limiting {
+            limiting.saw_queue_at = now;
+        }
     }
 
     /// Notes that an admitted request has been served. `is_answered` is false if its client had left.
@@ -241,6 +297,7 @@ impl Limit {
         if is_answered {
             let is_patient = evidence.mean_wait().is_some_and(|timeout| waited > timeout.mul_f64(PATIENT_FACTOR));
             evidence.answered += 1;
+            evidence.answered_waited += waited;
             evidence.patient += u32::from(is_patient);
         }
     }
@@ -252,18 +309,20 @@ impl Limit {
         let Some(observation) = &mut self.observation else {
             return review;
         };
-        if let Some(timeout) = observation.conclude(now, is_stalled) {
+        let evidence = observation.conclude(now, is_stalled);
+        if let Some(timeout) = evidence.mean_wait().filter(|_| evidence.shows_overload(self.rules)) {
             review.begun = self.limiting.is_none().then_some(timeout);
-            let probe = Probe::DueAt(now + PROBE_INTERVAL);
+            let probe =
+                if evidence.is_mostly_timeouts() { Probe::Needless } else { Probe::DueAt(now + PROBE_INTERVAL) };
             let limiting =
-                Limiting { timeout, positions: 0, above_minimum_at: now, exceeded_at: now, probe, patient_probes: 0 };
+                Limiting { timeout, positions: 0, saw_queue_at: now, exceeded_at: now, probe, patient_probes: 0 };
             review.probed = self.limiting.replace(limiting).and_then(Limiting::probed_connection);
         }
         if let Some(limiting) = &mut self.limiting {
-            let positions = observation.positions_within(limiting.timeout.min(self.timeout_max));
-            limiting.positions = positions.clamp(POSITIONS_MIN, self.positions_max);
-            if observation.positions_within(limiting.timeout) > POSITIONS_MIN {
-                limiting.above_minimum_at = now;
+            let positions = observation.positions_within(limiting.timeout.min(self.rules.timeout_max));
+            limiting.positions = positions.clamp(POSITIONS_MIN, self.rules.positions_max);
+            if self.rules.is_shared || observation.positions_within(limiting.timeout) > POSITIONS_MIN {
+                limiting.saw_queue_at = now;
             }
             if let Probe::Running { connection, until } = limiting.probe
                 && until <= now
@@ -287,13 +346,13 @@ impl Limiting {
     fn must_end(&self, now: Instant) -> bool {
         self.patient_probes >= PATIENT_PROBES
             || now.since(self.exceeded_at) >= QUIET_PERIOD + self.timeout
-            || now.since(self.above_minimum_at) >= MINIMUM_PERIOD_MAX + self.timeout
+            || now.since(self.saw_queue_at) >= MINIMUM_PERIOD_MAX + self.timeout
     }
 
     fn probed_connection(self) -> Option<Token> {
         match self.probe {
             Probe::Running { connection, .. } => Some(connection),
-            Probe::DueAt(_) => None,
+            Probe::Needless | Probe::DueAt(_) => None,
         }
     }
 }

@@ -8,7 +8,7 @@ mod limit;
 
 use std::time::Duration;
 
-use self::limit::Limit;
+use self::limit::{Limit, Rules};
 use crate::base::hash::Map;
 use crate::base::limits::{OVERLOAD_REVIEW_INTERVAL, READS_WAITING_MAX};
 use crate::base::time::Instant;
@@ -35,9 +35,19 @@ pub(crate) struct Overload {
 /// The requests of one kind that are in progress.
 struct Queue {
     limit: Limit,
+    /// A request that fails after this long counts as given up.
+    network_timeout: Option<Duration>,
     total: u32,
     /// By [`Client::token_index`].
     by_token: [u32; 256],
+}
+
+/// The times for which a member waits for the others.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterTimes {
+    /// The time after which it hedges every read.
+    pub hedge_delay_max: Duration,
+    pub network_timeout: Duration,
 }
 
 /// What is known about the sender of a request.
@@ -65,7 +75,10 @@ pub(crate) enum Ending {
     Answered,
     /// The work was done, but the client had left.
     Wasted,
-    /// The request has failed, was cancelled, or did not have to wait, so it says nothing about the capacity.
+    /// The request has failed while its client was still waiting.
+    Failed,
+    /// The request has failed without a client, was cancelled, or did not have to wait, so it says nothing about the
+    /// capacity.
     Unmeasured,
 }
 
@@ -79,16 +92,25 @@ pub(crate) struct Changes {
 }
 
 impl Queue {
-    fn new(kind: RequestKind, hedge_delay_max: Option<Duration>) -> Queue {
+    fn new(kind: RequestKind, cluster: Option<ClusterTimes>) -> Queue {
         let positions_max = match kind {
             RequestKind::Get => READS_WAITING_MAX as u32 - FREE_READS,
             // Multi-gets leave those reads free by themselves, except for one read each.
             RequestKind::MultiGet => FREE_READS,
             _ => u32::MAX,
         };
-        // If reads waited longer, each would be hedged, which makes the queues of the replicas longer still.
-        let timeout_max = hedge_delay_max.filter(|_| matches!(kind, RequestKind::Get | RequestKind::MultiGet));
-        Queue { limit: Limit::new(positions_max, timeout_max.unwrap_or(Duration::MAX)), total: 0, by_token: [0; 256] }
+        let reads_keys = matches!(kind, RequestKind::Get | RequestKind::MultiGet);
+        let rules = Rules {
+            positions_max,
+            // If reads waited longer, each would be hedged, which makes the queues of the replicas longer still.
+            timeout_max: cluster.filter(|_| reads_keys).map_or(Duration::MAX, |cluster| cluster.hedge_delay_max),
+            is_shared: matches!(kind, RequestKind::ContendedConditional | RequestKind::ContendedTransaction),
+            serves_from_memory: reads_keys,
+        };
+        // Reads of keys that time out are held back by `WaitingReads` instead.
+        let learns_from_timeouts = matches!(kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
+        let network_timeout = cluster.filter(|_| learns_from_timeouts).map(|cluster| cluster.network_timeout);
+        Queue { limit: Limit::new(rules), network_timeout, total: 0, by_token: [0; 256] }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -99,10 +121,10 @@ impl Queue {
 }
 
 impl Overload {
-    /// `hedge_delay_max` is the time after which a member hedges every read. A single node has none.
-    pub(crate) fn new(hedge_delay_max: Option<Duration>) -> Overload {
+    /// `cluster` is `None` on a single node.
+    pub(crate) fn new(cluster: Option<ClusterTimes>) -> Overload {
         Overload {
-            queues: Box::new(RequestKind::ALL.map(|kind| Queue::new(kind, hedge_delay_max))),
+            queues: Box::new(RequestKind::ALL.map(|kind| Queue::new(kind, cluster))),
             writers: Map::default(),
             keys: Map::default(),
             orphans: Map::default(),
@@ -167,12 +189,26 @@ impl Overload {
         let queue = &mut self.queues[waiter.kind as usize];
         queue.total -= 1;
         queue.by_token[usize::from(waiter.token_index)] -= 1;
+        if ending == Ending::Failed {
+            self.on_failed(now, waiter);
+            return None;
+        }
         if !queue.limit.is_observing() || ending == Ending::Unmeasured {
             return None;
         }
         let waited = now.since(waiter.since);
         queue.limit.on_served(waiter.position, waited, ending == Ending::Answered);
         (ending == Ending::Answered).then_some(waited)
+    }
+
+    #[cold]
+    fn on_failed(&mut self, now: Instant, waiter: Waiter) {
+        let queue = &mut self.queues[waiter.kind as usize];
+        let waited = now.since(waiter.since);
+        if queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
+            queue.limit.on_timed_out(now, waiter.position, waited);
+            self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
+        }
     }
 
     fn release_keys(&mut self, connection: Token) {

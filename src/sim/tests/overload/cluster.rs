@@ -1,6 +1,7 @@
 //! Tests of three members that are overloaded, or only seem to be.
 
 use super::*;
+use crate::cluster::ring::Member;
 use crate::node::tests::cluster::fixture::{C, put_with};
 
 /// Returns members with slow disks, which have the cold keys in tables and the key `warm` in memory.
@@ -58,6 +59,21 @@ fn quorum_reads_are_answered_if_clients_wait_longer_than_members_do() {
 
 #[test]
 #[ignore = "long run"]
+fn puts_and_scans_are_answered_if_clients_wait_longer_than_members_do() {
+    for request in [new_put, cold_scan] {
+        let cluster = slow_cluster();
+        let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
+        let capacity = capacity(&cluster.world, &rush, request);
+        let began = cluster.world.now();
+        offer(&rush, 2 * capacity, 32 * SECOND, 10 * SECOND, request);
+        // The members first finish the work of the requests that have timed out.
+        let found = tally(&cluster.world, &rush, began + 26 * SECOND..);
+        assert!(found.answered as u32 >= 6 * capacity * 8 / 10 && found.given_up + found.failed == 0, "{found:?}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn a_frozen_member_begins_no_limit() {
     let cluster = TestCluster::running(1);
     let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(A));
@@ -68,4 +84,29 @@ fn a_frozen_member_begins_no_limit() {
     cluster.world.pause(ip_of(C));
     let found = tally(&cluster.world, &rush, ..);
     assert!(found.given_up > 50 && found.refused == 0, "{found:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn transactions_on_one_key_are_answered_although_each_core_sees_few_of_them() {
+    const CORES: usize = 4;
+    let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
+    let mut cluster = TestCluster::of(1, ["a:1", "b:1", "c:1"].map(member).into(), CORES as u16);
+    cluster.nodes.iter_mut().for_each(|node| node.cores = CORES);
+    let cluster = cluster.started();
+    let world = &cluster.world;
+    world.widen_sockets();
+    world.end_stalls();
+    for node in cluster.nodes() {
+        world.disk(ip_of(node)).slow_down(Duration::from_millis(2));
+    }
+    // The key takes about 50 transactions a second.
+    for offered in [65, 100] {
+        let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
+        let began = world.now();
+        offer(&rush, offered, 20 * SECOND, SECOND, |number| order("popular", number));
+        let found = tally(world, &rush, began + 10 * SECOND..);
+        assert!(found.answered >= 10 * 50 * 8 / 10 && found.given_up as u32 <= offered, "{offered}: {found:?}");
+        world.run_for(5 * SECOND);
+    }
 }

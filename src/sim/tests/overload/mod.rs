@@ -71,6 +71,13 @@ fn offer(rush: &Rc<Rush>, per_second: u32, span: Duration, timeout: Duration, re
     rush.offer(per_second, span, move |number| (vec![request(number).into_bytes()], Patience::Closes(timeout)));
 }
 
+/// Returns the requests per second that a few patient clients get answered.
+fn capacity(world: &World, rush: &Rc<Rush>, request: fn(u64) -> String) -> u32 {
+    let began = world.now();
+    rush.repeat(4, 2 * SECOND, request);
+    tally(world, rush, began + SECOND..).answered as u32
+}
+
 /// Waits for the end of all requests, and counts those that were sent in `period`.
 fn tally(world: &World, rush: &Rush, period: impl RangeBounds<Instant>) -> Tally {
     while !rush.is_done() {

@@ -49,14 +49,6 @@ fn overload(node: &TestCluster, per_second: u32, span: Duration, request: fn(u64
     rush
 }
 
-/// Returns the requests per second that a few patient clients get answered.
-fn capacity(node: &TestCluster, request: fn(u64) -> String) -> u32 {
-    let rush = clients(node);
-    let began = node.world.now();
-    rush.repeat(4, 2 * SECOND, request);
-    tally(&node.world, &rush, began + SECOND..).answered as u32
-}
-
 fn popular_order(number: u64) -> String {
     order("popular", number)
 }
@@ -67,7 +59,7 @@ fn assert_keeps_answering(name: &str, request: fn(u64) -> String) {
         if resets {
             node.world.reset_on_close(CLIENTS);
         }
-        let capacity = capacity(&node, request);
+        let capacity = capacity(&node.world, &clients(&node), request);
         let offered = (5 * capacity / 2).max(60);
         let rush = overload(&node, offered, 4 * SECOND, request);
         let began = node.world.now();
@@ -127,6 +119,39 @@ fn reads_from_memory_are_served_while_others_overload_the_disk() {
     let found = tally(&node.world, &warm, ..);
     assert!(found.answered == 400 && found.longest_answer < TIMEOUT / 10, "{found:?}");
     assert!(tally(&node.world, &cold, ..).refused > 0);
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_limit_begins_although_most_reads_are_answered_from_memory() {
+    let node = slow_node(2);
+    // Each of these has its own connections, so both cores get some.
+    let warm = [(); 8].map(|()| clients(&node));
+    for rush in &warm {
+        offer(rush, 750, SETTLING + 2 * SECOND, TIMEOUT, |number| get(&format!("/kv/warm{}", number % 10)));
+    }
+    let cold = overload(&node, 400, 2 * SECOND, cold_get);
+    let began = node.world.now();
+    let found = tally(&node.world, &cold, began..);
+    assert!(found.answered >= 2 * 200 * 8 / 10 && found.given_up <= 80, "{found:?}");
+    for rush in &warm {
+        let found = tally(&node.world, rush, began..);
+        assert_eq!(found.refused + found.given_up + found.failed, 0, "{found:?}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_core_without_a_shard_limits_its_reads_too() {
+    let mut node = slow_node(1);
+    node.nodes[0].cores = 2;
+    node.world.disk(ip_of(A)).set_limits(None);
+    node.boot(A);
+    node.world.run_for(5 * SECOND);
+    node.world.disk(ip_of(A)).set_limits(Some(SLOW_DISK));
+    overload(&node, 600, SECOND, cold_get);
+    let log = node.nodes[0].log.borrow();
+    assert_eq!(log.iter().filter(|line| line.contains("overloaded: `get`")).count(), 2, "one for each core: {log:#?}");
 }
 
 #[test]

@@ -4,6 +4,8 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const REVIEW: Duration = Duration::from_millis(250);
+const RULES: Rules =
+    Rules { positions_max: 1000, timeout_max: Duration::MAX, is_shared: false, serves_from_memory: false };
 
 fn at(reviews: u32) -> Instant {
     Instant::default() + REVIEW * reviews
@@ -12,7 +14,7 @@ fn at(reviews: u32) -> Instant {
 /// Returns a limit after one review, before which this many requests have ended in each way. The queue serves 100
 /// requests a second.
 fn reviewed(given_up: u32, quick: u32, patient: u32, is_stalled: bool) -> Limit {
-    let mut limit = Limit::new(1000, Duration::MAX);
+    let mut limit = Limit::new(RULES);
     for _ in 0..given_up {
         limit.on_given_up(at(0), 100, TIMEOUT);
     }
@@ -46,8 +48,57 @@ fn a_limit_begins_only_if_many_clients_give_up_and_few_are_patient() {
 }
 
 #[test]
+fn clients_that_give_up_one_by_one_begin_a_limit_unless_they_are_far_apart() {
+    for (reviews_apart, begins) in [(2, true), (8, true), (10, false)] {
+        let mut limit = Limit::new(RULES);
+        for review in 0..=(GIVEN_UP_MIN - 1) * reviews_apart {
+            let gives_up = review % reviews_apart == 0;
+            if gives_up {
+                limit.on_given_up(at(review), 100, TIMEOUT);
+            }
+            // The core has no reply between two clients.
+            limit.review(at(review), !gives_up);
+        }
+        assert_eq!(limit.is_limiting(), begins, "{reviews_apart}");
+    }
+}
+
+#[test]
+fn answers_from_memory_do_not_hide_a_long_queue_of_reads() {
+    for (serves_from_memory, position, answer_ms, begins) in
+        [(true, 16, 1, true), (false, 16, 1, false), (true, 15, 1, false), (true, 16, 10, false)]
+    {
+        let mut limit = Limit::new(Rules { serves_from_memory, ..RULES });
+        for _ in 0..100 {
+            limit.on_given_up(at(0), position, TIMEOUT);
+        }
+        for _ in 0..10_000 {
+            limit.on_served(position, Duration::from_millis(answer_ms), true);
+        }
+        limit.review(at(1), false);
+        assert_eq!(limit.is_limiting(), begins, "{serves_from_memory} {position} {answer_ms}");
+    }
+}
+
+#[test]
+fn timeouts_between_members_begin_a_limit_without_probes_if_few_requests_succeed() {
+    for (answered, begins) in [(25, true), (26, false)] {
+        let mut limit = Limit::new(RULES);
+        for _ in 0..100 {
+            limit.on_timed_out(at(0), 100, TIMEOUT);
+        }
+        for _ in 0..answered {
+            limit.on_served(100, TIMEOUT, true);
+        }
+        limit.review(at(1), false);
+        assert_eq!(limit.is_limiting(), begins, "{answered}");
+        assert!(!limit.on_refused(at(8), Some(Token(0))));
+    }
+}
+
+#[test]
 fn requests_without_a_queue_are_no_evidence() {
-    let mut limit = Limit::new(1000, Duration::MAX);
+    let mut limit = Limit::new(RULES);
     for _ in 0..100 {
         limit.on_given_up(at(0), POSITIONS_MIN, TIMEOUT);
     }
@@ -66,7 +117,7 @@ fn the_limit_is_half_a_timeout_of_work_however_many_quick_requests_there_are() {
 #[test]
 fn a_shorter_timeout_of_the_node_lowers_the_limit() {
     let mut limit = reviewed(100, 0, 0, false);
-    limit.timeout_max = TIMEOUT / 2;
+    limit.rules.timeout_max = TIMEOUT / 2;
     for _ in 0..25 {
         limit.on_served(50, TIMEOUT / 2, true);
     }
@@ -85,17 +136,20 @@ fn a_limit_that_refuses_nothing_ends() {
 }
 
 #[test]
-fn a_limit_ends_if_its_requests_are_slow_without_a_queue() {
-    let mut limit = reviewed(100, 0, 0, false);
-    for review in 2..100 {
-        let admitted = (1..100).filter(|position| limit.admits(*position, Duration::ZERO));
-        for position in admitted.collect::<Vec<_>>() {
-            limit.on_served(position, TIMEOUT * 7 / 10, true);
+fn a_limit_ends_if_its_requests_are_slow_without_a_queue_here_or_on_other_cores() {
+    for is_shared in [false, true] {
+        let mut limit = reviewed(100, 0, 0, false);
+        limit.rules.is_shared = is_shared;
+        for review in 2..100 {
+            let admitted = (1..100).filter(|position| limit.admits(*position, Duration::ZERO));
+            for position in admitted.collect::<Vec<_>>() {
+                limit.on_served(position, TIMEOUT * 7 / 10, true);
+            }
+            limit.on_refused(at(review), None);
+            limit.review(at(review), false);
         }
-        limit.on_refused(at(review), None);
-        limit.review(at(review), false);
+        assert_eq!(limit.is_limiting(), is_shared);
     }
-    assert!(!limit.is_limiting());
 }
 
 #[test]
