@@ -13,6 +13,9 @@ pub(crate) struct FullPassProgress {
     /// When the last pass ended that had compared everything.
     pub ended_ms: Option<u64>,
     pub is_unfinished: bool,
+    /// True if an operator has asked for the unfinished pass.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
     /// The epoch for which `jobs` were planned.
     epoch: EpochId,
     jobs: Vec<JobProgress>,
@@ -39,7 +42,14 @@ impl FullPassProgress {
     pub(crate) fn begin(&mut self, wall_ms: u64) {
         self.began_ms = Some(wall_ms);
         self.is_unfinished = true;
+        self.is_requested = false;
         self.jobs.clear();
+    }
+
+    /// Begins a pass for which an operator waits.
+    pub(crate) fn request(&mut self, wall_ms: u64) {
+        self.begin(wall_ms);
+        self.is_requested = true;
     }
 
     /// Adds a job for each of `peers` that has none. `is_complete` is false if some replicas are not among them.
@@ -74,6 +84,7 @@ impl FullPassProgress {
         if self.epoch == epoch && self.open_jobs().next().is_none() {
             self.ended_ms = Some(wall_ms);
             self.is_unfinished = false;
+            self.is_requested = false;
             self.jobs.clear();
         }
     }

@@ -49,8 +49,6 @@ pub(super) struct FullPass {
     is_plan_complete: bool,
     /// True if the current attempt is to be replaced as soon as it has no page in flight.
     must_restart: bool,
-    /// True if an operator has asked this process for the unfinished pass.
-    is_requested: bool,
     /// Why the last attempt has left a pass unfinished.
     failure: Option<Incomplete>,
 }
@@ -65,7 +63,6 @@ impl FullPass {
             planned: Vec::new(),
             is_plan_complete: false,
             must_restart: false,
-            is_requested: false,
             failure: None,
         }
     }
@@ -73,11 +70,10 @@ impl FullPass {
     /// Begins a pass in all shards, in place of any that is unfinished.
     pub(super) fn request(&mut self, shards: &Shards) {
         for (_, store) in shards.open() {
-            store.repair_state_mut().full_pass_mut().begin(shards.wall_ms);
+            store.repair_state_mut().full_pass_mut().request(shards.wall_ms);
             store.save_repair_state();
         }
         self.failure = None;
-        self.is_requested = true;
         self.must_restart = self.schedule.due().is_none();
         if !self.must_restart {
             self.schedule.restart(shards.rt.now());
@@ -116,7 +112,8 @@ impl FullPass {
 
     /// Returns the time until the next pass is due, or zero if an operator waits for this one.
     fn time_left(&self, shards: &Shards) -> Duration {
-        let Some(interval) = self.interval.filter(|_| !self.is_requested) else {
+        let is_requested = unfinished(shards).any(|(_, store)| store.repair_state().full_pass().is_requested);
+        let Some(interval) = self.interval.filter(|_| !is_requested) else {
             return Duration::ZERO;
         };
         let began_ms = unfinished(shards).filter_map(|(_, store)| store.repair_state().full_pass().began_ms).min();
@@ -181,7 +178,6 @@ impl FullPass {
         }
         let why = if self.is_plan_complete { Incomplete::NotCompared } else { Incomplete::NotPlanned };
         self.failure = unfinished(shards).next().map(|_| why);
-        self.is_requested &= self.failure.is_some();
     }
 
     /// Returns the status of this core's shards, or `None` if it has none.

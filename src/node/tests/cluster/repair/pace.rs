@@ -95,6 +95,25 @@ fn a_full_pass_runs_at_full_speed_only_on_request() {
 }
 
 #[test]
+fn a_requested_pass_keeps_its_speed_after_a_restart() {
+    let [uninterrupted, restarted] = [false, true].map(|restarts| {
+        let mut cluster = loaded(2, Some(HOUR));
+        enable_repair(&mut cluster, &[A], HOUR);
+        request_full_pass(&cluster);
+        cluster.world.run_for(SECOND / 4);
+        if restarts {
+            enable_repair(&mut cluster, &[A], HOUR);
+        }
+        let remaining_bytes = status(&cluster).remaining_bytes;
+        run_until(&cluster, || status(&cluster).remaining_bytes != remaining_bytes);
+        let went_on_at = cluster.world.now();
+        run_until(&cluster, || status(&cluster).full_ended_ms.is_some());
+        cluster.world.now() - went_on_at
+    });
+    assert!(restarted < 3 * uninterrupted, "{restarted:?} {uninterrupted:?}");
+}
+
+#[test]
 fn concurrent_comparisons_read_each_block_once_in_long_reads() {
     let mut cluster = loaded(3, None);
     enable_repair(&mut cluster, &[A, B, C], HOUR);
