@@ -130,7 +130,7 @@ impl<'r> EventLoop<'r> {
         let announce = (rt.core() == 0).then_some(announce);
         let cores = coordinator.shards.owners.cores();
         let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
-        let overload = overload::for_core(&coordinator);
+        let overload = overload::for_core(coordinator);
         EventLoop {
             rt: rt.clone(),
             net,

@@ -7,8 +7,8 @@
 //!
 //! A row is dropped only if its successor is in a table, because a checkpoint contains no memtable.
 //!
-//! A shard that has changed is surveyed in each round of maintenance or, if it is full, at once. A shard that only frees
-//! space for another one still takes puts, so surveying it at once would leave no time for its merges.
+//! A shard that has changed is surveyed in each round of maintenance or, if it is full, at once. A shard that only
+//! frees space for another one still takes puts, so surveying it at once would leave no time for its merges.
 
 mod plan;
 mod sample;
