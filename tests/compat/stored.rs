@@ -336,6 +336,22 @@ fn three_nodes_with_a_mistyped_member() {
     });
 }
 
+/// The first member has an unfinished repair that an operator has asked for.
+#[test]
+#[ignore = "long run"]
+fn three_nodes_with_a_requested_repair() {
+    for_each_format("three-repairing", |dir, rows| {
+        let _turn = lock_ports();
+        let nodes = members_with(dir, ("REPAIR_INTERVAL", "1s"));
+        assert_matches_listing(&nodes[0], "?r=3", &rows);
+        wait_until("the repair has ended", || {
+            let (_, text) = get(&nodes[0], "/repair");
+            let status: serde_json::Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+            if status["full_ended_ms"].is_u64() { Ok(()) } else { Err(text) }
+        });
+    });
+}
+
 /// The third member has no rows, and its `CLOCK` has no bound yet.
 #[test]
 #[ignore = "long run"]

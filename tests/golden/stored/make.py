@@ -377,6 +377,22 @@ def three_mistyped(place):
     return "two members with one copy of each key, which list a third with a mistyped port; ended by SIGKILL", lines
 
 
+def three_repairing(place):
+    def has_stored_the_request(path):
+        with open(path) as file:
+            return "is_requested" in file.read()
+
+    nodes = members(place, {"REPAIR_INTERVAL": "1h"})
+    lines = found(PORTS[0], certain(fill(PORTS, random.Random(27), "all", 100)))
+    nodes[2].end(signal.SIGTERM)
+    assert Client(PORTS[0]).ask("POST", "/repair")[0] == 200
+    files = f"{place}/1/data/shards/*/REPAIR"
+    until("the request is stored", lambda: sum(map(has_stored_the_request, glob.glob(files))) == 2)
+    for node in nodes[:2]:
+        node.end(signal.SIGTERM)
+    return "three members with three copies; the first was asked for a repair while the third was stopped", lines
+
+
 def three_starting(place):
     settings = {"KVSTORE_PEERS": ",".join(f"localhost:{port}" for port in PORTS), "NETWORK_TIMEOUT": "10s"}
     nodes = [Node(f"{place}/{at + 1}", settings, PORTS[at]) for at in range(2)]
@@ -599,7 +615,7 @@ if __name__ == "__main__":
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
     ones += [one_grace, one_watched, one_runs, one_runs_transactions]
-    for make in [*ones, *threes, three_history, three_mistyped, three_starting]:
+    for make in [*ones, *threes, three_history, three_mistyped, three_starting, three_repairing]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue
