@@ -43,7 +43,7 @@ CLONE_NEWNET = 0x40000000
 @dataclass(frozen=True)
 class Row:
     title: str
-    # A rate that the nodes keep up with.
+    # A rate near the capacity of the nodes.
     rate: int
     # The flags of `kvstore bench`, and the path if they name no workload.
     flags: str
