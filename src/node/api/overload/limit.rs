@@ -31,9 +31,11 @@ const ANSWERED_PER_GIVEN_UP: u32 = 4;
 /// Answers from memory can outnumber the reads that queue for a disk. So many answers do not prevent a limit on reads
 /// if they have waited less in all than the reads that were given up, and those had at least this position on average.
 const LONG_QUEUE_POSITION: u64 = 16;
-/// Requests that time out between the members begin a limit only if there are this many for each that is answered. A
-/// smaller share may be due to one slow member, and a limit would then refuse requests that do not need it.
+/// Requests that time out between the members begin a limit only if there are this many for each that is answered.
 const TIMED_OUT_PER_ANSWERED: u32 = 4;
+/// An answer is quick if it takes less than the timeout divided by this number. Quick answers beside timeouts point to
+/// one slow member and not to a queue, so a limit would only refuse the requests that do not need that member.
+const QUICK_DIVISOR: u32 = 4;
 /// There is no limit if one patient client is answered for this many that give up.
 const GIVEN_UP_PER_PATIENT: u32 = 4;
 /// A client is patient if it has waited for this many times the timeout of the others.
@@ -114,6 +116,7 @@ struct Limiting {
     positions: u32,
     /// The last sign that requests are slow because of a queue.
     saw_queue_at: Instant,
+    has_quick_answer: bool,
     exceeded_at: Instant,
     probe: Probe,
     patient_probes: u8,
@@ -155,7 +158,9 @@ impl Evidence {
             return false;
         }
         if self.is_mostly_timeouts() {
-            return self.answered * TIMED_OUT_PER_ANSWERED <= self.given_up;
+            let answered_wait = self.answered_waited.checked_div(self.answered);
+            let are_answers_quick = answered_wait.is_some_and(|wait| Some(wait * QUICK_DIVISOR) < self.mean_wait());
+            return self.answered * TIMED_OUT_PER_ANSWERED <= self.given_up && !are_answers_quick;
         }
         let is_queue_long = self.positions >= LONG_QUEUE_POSITION * u64::from(self.given_up);
         let are_answers_from_memory = rules.serves_from_memory && is_queue_long && self.answered_waited < self.waited;
@@ -280,7 +285,7 @@ impl Limit {
             observation.evidence.timed_out += 1;
         }
         // The members still work on the requests that have timed out, which may take longer than `MINIMUM_PERIOD_MAX`.
-        if let Some(limiting) = &mut self.limiting {
+        if let Some(limiting) = self.limiting.as_mut().filter(|limiting| !limiting.has_quick_answer) {
             limiting.saw_queue_at = now;
         }
     }
@@ -290,6 +295,9 @@ impl Limit {
         let Some(Observation { evidence, samples, .. }) = &mut self.observation else {
             return;
         };
+        if let Some(limiting) = &mut self.limiting {
+            limiting.has_quick_answer |= waited * QUICK_DIVISOR < limiting.timeout;
+        }
         let seconds = waited.as_secs_f64();
         samples.count += 1;
         samples.position_by_wait += f64::from(position) * seconds;
@@ -314,9 +322,8 @@ impl Limit {
             review.begun = self.limiting.is_none().then_some(timeout);
             let probe =
                 if evidence.is_mostly_timeouts() { Probe::Needless } else { Probe::DueAt(now + PROBE_INTERVAL) };
-            let limiting =
-                Limiting { timeout, positions: 0, saw_queue_at: now, exceeded_at: now, probe, patient_probes: 0 };
-            review.probed = self.limiting.replace(limiting).and_then(Limiting::probed_connection);
+            review.probed =
+                self.limiting.replace(Limiting::new(now, timeout, probe)).and_then(Limiting::probed_connection);
         }
         if let Some(limiting) = &mut self.limiting {
             let positions = observation.positions_within(limiting.timeout.min(self.rules.timeout_max));
@@ -343,6 +350,18 @@ impl Limit {
 }
 
 impl Limiting {
+    fn new(now: Instant, timeout: Duration, probe: Probe) -> Limiting {
+        Limiting {
+            timeout,
+            positions: 0,
+            saw_queue_at: now,
+            has_quick_answer: false,
+            exceeded_at: now,
+            probe,
+            patient_probes: 0,
+        }
+    }
+
     fn must_end(&self, now: Instant) -> bool {
         self.patient_probes >= PATIENT_PROBES
             || now.since(self.exceeded_at) >= QUIET_PERIOD + self.timeout

@@ -80,19 +80,41 @@ fn answers_from_memory_do_not_hide_a_long_queue_of_reads() {
     }
 }
 
+/// Returns a limit after one review, before which 100 requests have timed out and others were answered after `wait`.
+fn timed_out(answered: u32, wait: Duration) -> Limit {
+    let mut limit = Limit::new(RULES);
+    for _ in 0..100 {
+        limit.on_timed_out(at(0), 100, TIMEOUT);
+    }
+    for _ in 0..answered {
+        limit.on_served(100, wait, true);
+    }
+    limit.review(at(1), false);
+    limit
+}
+
 #[test]
-fn timeouts_between_members_begin_a_limit_without_probes_if_few_requests_succeed() {
-    for (answered, begins) in [(25, true), (26, false)] {
-        let mut limit = Limit::new(RULES);
-        for _ in 0..100 {
-            limit.on_timed_out(at(0), 100, TIMEOUT);
-        }
-        for _ in 0..answered {
-            limit.on_served(100, TIMEOUT, true);
-        }
-        limit.review(at(1), false);
-        assert_eq!(limit.is_limiting(), begins, "{answered}");
+fn timeouts_between_members_begin_a_limit_without_probes_if_answers_are_few_and_slow() {
+    for (answered, wait, begins) in
+        [(0, TIMEOUT, true), (25, TIMEOUT, true), (26, TIMEOUT, false), (1, TIMEOUT / 5, false)]
+    {
+        let mut limit = timed_out(answered, wait);
+        assert_eq!(limit.is_limiting(), begins, "{answered} {wait:?}");
         assert!(!limit.on_refused(at(8), Some(Token(0))));
+    }
+}
+
+#[test]
+fn timeouts_keep_a_limit_at_its_minimum_only_until_an_answer_is_quick() {
+    for (wait, stays) in [(TIMEOUT, true), (TIMEOUT / 5, false)] {
+        let mut limit = timed_out(0, TIMEOUT);
+        limit.on_served(1, wait, true);
+        for review in 2..100 {
+            limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT);
+            limit.on_refused(at(review), None);
+            limit.review(at(review), false);
+        }
+        assert_eq!(limit.is_limiting(), stays, "{wait:?}");
     }
 }
 
