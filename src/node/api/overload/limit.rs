@@ -10,8 +10,11 @@
 //! The *position* of a request is the number of requests of its queue that are in progress when it arrives, including
 //! itself. The limit is the position from which the wait would exceed half of the clients' timeout.
 
+mod evidence;
+
 use std::time::Duration;
 
+use self::evidence::Evidence;
 use crate::base::time::Instant;
 use crate::rt::net::Token;
 
@@ -22,22 +25,8 @@ const POSITIONS_MIN: u32 = 2;
 /// take half of the timeout even without a queue, as they may between distant members. That does not hold for a queue
 /// that other cores share, because the wait may then be for their requests.
 const MINIMUM_PERIOD_MAX: Duration = Duration::from_secs(5);
-/// A limit begins only after this many clients have given up, each within [`EVIDENCE_GAP_MAX`] of the one before. That
-/// may take seconds, because many cores can share the clients of one popular key.
-const GIVEN_UP_MIN: u32 = 16;
-const EVIDENCE_GAP_MAX: Duration = Duration::from_secs(2);
-/// There is no limit if this many requests are answered for each that is given up.
-const ANSWERED_PER_GIVEN_UP: u32 = 4;
-/// Answers from memory can outnumber the reads that queue for a disk. So many answers do not prevent a limit on reads
-/// if they have waited less in all than the reads that were given up, and those had at least this position on average.
-const LONG_QUEUE_POSITION: u64 = 16;
-/// Requests that time out between the members begin a limit only if there are this many for each that is answered.
-const TIMED_OUT_PER_ANSWERED: u32 = 4;
-/// An answer is quick if it takes less than the timeout divided by this number. Quick answers beside timeouts point to
-/// one slow member and not to a queue, so a limit would only refuse the requests that do not need that member.
+/// An answer is quick if it takes less than the timeout divided by this number.
 const QUICK_DIVISOR: u32 = 4;
-/// There is no limit if one patient client is answered for this many that give up.
-const GIVEN_UP_PER_PATIENT: u32 = 4;
 /// A client is patient if it has waited for this many times the timeout of the others.
 const PATIENT_FACTOR: f64 = 1.25;
 /// The share of the timeout for which an admitted request should wait. The rest allows for a slower disk.
@@ -84,24 +73,6 @@ struct Observation {
     queue_speed: f64,
 }
 
-/// How the requests have ended since some time.
-#[derive(Clone, Copy, Default)]
-struct Evidence {
-    /// The requests that were given up, by their clients or by the node.
-    given_up: u32,
-    /// Those that the node has given up, because other members did not answer in time.
-    timed_out: u32,
-    last_given_up_at: Instant,
-    /// The sums of the waits and of the positions of those that were given up.
-    waited: Duration,
-    positions: u64,
-    answered: u32,
-    /// The sum of the waits of those that were answered.
-    answered_waited: Duration,
-    /// The answered requests whose clients were patient.
-    patient: u32,
-}
-
 /// The requests that were finished since the last review, as sums for a least-squares fit of position to wait.
 #[derive(Default)]
 struct Samples {
@@ -117,6 +88,8 @@ struct Limiting {
     /// The last sign that requests are slow because of a queue.
     saw_queue_at: Instant,
     has_quick_answer: bool,
+    /// Until this time, requests count as still timing out between the members.
+    timeouts_until: Instant,
     exceeded_at: Instant,
     probe: Probe,
     patient_probes: u8,
@@ -144,30 +117,6 @@ pub(super) struct Review {
     pub probed: Option<Token>,
 }
 
-impl Evidence {
-    fn mean_wait(&self) -> Option<Duration> {
-        self.waited.checked_div(self.given_up)
-    }
-
-    fn is_mostly_timeouts(&self) -> bool {
-        self.timed_out > self.given_up / 2
-    }
-
-    fn shows_overload(&self, rules: Rules) -> bool {
-        if self.given_up < GIVEN_UP_MIN || self.patient * GIVEN_UP_PER_PATIENT >= self.given_up {
-            return false;
-        }
-        if self.is_mostly_timeouts() {
-            let answered_wait = self.answered_waited.checked_div(self.answered);
-            let are_answers_quick = answered_wait.is_some_and(|wait| Some(wait * QUICK_DIVISOR) < self.mean_wait());
-            return self.answered * TIMED_OUT_PER_ANSWERED <= self.given_up && !are_answers_quick;
-        }
-        let is_queue_long = self.positions >= LONG_QUEUE_POSITION * u64::from(self.given_up);
-        let are_answers_from_memory = rules.serves_from_memory && is_queue_long && self.answered_waited < self.waited;
-        self.answered < ANSWERED_PER_GIVEN_UP * self.given_up || are_answers_from_memory
-    }
-}
-
 impl Observation {
     fn new(now: Instant) -> Observation {
         Observation {
@@ -191,9 +140,7 @@ impl Observation {
         }
         // A core with few requests often has no reply between two reviews, so a stall voids only what happened in it.
         let evidence = if is_stalled { self.reviewed_evidence } else { self.evidence };
-        let is_incomplete =
-            (1..GIVEN_UP_MIN).contains(&evidence.given_up) && now.since(evidence.last_given_up_at) < EVIDENCE_GAP_MAX;
-        self.evidence = if is_incomplete { evidence } else { Evidence::default() };
+        self.evidence = if evidence.is_incomplete(now) { evidence } else { Evidence::default() };
         self.reviewed_evidence = self.evidence;
         evidence
     }
@@ -271,22 +218,19 @@ impl Limit {
         if position <= POSITIONS_MIN {
             return;
         }
-        let evidence = &mut self.observation.get_or_insert_with(|| Observation::new(now)).evidence;
-        evidence.given_up += 1;
-        evidence.last_given_up_at = now;
-        evidence.waited += waited;
-        evidence.positions += u64::from(position);
+        let observation = self.observation.get_or_insert_with(|| Observation::new(now));
+        observation.evidence.add_given_up(now, position, waited);
     }
 
-    /// Notes that an admitted request has failed, because other members did not answer it in time.
-    pub(super) fn on_timed_out(&mut self, now: Instant, position: u32, waited: Duration) {
+    /// Notes that an admitted request has failed, because other members did not answer it in time. `was_overtaken` is
+    /// true if a much later request has been answered meanwhile.
+    pub(super) fn on_timed_out(&mut self, now: Instant, position: u32, waited: Duration, was_overtaken: bool) {
         self.on_given_up(now, position, waited);
         if let Some(observation) = self.observation.as_mut().filter(|_| position > POSITIONS_MIN) {
-            observation.evidence.timed_out += 1;
+            observation.evidence.mark_timed_out(was_overtaken);
         }
-        // The members still work on the requests that have timed out, which may take longer than `MINIMUM_PERIOD_MAX`.
-        if let Some(limiting) = self.limiting.as_mut().filter(|limiting| !limiting.has_quick_answer) {
-            limiting.saw_queue_at = now;
+        if let Some(limiting) = &mut self.limiting {
+            limiting.timeouts_until = now + waited + QUIET_PERIOD;
         }
     }
 
@@ -303,10 +247,7 @@ impl Limit {
         samples.position_by_wait += f64::from(position) * seconds;
         samples.wait_squared += seconds * seconds;
         if is_answered {
-            let is_patient = evidence.mean_wait().is_some_and(|timeout| waited > timeout.mul_f64(PATIENT_FACTOR));
-            evidence.answered += 1;
-            evidence.answered_waited += waited;
-            evidence.patient += u32::from(is_patient);
+            evidence.add_answered(waited);
         }
     }
 
@@ -328,7 +269,14 @@ impl Limit {
         if let Some(limiting) = &mut self.limiting {
             let positions = observation.positions_within(limiting.timeout.min(self.rules.timeout_max));
             limiting.positions = positions.clamp(POSITIONS_MIN, self.rules.positions_max);
-            if self.rules.is_shared || observation.positions_within(limiting.timeout) > POSITIONS_MIN {
+            let sees_queue = if now < limiting.timeouts_until {
+                // The members may still work on the requests that have timed out earlier. But if timeouts go on after a
+                // quick answer, one member is slow, and the requests that need it take the positions of the others.
+                !limiting.has_quick_answer
+            } else {
+                self.rules.is_shared || observation.positions_within(limiting.timeout) > POSITIONS_MIN
+            };
+            if sees_queue {
                 limiting.saw_queue_at = now;
             }
             if let Probe::Running { connection, until } = limiting.probe
@@ -342,7 +290,7 @@ impl Limit {
         if let Some(ended) = self.limiting.take_if(|limiting| limiting.must_end(now)) {
             review.probed = review.probed.or(ended.probed_connection());
         }
-        if self.limiting.is_none() && observation.evidence.given_up == 0 {
+        if self.limiting.is_none() && observation.evidence.is_empty() {
             self.observation = None;
         }
         review
@@ -356,6 +304,7 @@ impl Limiting {
             positions: 0,
             saw_queue_at: now,
             has_quick_answer: false,
+            timeouts_until: now,
             exceeded_at: now,
             probe,
             patient_probes: 0,

@@ -37,6 +37,8 @@ struct Queue {
     limit: Limit,
     /// A request that fails after this long counts as given up.
     network_timeout: Option<Duration>,
+    /// The arrival of the request that was answered last.
+    last_answered_since: Instant,
     total: u32,
     /// By [`Client::token_index`].
     by_token: [u32; 256],
@@ -110,7 +112,8 @@ impl Queue {
         // Reads of keys that time out are held back by `WaitingReads` instead.
         let learns_from_timeouts = matches!(kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
         let network_timeout = cluster.filter(|_| learns_from_timeouts).map(|cluster| cluster.network_timeout);
-        Queue { limit: Limit::new(rules), network_timeout, total: 0, by_token: [0; 256] }
+        let limit = Limit::new(rules);
+        Queue { limit, network_timeout, last_answered_since: Instant::default(), total: 0, by_token: [0; 256] }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -189,7 +192,9 @@ impl Overload {
         let queue = &mut self.queues[waiter.kind as usize];
         queue.total -= 1;
         queue.by_token[usize::from(waiter.token_index)] -= 1;
-        if ending == Ending::Failed {
+        if ending == Ending::Answered {
+            queue.last_answered_since = waiter.since;
+        } else if ending == Ending::Failed {
             self.on_failed(now, waiter);
             return None;
         }
@@ -206,7 +211,8 @@ impl Overload {
         let queue = &mut self.queues[waiter.kind as usize];
         let waited = now.since(waiter.since);
         if queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
-            queue.limit.on_timed_out(now, waiter.position, waited);
+            let was_overtaken = queue.last_answered_since > waiter.since + waited / 2;
+            queue.limit.on_timed_out(now, waiter.position, waited, was_overtaken);
             self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
         }
     }

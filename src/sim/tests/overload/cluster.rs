@@ -88,6 +88,28 @@ fn a_frozen_member_begins_no_limit() {
 
 #[test]
 #[ignore = "long run"]
+fn a_member_whose_disk_hangs_does_not_get_the_writes_refused_that_do_not_need_it() {
+    // If they come second, a limit has already begun, and must end.
+    for comes_first in [true, false] {
+        let cluster = TestCluster::running(1);
+        let world = &cluster.world;
+        world.widen_sockets();
+        world.end_stalls();
+        world.disk(ip_of(C)).slow_down(600 * SECOND);
+        let [to_all, to_one] = [(); 2].map(|()| Rush::new(&cluster.client, ip_of(A)..=ip_of(A)));
+        offer(&to_all, 90, 60 * SECOND, 10 * SECOND, |number| put_with("consistency=all", &format!("k{number}"), "v"));
+        if !comes_first {
+            world.run_for(5 * SECOND);
+        }
+        let began = if comes_first { world.now() } else { world.now() + 40 * SECOND };
+        offer(&to_one, 10, 55 * SECOND, 10 * SECOND, new_put);
+        let found = tally(world, &to_one, began..);
+        assert!(found.answered >= 140 && found.refused + found.failed == 0, "{comes_first}: {found:?}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn transactions_on_one_key_are_answered_although_each_core_sees_few_of_them() {
     const CORES: usize = 4;
     let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };

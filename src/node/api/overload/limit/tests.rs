@@ -1,5 +1,6 @@
 //! Tests of when a limit begins, how high it is, and when it ends.
 
+use super::evidence::GIVEN_UP_MIN;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,56 +66,64 @@ fn clients_that_give_up_one_by_one_begin_a_limit_unless_they_are_far_apart() {
 
 #[test]
 fn answers_from_memory_do_not_hide_a_long_queue_of_reads() {
-    for (serves_from_memory, position, answer_ms, begins) in
-        [(true, 16, 1, true), (false, 16, 1, false), (true, 15, 1, false), (true, 16, 10, false)]
-    {
+    for (serves_from_memory, position, answers, answer_ms, begins) in [
+        (true, 16, 3000, 1, true),
+        (false, 16, 3000, 1, false),
+        (true, 15, 3000, 1, false),
+        (true, 16, 3200, 1, false),
+        (true, 16, 3000, 40, false),
+    ] {
         let mut limit = Limit::new(Rules { serves_from_memory, ..RULES });
         for _ in 0..100 {
             limit.on_given_up(at(0), position, TIMEOUT);
         }
-        for _ in 0..10_000 {
+        for _ in 0..answers {
             limit.on_served(position, Duration::from_millis(answer_ms), true);
         }
         limit.review(at(1), false);
-        assert_eq!(limit.is_limiting(), begins, "{serves_from_memory} {position} {answer_ms}");
+        assert_eq!(limit.is_limiting(), begins, "{serves_from_memory} {position} {answers} {answer_ms}");
     }
 }
 
-/// Returns a limit after one review, before which 100 requests have timed out and others were answered after `wait`.
-fn timed_out(answered: u32, wait: Duration) -> Limit {
+/// Returns a limit after one review, before which 100 requests have timed out and others were answered.
+fn timed_out(answered: u32, was_one_overtaken: bool) -> Limit {
     let mut limit = Limit::new(RULES);
-    for _ in 0..100 {
-        limit.on_timed_out(at(0), 100, TIMEOUT);
+    for number in 0..100 {
+        limit.on_timed_out(at(0), 100, TIMEOUT, was_one_overtaken && number == 0);
     }
     for _ in 0..answered {
-        limit.on_served(100, wait, true);
+        limit.on_served(100, TIMEOUT, true);
     }
     limit.review(at(1), false);
     limit
 }
 
 #[test]
-fn timeouts_between_members_begin_a_limit_without_probes_if_answers_are_few_and_slow() {
-    for (answered, wait, begins) in
-        [(0, TIMEOUT, true), (25, TIMEOUT, true), (26, TIMEOUT, false), (1, TIMEOUT / 5, false)]
+fn timeouts_between_members_begin_a_limit_without_probes_if_answers_are_few_and_in_order() {
+    for (answered, was_one_overtaken, begins) in
+        [(0, false, true), (25, false, true), (26, false, false), (0, true, false)]
     {
-        let mut limit = timed_out(answered, wait);
-        assert_eq!(limit.is_limiting(), begins, "{answered} {wait:?}");
+        let mut limit = timed_out(answered, was_one_overtaken);
+        assert_eq!(limit.is_limiting(), begins, "{answered} {was_one_overtaken}");
         assert!(!limit.on_refused(at(8), Some(Token(0))));
     }
 }
 
 #[test]
-fn timeouts_keep_a_limit_at_its_minimum_only_until_an_answer_is_quick() {
-    for (wait, stays) in [(TIMEOUT, true), (TIMEOUT / 5, false)] {
-        let mut limit = timed_out(0, TIMEOUT);
-        limit.on_served(1, wait, true);
+fn a_limit_ends_if_timeouts_go_on_beside_quick_answers() {
+    for (quick_answers, last_timeout, stays) in [(0, 100, true), (5, 100, false), (5, 10, true)] {
+        let mut limit = timed_out(0, false);
         for review in 2..100 {
-            limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT);
+            if review <= last_timeout && review % 4 == 0 {
+                limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT, false);
+            }
+            for _ in 0..quick_answers {
+                limit.on_served(POSITIONS_MIN, TIMEOUT / 100, true);
+            }
             limit.on_refused(at(review), None);
             limit.review(at(review), false);
         }
-        assert_eq!(limit.is_limiting(), stays, "{wait:?}");
+        assert_eq!(limit.is_limiting(), stays, "{quick_answers} {last_timeout}");
     }
 }
 
