@@ -23,7 +23,8 @@ use crate::rt::net::Token;
 const POSITIONS_MIN: u32 = 2;
 /// A limit ends when it has admitted no more than that for this long, in addition to the timeout. Its requests then
 /// take half of the timeout even without a queue, as they may between distant members. That does not hold for a queue
-/// that other cores share, because the wait may then be for their requests.
+/// that other cores share, because the wait may then be for their requests. A limit also ends when requests have
+/// gone on timing out between the members for that long, although one was answered quickly.
 const MINIMUM_PERIOD_MAX: Duration = Duration::from_secs(5);
 /// An answer is quick if it takes less than the timeout divided by this number.
 const QUICK_DIVISOR: u32 = 4;

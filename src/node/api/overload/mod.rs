@@ -38,7 +38,7 @@ struct Queue {
     /// A request that fails after this long counts as given up.
     network_timeout: Option<Duration>,
     /// The arrival of the request that was answered last.
-    last_answered_since: Instant,
+    last_answered_arrival: Instant,
     total: u32,
     /// By [`Client::token_index`].
     by_token: [u32; 256],
@@ -113,7 +113,7 @@ impl Queue {
         let learns_from_timeouts = matches!(kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
         let network_timeout = cluster.filter(|_| learns_from_timeouts).map(|cluster| cluster.network_timeout);
         let limit = Limit::new(rules);
-        Queue { limit, network_timeout, last_answered_since: Instant::default(), total: 0, by_token: [0; 256] }
+        Queue { limit, network_timeout, last_answered_arrival: Instant::default(), total: 0, by_token: [0; 256] }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -193,7 +193,7 @@ impl Overload {
         queue.total -= 1;
         queue.by_token[usize::from(waiter.token_index)] -= 1;
         if ending == Ending::Answered {
-            queue.last_answered_since = waiter.since;
+            queue.last_answered_arrival = waiter.since;
         } else if ending == Ending::Failed {
             self.on_failed(now, waiter);
             return None;
@@ -211,7 +211,8 @@ impl Overload {
         let queue = &mut self.queues[waiter.kind as usize];
         let waited = now.since(waiter.since);
         if queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
-            let was_overtaken = queue.last_answered_since > waiter.since + waited / 2;
+            // Requests that arrive close together may be answered in any order, so only a much later one counts.
+            let was_overtaken = queue.last_answered_arrival > waiter.since + waited / 2;
             queue.limit.on_timed_out(now, waiter.position, waited, was_overtaken);
             self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
         }

@@ -11,10 +11,10 @@ pub(super) const GIVEN_UP_MIN: u32 = 16;
 const GAP_MAX: Duration = Duration::from_secs(2);
 /// There is no limit if this many requests are answered for each that is given up.
 const ANSWERED_PER_GIVEN_UP: u32 = 4;
-/// Answers from memory can outnumber the reads that queue for a disk. So this many are allowed instead if the answers
-/// have waited less in all than the reads that were given up, and those had at least [`LONG_QUEUE_POSITION`] on
-/// average. With still more answers, a limit could save few reads and would put many at risk.
+/// This ratio applies instead if quick reads are answered beside a long queue, because answers from memory can
+/// outnumber the reads that wait for a disk. With still more answers, a limit would put more at risk than it saves.
 const QUICK_READS_PER_GIVEN_UP: u32 = 32;
+/// A queue is long if the requests that were given up had at least this position on average.
 const LONG_QUEUE_POSITION: u64 = 16;
 /// Requests that time out between the members begin a limit only if there are this many for each that is answered.
 const TIMED_OUT_PER_ANSWERED: u32 = 4;
@@ -28,8 +28,8 @@ pub(super) struct Evidence {
     given_up: u32,
     /// Those that the node has given up, because other members did not answer in time.
     timed_out: u32,
-    /// True if a much later request was answered before one of those. That points to one slow member and not to a
-    /// queue, so a limit would only refuse the requests that do not need that member.
+    /// True if a request timed out although a much later one had been answered. That points to one slow member and not
+    /// to a queue, so a limit would only refuse the requests that do not need that member.
     was_overtaken: bool,
     last_given_up_at: Instant,
     /// The sums of the waits and of the positions of those that were given up.

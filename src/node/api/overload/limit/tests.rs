@@ -128,6 +128,20 @@ fn a_limit_ends_if_timeouts_go_on_beside_quick_answers() {
 }
 
 #[test]
+fn timeouts_keep_a_limit_at_its_minimum_only_until_an_answer_is_quick() {
+    for (wait, stays) in [(TIMEOUT, true), (TIMEOUT / 5, false)] {
+        let mut limit = timed_out(0, false);
+        limit.on_served(1, wait, true);
+        for review in 2..100 {
+            limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT, false);
+            limit.on_refused(at(review), None);
+            limit.review(at(review), false);
+        }
+        assert_eq!(limit.is_limiting(), stays, "{wait:?}");
+    }
+}
+
+#[test]
 fn requests_without_a_queue_are_no_evidence() {
     let mut limit = Limit::new(RULES);
     for _ in 0..100 {
