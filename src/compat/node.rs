@@ -95,6 +95,7 @@ pub async fn run(
         cluster: config.cluster.map(Into::into),
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
+        controls_overload: true,
         repair_full_interval: Some(REPAIR_FULL_INTERVAL_DEFAULT),
         monitor: MonitorConfig::default(),
     };

@@ -142,6 +142,8 @@ pub(crate) struct NodeConfig {
     pub blob_threshold: Option<usize>,
     /// `None` if the disk scheduler is off.
     pub disk: Option<DiskSettings>,
+    /// False if only the fixed limits refuse requests.
+    pub controls_overload: bool,
     pub tunables: Tunables,
     /// The consistency level of requests that name none.
     pub default_level: ConsistencyLevel,
@@ -210,6 +212,7 @@ pub(crate) async fn run_core(
         Box::new(ClusterState::new(&shards, members, config.repair_full_interval))
     });
     let mut coordinator = Coordinator::new(shards, cluster, dir);
+    coordinator.controls_overload = config.controls_overload;
     coordinator.keep_history(config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
     coordinator.with_admin(|admin, _| admin.settings.clone_from(&config.settings));
     let served = serve(&rt, &mut coordinator, config, announce).await;

@@ -422,6 +422,7 @@ fn config(
         compression: settings.compression,
         blob_threshold: settings.blob_threshold,
         default_level: settings.default_level,
+        controls_overload: settings.controls_overload,
         repair_full_interval: Some(settings.repair_full_interval).filter(|interval| !interval.is_zero()),
         listen: listen.to_vec(),
         access_policy: AccessPolicy {

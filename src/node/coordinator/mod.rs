@@ -122,6 +122,8 @@ pub(crate) struct Coordinator {
     pub peer_replies: Vec<(PeerRequestId, bool, Reply)>,
     /// Set by every reply. The event loop clears it, and so notices when requests make no progress.
     pub has_replied: bool,
+    /// `OVERLOAD_CONTROL`.
+    pub controls_overload: bool,
 }
 
 /// The state that a core has in addition to its shards when the node is a cluster member.
@@ -188,6 +190,7 @@ impl Coordinator {
             admitted: Vec::new(),
             peer_replies: Vec::new(),
             has_replied: false,
+            controls_overload: true,
         }
     }
 

@@ -512,7 +512,7 @@ impl Coordinator {
                 self.reply(client, Reply::Got(Err(why)))
             }
         }
-        if is_unanswered || self.waiting_reads.is_lowered() {
+        if is_unanswered && self.controls_overload || self.waiting_reads.is_lowered() {
             self.adapt_waiting_reads(started_at);
         }
     }

@@ -10,7 +10,7 @@ pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
         let config = &cluster.members.config;
         ClusterTimes { hedge_delay_max: config.hedge_delay_max(), network_timeout: config.timeout }
     });
-    Overload::new(times)
+    Overload::new(coordinator.controls_overload, times)
 }
 
 impl EventLoop<'_> {
@@ -30,6 +30,7 @@ impl EventLoop<'_> {
         let cluster = self.coordinator.cluster.as_ref();
         let has_silent_member = cluster.is_some_and(|cluster| cluster.members.peers.is_any_silent(silent_since));
         let changes = self.clients.overload.review(self.now, !has_replied || has_silent_member);
+        self.counters.limits.set(self.clients.overload.reports());
         self.coordinator.writable.extend(changes.probed);
         for (kind, timeout) in &changes.begun {
             let line = format!(

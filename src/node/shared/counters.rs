@@ -15,7 +15,7 @@ use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
 use super::prefix_usage::PrefixUsage;
 use super::repair_status::RepairStatus;
-use super::request_kind::RequestKind;
+use super::request_kind::{LimitReports, RequestKind};
 use super::token_counters::{TokenCounters, TokenCounts};
 use crate::base::histogram::LatencyHistogram;
 use crate::base::limits::OVERLOAD_WARNING_PERIOD;
@@ -86,6 +86,7 @@ pub(crate) struct Counters {
     pub exceeded_limit: Cell<Option<(ConnectionLimit, Instant)>>,
     /// When a request was last refused for overload, by [`RequestKind`].
     shed_at: [Cell<Option<Instant>>; RequestKind::ALL.len()],
+    pub limits: Cell<LimitReports>,
 }
 
 impl Default for Counters {
@@ -100,6 +101,7 @@ impl Default for Counters {
             tokens: TokenCounters::default(),
             exceeded_limit: Cell::new(None),
             shed_at: Default::default(),
+            limits: Cell::default(),
         }
     }
 }
@@ -178,6 +180,7 @@ impl Counters {
             tokens: self.tokens.by_name(),
             connection_limit: None,
             overloaded: BTreeSet::new(),
+            limits: self.limits.get(),
         }
     }
 }
@@ -209,6 +212,7 @@ pub(crate) struct Snapshot {
     pub connection_limit: Option<ConnectionLimit>,
     /// See [`Counters::overloaded_kinds`].
     pub overloaded: BTreeSet<&'static str>,
+    pub limits: LimitReports,
 }
 
 impl Snapshot {
@@ -255,6 +259,9 @@ impl Snapshot {
         }
         self.connection_limit = self.connection_limit.or(other.connection_limit);
         self.overloaded.extend(&other.overloaded);
+        for (mine, theirs) in self.limits.iter_mut().zip(other.limits) {
+            mine.merge(theirs);
+        }
         self.wal_syncs.merge(&other.wal_syncs);
         self.stored_rows += other.stored_rows;
         self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);

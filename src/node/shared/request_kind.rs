@@ -1,6 +1,28 @@
 //! Pure. The kinds of client requests that a core limits separately when it is overloaded.
 
+use std::time::Duration;
+
 use super::metrics::Metric;
+
+/// What the metrics show of the limit of one kind. Both fields are zero while it has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LimitReport {
+    /// The requests that may be in progress.
+    pub requests: u32,
+    /// The time after which their clients give up.
+    pub timeout: Duration,
+}
+
+/// By [`RequestKind`].
+pub(crate) type LimitReports = [LimitReport; RequestKind::ALL.len()];
+
+impl LimitReport {
+    /// Adds another limit of the same kind, and keeps the longer timeout.
+    pub(crate) fn merge(&mut self, other: LimitReport) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.timeout = self.timeout.max(other.timeout);
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {

@@ -70,6 +70,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         compression: Compression::Off,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
+        controls_overload: true,
         repair_full_interval: None,
         monitor: MonitorConfig::default(),
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],

@@ -359,6 +359,7 @@ impl SimCluster {
             },
             blob_threshold: plan.blob_threshold(cores),
             default_level: ConsistencyLevel::Default,
+            controls_overload: true,
             repair_full_interval: self.repair_full_interval(),
             monitor: MonitorConfig::default(),
             listen: vec![address(node)],

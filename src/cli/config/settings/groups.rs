@@ -54,6 +54,7 @@ const MACHINE: &[&str] = &[
     "IO_BACKEND",
     "DISK_SCHEDULER",
     "DISK_LIMITS",
+    "OVERLOAD_CONTROL",
     "KVSTORE_SHARED_CPUS",
 ];
 

@@ -307,6 +307,13 @@ pub const SETTINGS: &[Setting] = &[
         set: |settings, text| store_valid(&mut settings.disk_limits, disk_limits(text)),
     },
     Setting {
+        env: "OVERLOAD_CONTROL",
+        flag: None,
+        default: "true",
+        help: "refuse requests that would queue until their clients give up; false leaves only the fixed limits",
+        set: |settings, text| store_valid(&mut settings.controls_overload, boolean(text)),
+    },
+    Setting {
         env: "MEMORY_LIMIT",
         flag: Some("memory-limit"),
         default: "",

@@ -73,6 +73,7 @@ pub(crate) struct Settings {
     pub schedules_disk: bool,
     /// `None` if the limit of the disk is to be estimated.
     pub disk_limits: Option<DiskLimits>,
+    pub controls_overload: bool,
     pub wal_commit_interval: Duration,
     pub wal_records_per_group_max: usize,
     pub virtual_nodes: u32,

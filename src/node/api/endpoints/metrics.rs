@@ -20,6 +20,7 @@ use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::node::shared::purge_status::PurgeWarning;
 use crate::node::shared::repair_status::RepairStatus;
+use crate::node::shared::request_kind::RequestKind;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
@@ -31,6 +32,10 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     out.push(b'{');
     for (name, value) in JSON_NAMES.iter().zip(status.sum.values()) {
         out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
+    }
+    for (kind, limit) in RequestKind::ALL.map(RequestKind::name).iter().zip(status.sum.limits) {
+        out.extend_from_slice(format!("\"overload_limit_{kind}\":{},", limit.requests).as_bytes());
+        out.extend_from_slice(format!("\"overload_timeout_{kind}_ms\":{},", limit.timeout.as_millis()).as_bytes());
     }
     for (name, value) in status.usage_fields() {
         out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
@@ -87,6 +92,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
         let samples = samples.map(|(label, metric)| (*label, family.scale(status.sum.get(*metric))));
         put(out, family.name, family.help, samples);
     }
+    put_limits(out, &status.sum);
     put_busy(out, &status.sum);
     put_cores(out, &status.sum.cores);
     put_histograms(out, &status.sum);
@@ -104,6 +110,16 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
     if let Some(usage) = &status.usage {
         put_process(out, usage);
     }
+}
+
+fn put_limits(out: &mut Vec<u8>, sum: &Snapshot) {
+    let labels = RequestKind::ALL.map(|kind| label("kind", kind.name()));
+    let limits = || labels.iter().map(String::as_str).zip(sum.limits);
+    let help = "Requests of this kind that all cores together admit at once, or 0 without a limit.";
+    put(out, "kvstore_overload_limit", help, limits().map(|(label, limit)| (label, f64::from(limit.requests))));
+    let help = "The timeout that the limit of this kind has learned from its clients, or 0 without a limit.";
+    let timeouts = limits().map(|(label, limit)| (label, limit.timeout.as_secs_f64()));
+    put(out, "kvstore_overload_timeout_seconds", help, timeouts);
 }
 
 fn put_busy(out: &mut Vec<u8>, sum: &Snapshot) {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use self::evidence::Evidence;
 use crate::base::time::Instant;
+use crate::node::shared::request_kind::LimitReport;
 use crate::rt::net::Token;
 
 /// The positions that every limit admits, so that there is always a rate to measure. Every core of every member admits
@@ -166,6 +167,11 @@ impl Limit {
     #[inline]
     pub(super) fn is_limiting(&self) -> bool {
         self.limiting.is_some()
+    }
+
+    pub(super) fn report(&self) -> LimitReport {
+        let report = |limiting: &Limiting| LimitReport { requests: limiting.positions, timeout: limiting.timeout };
+        self.limiting.as_ref().map(report).unwrap_or_default()
     }
 
     /// True while the limit needs reviews, and the waits of finished requests.

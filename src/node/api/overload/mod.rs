@@ -12,7 +12,7 @@ use self::limit::{Limit, Rules};
 use crate::base::hash::Map;
 use crate::base::limits::{OVERLOAD_REVIEW_INTERVAL, READS_WAITING_MAX};
 use crate::base::time::Instant;
-use crate::node::shared::request_kind::RequestKind;
+use crate::node::shared::request_kind::{LimitReports, RequestKind};
 use crate::rt::net::Token;
 
 /// The reads that a limit on gets leaves free, so that reads from memory need not queue behind those from disk.
@@ -20,6 +20,8 @@ const FREE_READS: u32 = READS_WAITING_MAX as u32 / 4;
 
 /// The waiting requests of one core, and their limits.
 pub(crate) struct Overload {
+    /// False if no limit ever begins.
+    is_on: bool,
     /// By [`RequestKind`].
     queues: Box<[Queue; RequestKind::ALL.len()]>,
     /// The number of conditional writes and transactions in progress for each key, by its fingerprint.
@@ -125,8 +127,9 @@ impl Queue {
 
 impl Overload {
     /// `cluster` is `None` on a single node.
-    pub(crate) fn new(cluster: Option<ClusterTimes>) -> Overload {
+    pub(crate) fn new(is_on: bool, cluster: Option<ClusterTimes>) -> Overload {
         Overload {
+            is_on,
             queues: Box::new(RequestKind::ALL.map(|kind| Queue::new(kind, cluster))),
             writers: Map::default(),
             keys: Map::default(),
@@ -210,7 +213,7 @@ impl Overload {
     fn on_failed(&mut self, now: Instant, waiter: Waiter) {
         let queue = &mut self.queues[waiter.kind as usize];
         let waited = now.since(waiter.since);
-        if queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
+        if self.is_on && queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
             // Requests that arrive close together may be answered in any order, so only a much later one counts.
             let was_overtaken = queue.last_answered_arrival > waiter.since + waited / 2;
             queue.limit.on_timed_out(now, waiter.position, waited, was_overtaken);
@@ -244,6 +247,9 @@ impl Overload {
 
     /// Notes that the client of a request has left.
     pub(crate) fn on_given_up(&mut self, now: Instant, waiter: Waiter) {
+        if !self.is_on {
+            return;
+        }
         self.limit(waiter.kind).on_given_up(now, waiter.position, now.since(waiter.since));
         self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
     }
@@ -273,6 +279,11 @@ impl Overload {
         let is_observing = self.queues.iter().any(|queue| queue.limit.is_observing());
         self.review_at = is_observing.then(|| now + OVERLOAD_REVIEW_INTERVAL);
         changes
+    }
+
+    /// Returns the limit of each kind, for the metrics.
+    pub(crate) fn reports(&self) -> LimitReports {
+        self.queues.each_ref().map(|queue| queue.limit.report())
     }
 
     /// True if no request of an open connection is counted.

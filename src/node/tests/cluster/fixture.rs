@@ -260,7 +260,7 @@ impl TestCluster {
     }
 
     /// Returns a metric of a node, summed over its cores.
-    pub(super) fn metric(&self, node: u16, name: &str) -> u64 {
+    pub(crate) fn metric(&self, node: u16, name: &str) -> u64 {
         let metrics = self.request(node, &get("/metrics"));
         let (_, rest) = metrics.split_once(&format!("\"{name}\":")).expect("a metric");
         let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();

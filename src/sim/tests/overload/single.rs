@@ -110,6 +110,24 @@ fn transactions_are_answered_at_the_capacity_of_their_key() {
 }
 
 #[test]
+fn the_metrics_show_a_limit_while_it_lasts_and_a_setting_turns_it_off() {
+    for is_on in [true, false] {
+        let node = slow_node_with(1, move |config| config.controls_overload = is_on);
+        let rush = overload(&node, 400, SECOND, new_put);
+        let shown = || ["overload_limit_write", "overload_timeout_write_ms"].map(|name| node.metric(A, name));
+        let [limit, timeout_ms] = shown();
+        if is_on {
+            assert!((25..100).contains(&limit) && (490..510).contains(&timeout_ms), "{limit}, {timeout_ms} ms");
+        } else {
+            assert_eq!([limit, timeout_ms], [0, 0]);
+        }
+        assert_eq!(tally(&node.world, &rush, ..).refused > 0, is_on);
+        node.world.run_for(5 * SECOND);
+        assert_eq!(shown(), [0, 0]);
+    }
+}
+
+#[test]
 #[ignore = "long run"]
 fn reads_from_memory_are_served_while_others_overload_the_disk() {
     let node = slow_node(2);
