@@ -237,6 +237,8 @@ pub(crate) enum Bug {
     CachedRowLosesVersion,
     /// A table's filter lacks the prefixes that only tombstones have, so a scan returns the values that they hide.
     TombstonePrefixesOmitted,
+    /// The limits of an overloaded core admit every request.
+    OverloadNeverRefused,
 }
 
 thread_local! {

@@ -169,6 +169,8 @@ pub const READS_WAITING_MAX: usize = 1024;
 pub(crate) const GIVE_UP_WAIT_MIN: Duration = Duration::from_millis(100);
 /// The interval at which a core reviews its limits on waiting requests, while clients give up or are refused.
 pub(crate) const OVERLOAD_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// The requests of the holders of locks that a core admits however low their limit is.
+pub(crate) const RESERVED_HOLDERS_MIN: u32 = 16;
 /// How long the status of a node names a kind of request after one has been refused for overload.
 pub(crate) const OVERLOAD_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised

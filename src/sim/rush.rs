@@ -22,6 +22,10 @@ pub(super) struct Rush {
     sent: Cell<u64>,
     /// The number of tasks that still send or wait.
     running: Cell<usize>,
+    /// False if every request opens a connection, as curl does.
+    pub reuses_connections: Cell<bool>,
+    #[cfg(test)]
+    is_stopped: Cell<bool>,
     pub exchanges: RefCell<Vec<Exchange>>,
 }
 
@@ -51,6 +55,9 @@ impl Rush {
             nodes,
             sent: Cell::new(0),
             running: Cell::new(0),
+            reuses_connections: Cell::new(true),
+            #[cfg(test)]
+            is_stopped: Cell::new(false),
             exchanges: RefCell::default(),
         })
     }
@@ -82,7 +89,12 @@ impl Rush {
 
     /// Has this many patient clients send one request after the other for `span`.
     #[cfg(test)]
-    pub(super) fn repeat(self: &Rc<Self>, clients: usize, span: Duration, request: fn(u64) -> String) {
+    pub(super) fn repeat(
+        self: &Rc<Self>,
+        clients: usize,
+        span: Duration,
+        request: impl Fn(u64) -> String + Copy + 'static,
+    ) {
         let until = self.rt.now() + span;
         for _ in 0..clients {
             self.spawn(async move |rush| {
@@ -96,6 +108,39 @@ impl Rush {
                 }
             });
         }
+    }
+
+    /// Sends `burst` requests at once after each `pause`, until [`Rush::stop`] is called.
+    #[cfg(test)]
+    pub(super) fn offer_until_stopped(
+        self: &Rc<Self>,
+        burst: u32,
+        mut pause: impl FnMut() -> Duration + 'static,
+        timeout: Duration,
+        request: impl Fn(u64) -> String + 'static,
+    ) {
+        let rush = Rc::clone(self);
+        self.rt.spawn(async move {
+            while !rush.is_stopped.get() {
+                for _ in 0..burst {
+                    let number = rush.next_number();
+                    let requests = [request(number).into_bytes()];
+                    rush.spawn(async move |rush| rush.exchange(number, &requests, Patience::Closes(timeout)).await);
+                }
+                rush.rt.sleep(pause()).await;
+            }
+        });
+    }
+
+    #[cfg(test)]
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+    }
+
+    /// Sets the number of the next exchange.
+    #[cfg(test)]
+    pub(super) fn number_from(&self, number: u64) {
+        self.sent.set(number);
     }
 
     fn next_number(&self) -> u64 {
@@ -123,7 +168,9 @@ impl Rush {
                 connection.send_and_half_close(node, requests, Some(after), HALF_CLOSED_TIMEOUT).await
             }
         };
-        if connection.is_open() {
+        if !self.reuses_connections.get() {
+            connection.close();
+        } else if connection.is_open() {
             self.idle.borrow_mut()[index].push(connection);
         }
         self.exchanges.borrow_mut().push(Exchange { number, sent_at, patience, replies });

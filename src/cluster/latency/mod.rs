@@ -1,6 +1,7 @@
 //! Pure. The measured latency of each peer, and the choices that follow from it: which replicas a request asks first,
 //! when a read also asks the others, and when a hedged request is sent.
 //!
+//! - `base_round_trip` tells the distance of a peer from a queue on the way to it.
 //! - `estimate` turns the response times of one kind of request into an estimate, and decides when a peer is slow.
 //! - `hedge` has the delay and the budget of hedged requests.
 //! - `proposer` chooses the proposer of a key, so that all nodes converge on the same one.
@@ -9,12 +10,14 @@
 //! other peers, and only on requests of the same kind. Latency changes the order in which replicas are asked, but never
 //! which replicas count or how many must reply, so a wrong estimate cannot break a guarantee.
 
+mod base_round_trip;
 mod estimate;
 mod hedge;
 pub(crate) mod proposer;
 
 use std::time::Duration;
 
+use self::base_round_trip::BaseRoundTrip;
 use self::estimate::{Estimate, MARGIN};
 use self::hedge::{Budget, Tail};
 use super::{PeerState, Target};
@@ -87,6 +90,7 @@ struct PeerLatency {
     /// The estimates for the round trip, for reads and for writes.
     estimates: [Estimate; ESTIMATES],
     tail: Tail,
+    base_round_trip: BaseRoundTrip,
     /// 0 unless the peer is slow. Otherwise it grows with the logarithm of the peer's latency.
     slowness: u32,
     is_in_other_zone: bool,
@@ -119,6 +123,25 @@ impl Latencies {
         self.estimate(node, kind).on_response(nanos(took));
         if matches!(kind, Measured::Read | Measured::Query) {
             self.peers[node.index()].tail.add(nanos(took));
+        } else if kind == Measured::Ping {
+            self.peers[node.index()].base_round_trip.on_pong(now, took);
+        }
+    }
+
+    /// Records that a ping is being sent.
+    pub(crate) fn on_ping(&mut self, now: Instant, node: NodeId) {
+        self.peers[node.index()].base_round_trip.on_ping(now);
+    }
+
+    /// Returns the time of a round trip to a peer without any queue.
+    pub(crate) fn base_round_trip(&self, now: Instant, node: NodeId) -> Duration {
+        self.peers[node.index()].base_round_trip.get(now)
+    }
+
+    /// See [`BaseRoundTrip::forget_queue`].
+    pub(crate) fn forget_queues(&mut self) {
+        for peer in &mut self.peers {
+            peer.base_round_trip.forget_queue();
         }
     }
 

@@ -495,6 +495,7 @@ impl Coordinator {
         let client = pending.client;
         let hash = pending.hash;
         let started_at = pending.started_at;
+        let needed = pending.options.needed;
         let is_unanswered = matches!(found, Err(Failure::TimedOut { answered: 0, .. }));
         match found {
             // Only a row with metadata can have an intent.
@@ -513,19 +514,19 @@ impl Coordinator {
             }
         }
         if is_unanswered && self.controls_overload || self.waiting_reads.is_lowered() {
-            self.adapt_waiting_reads(started_at);
+            self.adapt_waiting_reads(started_at, needed);
         }
     }
 
-    /// Moves the limit on waiting reads towards the number that end well before they would be hedged. A silent member
-    /// makes reads slow however few they are.
+    /// Moves the limit on waiting reads towards the number that end well before they would be hedged. Only their time in
+    /// queues counts, because a distant or silent member makes reads slow however few they are.
     #[cold]
-    fn adapt_waiting_reads(&mut self, started_at: Instant) {
+    fn adapt_waiting_reads(&mut self, started_at: Instant, needed: Required) {
         let members = &self.cluster.as_ref().expect("only a cluster reads from replicas").members;
-        let slow_since = self.shards.rt.now().earlier_by(members.config.hedge_delay_max() / 2);
-        if started_at > slow_since {
+        let queued = self.now().since(started_at).saturating_sub(self.replicas().base_round_trip(needed));
+        if queued < members.config.hedge_delay_max() / 2 {
             self.waiting_reads.on_quick_read();
-        } else if !members.peers.is_any_silent(slow_since) {
+        } else {
             self.waiting_reads.on_slow_read();
         }
     }

@@ -42,6 +42,17 @@ impl Replicas<'_> {
         self.members.map_or(STANDALONE_TIMEOUT, |members| members.config.timeout)
     }
 
+    /// Returns the longest that a round trip to the `needed` replicas of any key takes without a queue.
+    pub(crate) fn base_round_trip(self, needed: Required) -> Duration {
+        let copies = self.replication_factor();
+        let count = match needed {
+            Required::Global(acks) => acks.scaled(copies),
+            Required::LocalQuorum => RequiredAcks::majority(copies).count,
+        };
+        let spare = usize::from(copies.saturating_sub(count));
+        self.members.map_or(Duration::ZERO, |members| members.peers.base_round_trip(spare))
+    }
+
     /// True if this node may write rows of its own accord.
     pub(super) fn may_propose(self) -> bool {
         self.members.is_none_or(Membership::may_propose)

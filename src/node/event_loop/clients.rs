@@ -20,7 +20,7 @@ use crate::node::api::conn::output_hold::HoldTimer;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
-use crate::node::api::overload::{Ending, Overload};
+use crate::node::api::overload::Overload;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
@@ -113,6 +113,9 @@ impl EventLoop<'_> {
         self.coordinator.on_batch_answers(from, batch.answers.len());
         for (token, indexes) in batch.answers.by_connection() {
             let Some(conn) = self.clients.conns.get_mut(&token) else {
+                for _ in indexes {
+                    self.clients.overload.on_orphan_outcome(self.now, token, false);
+                }
                 continue;
             };
             for at in indexes {
@@ -191,8 +194,8 @@ impl EventLoop<'_> {
     #[inline(always)] // Saves a copy of the outcome.
     fn record_outcome(&mut self, request_id: RequestId, mut outcome: Outcome) {
         let Some(conn) = self.clients.conns.get_mut(&request_id.token) else {
-            let ending = if matches!(outcome, Outcome::Failed(_)) { Ending::Unmeasured } else { Ending::Wasted };
-            return self.clients.overload.end_orphan(self.now, request_id.token, ending);
+            let has_failed = matches!(outcome, Outcome::Failed(_));
+            return self.clients.overload.on_orphan_outcome(self.now, request_id.token, has_failed);
         };
         let mut has_written = false;
         match (&outcome, conn.since(request_id.seq)) {

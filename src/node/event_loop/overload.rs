@@ -1,9 +1,13 @@
 //! The part of the event loop that reviews the limits of an overloaded core.
 
+use std::time::Duration;
+
 use super::EventLoop;
-use crate::base::limits::OVERLOAD_REVIEW_INTERVAL;
+use crate::base::consistency::ConsistencyLevel;
+use crate::node::api::overload::class::Class;
 use crate::node::api::overload::{ClusterTimes, Overload};
 use crate::node::coordinator::Coordinator;
+use crate::node::shared::request_kind::RequestKind;
 
 pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
     let times = coordinator.cluster.as_ref().map(|cluster| {
@@ -11,6 +15,19 @@ pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
         ClusterTimes { hedge_delay_max: config.hedge_delay_max(), network_timeout: config.timeout }
     });
     Overload::new(coordinator.controls_overload, times)
+}
+
+/// Returns the time of a round trip to the replicas that the requests of a class need.
+fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
+    let admission = coordinator.admission();
+    let needed = match class.kind {
+        RequestKind::Get | RequestKind::MultiGet | RequestKind::Scan => admission.read_quorum(class.level),
+        RequestKind::Write | RequestKind::Batch => admission.write_quorum(class.level),
+        _ if class.level == ConsistencyLevel::All => admission.write_quorum(ConsistencyLevel::All),
+        _ => admission.write_quorum(ConsistencyLevel::Quorum),
+    };
+    // A request that is denied asks nobody.
+    needed.map_or(Duration::ZERO, |needed| coordinator.replicas().base_round_trip(needed))
 }
 
 impl EventLoop<'_> {
@@ -25,23 +42,26 @@ impl EventLoop<'_> {
 
     #[cold]
     fn review_overload(&mut self) {
-        let has_replied = std::mem::take(&mut self.coordinator.has_replied);
-        let silent_since = self.now.earlier_by(OVERLOAD_REVIEW_INTERVAL);
-        let cluster = self.coordinator.cluster.as_ref();
-        let has_silent_member = cluster.is_some_and(|cluster| cluster.members.peers.is_any_silent(silent_since));
-        let changes = self.clients.overload.review(self.now, !has_replied || has_silent_member);
+        let is_stalled = !std::mem::take(&mut self.coordinator.has_replied);
+        let changes =
+            self.clients.overload.review(self.now, is_stalled, |class| round_trip_of(class, self.coordinator));
         self.counters.limits.set(self.clients.overload.reports());
         self.coordinator.writable.extend(changes.probed);
+        if changes.doubts_distance
+            && let Some(cluster) = &mut self.coordinator.cluster
+        {
+            cluster.members.peers.latencies.forget_queues();
+        }
         for (kind, timeout) in &changes.begun {
             let line = format!(
-                "overloaded: `{}` requests are given up or time out after about {} ms, so those that would wait more \
-                 than half as long are refused",
+                "overloaded: `{}` requests are given up or time out after about {} ms, so those that would be queued \
+                 for more than half as long are refused",
                 kind.name(),
                 timeout.as_millis()
             );
             self.coordinator.shards.logger.warn_once_a_minute(kind.name(), &line);
         }
-        if !changes.begun.is_empty() {
+        if changes.has_new_backlog {
             let left = self.clients.conns.iter().filter(|(_, conn)| conn.has_client_left());
             self.coordinator.writable.extend(left.map(|(token, _)| *token));
         }

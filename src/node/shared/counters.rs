@@ -119,7 +119,7 @@ impl Counters {
         self.values[metric as usize].get()
     }
 
-    /// Undoes the [`Counters::count`] of an attempt that will be repeated.
+    /// Undoes the [`Counters::count`] of an attempt that will be repeated or was refused.
     pub(crate) fn uncount(&self, metric: Metric) {
         self.values[metric as usize].update(|value| value - 1);
     }

@@ -15,7 +15,7 @@ pub(super) const POLL_PAUSE_MIN: Duration = Duration::from_micros(50);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// A client connection that sends raw bytes.
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) rt: Rt,
     pub(super) net: Net,
     pub(super) token: Token,
@@ -175,7 +175,7 @@ impl Client {
     }
 
     /// Sends a request, and returns its response in the format of [`Client::read_response`].
-    pub(super) async fn request(&mut self, request: &str) -> String {
+    pub(crate) async fn request(&mut self, request: &str) -> String {
         self.send(request.as_bytes()).await;
         let method = if request.starts_with("HEAD") { Method::Head } else { Method::Get };
         self.read_response(method).await
@@ -183,7 +183,7 @@ impl Client {
 }
 
 /// Runs `body` to completion on the host `rt`, with a new connection to `server`.
-pub(super) fn with_client<T>(
+pub(crate) fn with_client<T>(
     world: &World,
     rt: &Rt,
     server: SocketAddr,

@@ -152,6 +152,12 @@ impl Disk {
         self.with(|drive| drive.throttle.limits = limits);
     }
 
+    /// Returns when the transfers that are queued for those limits will have begun.
+    #[cfg(test)]
+    pub(crate) fn busy_until(&self) -> crate::base::time::Instant {
+        self.with(|drive| drive.throttle.busy_until())
+    }
+
     /// From now on every operation takes this much longer.
     pub fn slow_down(&self, by: Duration) {
         self.with(|drive| drive.slowness = by);

@@ -347,6 +347,14 @@ impl World {
         self.shared.net.borrow_mut().delays.insert((from, to), delay);
     }
 
+    /// Makes these links, each from one node to another, share one queue with these limits.
+    #[cfg(test)]
+    pub(crate) fn limit_links(&self, links: Vec<(u16, u16)>, limits: throttle::Limits) {
+        let mut throttle = throttle::Throttle::default();
+        throttle.limits = Some(limits);
+        self.shared.net.borrow_mut().throttles.push((links, throttle));
+    }
+
     /// Makes the node reset every connection that it closes from now on, as with an `SO_LINGER` of zero.
     pub(crate) fn reset_on_close(&self, node: u16) {
         self.shared.net.borrow_mut().resetting.insert(node);

@@ -12,6 +12,7 @@
 //! - Closing with bytes unread, writing to a closed end, and the death of a process send RST. An arriving RST may, by
 //!   chance, discard what was not read yet.
 //! - A link may have a lasting delay, which each packet waits for before its random delay. It costs no throughput.
+//!   Links may also share a queue of limited bandwidth.
 //! - Readiness is level-triggered and reported in random order.
 //!
 //! Not modelled: loss, duplication and reordering (TCP hides them), half-open connections after a power loss.
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use super::World;
 use super::exec::{Alarm, Exec};
+use super::throttle::Throttle;
 use crate::base::hash::Map;
 use crate::base::time::Instant;
 use crate::rt::net::{Event, Token};
@@ -74,6 +76,8 @@ pub(super) struct Network {
     partitions: BTreeSet<(u16, u16)>,
     /// The lasting delay from one node to another.
     pub(super) delays: BTreeMap<(u16, u16), Duration>,
+    /// Queues of limited bandwidth, each with the links that share it.
+    pub(super) throttles: Vec<(Vec<(u16, u16)>, Throttle)>,
     /// By the node whose connections they apply to.
     pub(super) rewrites: BTreeMap<u16, Rewrite>,
     /// The nodes that reset a connection when they close it.
@@ -249,11 +253,15 @@ impl Network {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
         };
+        let link = (pipe.from, pipe.to);
+        let mut delay = self.delays.get(&link).copied().unwrap_or_default();
         if let Packet::Bytes(bytes) = &packet {
             pipe.bytes += bytes.len();
+            if let Some((_, throttle)) = self.throttles.iter_mut().find(|(links, _)| links.contains(&link)) {
+                delay += throttle.enqueue(exec.now(), bytes.len());
+            }
         }
-        let delay = self.delays.get(&(pipe.from, pipe.to)).copied();
-        pipe.queue.push_back((exec.now() + delay.unwrap_or_default(), packet));
+        pipe.queue.push_back((exec.now() + delay, packet));
         self.start(to, exec);
     }
 

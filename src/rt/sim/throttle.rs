@@ -1,4 +1,4 @@
-//! Pure. Limits the operations and bytes of a simulated disk, with one queue for all transfers, as a cloud volume does.
+//! Pure. Limits the operations and bytes of a simulated disk or link, with one queue for all transfers.
 
 use std::time::Duration;
 
@@ -22,7 +22,13 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Returns how long a transfer waits in the disk's queue.
+    /// Returns when all transfers that are queued now will have begun.
+    #[cfg(test)]
+    pub(super) fn busy_until(&self) -> Instant {
+        self.operations_until.max(self.bytes_until)
+    }
+
+    /// Returns how long a transfer waits in the queue.
     pub(super) fn enqueue(&mut self, now: Instant, bytes: usize) -> Duration {
         let Some(limits) = self.limits else {
             return Duration::ZERO;

@@ -372,7 +372,7 @@ impl Responder {
                 self.remove_first(context);
             }
             if self.shedding.has_first() && context.out.len() > from {
-                self.on_first_response(context, from, true);
+                self.on_first_response(context, from);
             }
             match progress {
                 StreamProgress::Done if self.is_probed(context) => return ConnAction::Keep,

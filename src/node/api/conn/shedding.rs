@@ -10,12 +10,12 @@ use super::Conn;
 use super::context::Context;
 use super::responder::Responder;
 use super::slot::State;
-use crate::base::hash::KeyHash;
 use crate::base::limits::{BULK_BYTES_MIN, GIVE_UP_WAIT_MIN};
 use crate::base::time::{Instant, millis};
 use crate::http::server::parser::Phase;
 use crate::node::api::auth::tokens::Grant;
-use crate::node::api::overload::{Client, Ending, Waiter};
+use crate::node::api::overload::class::{Class, Demand, Size};
+use crate::node::api::overload::{Client, Ending, QueueId, Waiter};
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::shared::counters::Metric;
@@ -30,7 +30,7 @@ pub(super) struct Shedding {
     presence: Presence,
     /// Set after a write has been refused, until all requests that had arrived behind it are parsed. Their writes are
     /// refused too, because the retry of the first would overwrite them.
-    refused_write: Option<RequestKind>,
+    refused_write: Option<QueueId>,
     token_index: u8,
     longest_wait_ms: u16,
 }
@@ -43,9 +43,9 @@ enum First {
     None,
     Admitted(Waiter),
     /// It is refused, unless it is a read that needs no disk.
-    BeyondLimit(RequestKind),
+    BeyondLimit(QueueId),
     /// Its refusal has been held back since this time, to see whether the client leaves.
-    Probe(RequestKind, Instant),
+    Probe(QueueId, Instant),
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -74,28 +74,10 @@ impl Shedding {
     }
 }
 
-/// Returns the kind of an operation and the keys for which it may contend, or `None` if no limit applies to it.
-fn classify(op: &DataOp<'_>) -> Option<(RequestKind, Vec<u64>)> {
-    let fingerprint = |key: &[u8]| KeyHash::of(key).fingerprint();
-    let kind = match op {
-        DataOp::Write(write) if write.options.condition.is_some() => {
-            return Some((RequestKind::Conditional, vec![fingerprint(&write.key)]));
-        }
-        DataOp::Transaction(request) => {
-            let writes = request.items.iter().filter(|item| item.write.is_some());
-            return Some((RequestKind::Transaction, writes.map(|item| fingerprint(item.key.as_bytes())).collect()));
-        }
-        DataOp::Get { .. } => RequestKind::Get,
-        DataOp::MultiGet { .. } => RequestKind::MultiGet,
-        DataOp::Scan { .. } => RequestKind::Scan,
-        DataOp::Past(_) => RequestKind::Past,
-        DataOp::Write(_) => RequestKind::Write,
-        DataOp::Batch(..) => RequestKind::Batch,
-        DataOp::TerraformState(_) => RequestKind::Transaction,
-        // These take long by design, and end with their clients.
-        DataOp::Watch(_) | DataOp::DeletePrefix(_) => return None,
-    };
-    Some((kind, Vec::new()))
+/// True for an encoded refusal for overload.
+#[cold]
+fn is_overload(response: &[u8]) -> bool {
+    response.starts_with(b"HTTP/1.1 503") && memchr::memmem::find(response, b"\r\nRetry-After:").is_some()
 }
 
 impl Responder {
@@ -104,14 +86,20 @@ impl Responder {
     pub(super) fn start_within_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         let is_first = context.out.is_empty() && self.is_drained();
         // Most gets are answered at once, so without a limit they are counted only if they turn out to wait.
-        let is_unlimited_get =
-            matches!(op, Op::Data(DataOp::Get { .. })) && !context.overload.is_limited(RequestKind::Get);
-        if !is_unlimited_get && !self.admit(context, op, is_first) {
-            return self.refuse(context, options, &Failure::Busy.into());
+        let unlimited_get = match op {
+            Op::Data(DataOp::Get { level, .. }) if !context.overload.limits_gets() => Some(*level),
+            _ => None,
+        };
+        if unlimited_get.is_none() && !self.admit(context, op, is_first) {
+            return self.refuse_for_overload(context, options);
         }
         self.start_or_hold(context, options, op);
-        if is_unlimited_get && is_first && !self.pipeline.is_empty() {
-            let waiter = context.overload.add(context.now, RequestKind::Get, self.shedding.token_index);
+        if let Some(level) = unlimited_get
+            && is_first
+            && !self.pipeline.is_empty()
+        {
+            let queue = context.overload.queue_of(Class::new(RequestKind::Get, level, Size::Small));
+            let waiter = context.overload.add(context.now, queue, self.shedding.token_index);
             self.shedding.first = First::Admitted(waiter);
         }
     }
@@ -121,31 +109,41 @@ impl Responder {
     fn admit(&mut self, context: &mut Context<'_>, op: &Op<'_>, is_first: bool) -> bool {
         let Op::Data(op) = op else { return true };
         let shedding = &mut self.shedding;
-        if let Some(kind) = shedding.refused_write
+        if let Some(queue) = shedding.refused_write
             && op.writes()
         {
-            context.encoder.counters.count_shed(kind, context.now);
+            context.encoder.counters.count_shed(queue.kind, context.now);
             return false;
         }
-        let Some((kind, keys)) = is_first.then(|| classify(op)).flatten() else {
+        let Some(demand) = is_first.then(|| Demand::of(op)).flatten() else {
             return true;
         };
         debug_assert!(!shedding.has_first(), "the previous request has been answered");
         let longest_wait = Duration::from_millis(shedding.longest_wait_ms.into());
         let client = Client { connection: self.token, token_index: shedding.token_index, longest_wait };
-        match context.overload.admit(context.now, client, kind, keys) {
+        match context.overload.admit(context.now, client, demand) {
             Ok(waiter) => {
                 shedding.first = First::Admitted(waiter);
                 true
             }
-            Err(kind) => {
-                shedding.first = First::BeyondLimit(kind);
+            Err(queue) => {
+                shedding.first = First::BeyondLimit(queue);
                 if op.writes() {
-                    shedding.refused_write = Some(kind);
+                    shedding.refused_write = Some(queue);
                 }
-                matches!(kind, RequestKind::Get | RequestKind::MultiGet)
+                matches!(queue.kind, RequestKind::Get | RequestKind::MultiGet)
             }
         }
+    }
+
+    /// Refuses a request. A client that has streamed writes without a pause since a refusal would never be served
+    /// again, so its connection is closed once the limit has ended.
+    #[cold]
+    fn refuse_for_overload(&mut self, context: &mut Context<'_>, mut options: ResponseOptions) {
+        if self.shedding.refused_write.is_some_and(|queue| !context.overload.is_limited(queue)) {
+            options.frame.keep_alive = false;
+        }
+        self.refuse(context, options, &Failure::Busy.into());
     }
 
     /// True if the read that is about to start is beyond its limit, and so may be answered only from memory.
@@ -158,59 +156,56 @@ impl Responder {
     #[inline]
     pub(super) fn end_first_if_answered(&mut self, context: &mut Context<'_>, from: usize) {
         if self.shedding.has_first() && self.pipeline.is_empty() {
-            self.on_first_response(context, from, false);
+            self.on_first_response(context, from);
         }
     }
 
     /// Ends the wait of the first request, whose response begins at `from` in the out buffer. A refusal has no slot any
     /// more, and may get a new one in which it is held back.
-    pub(super) fn on_first_response(&mut self, context: &mut Context<'_>, from: usize, has_waited: bool) {
+    pub(super) fn on_first_response(&mut self, context: &mut Context<'_>, from: usize) {
         let response = &context.out[from..];
         match std::mem::take(&mut self.shedding.first) {
             First::Admitted(waiter) => {
-                let has_failed = response.starts_with(b"HTTP/1.1 5");
-                let ending = match (self.shedding.presence == Presence::Left, has_failed) {
-                    _ if !has_waited => Ending::Unmeasured,
-                    (false, false) => Ending::Answered,
-                    (false, true) => Ending::Failed,
-                    (true, false) => Ending::Wasted,
-                    (true, true) => Ending::Unmeasured,
-                };
+                let has_client_left = self.shedding.presence == Presence::Left;
+                let ending = Ending { has_failed: response.starts_with(b"HTTP/1.1 5"), has_client_left };
                 if let Some(waited) = context.overload.end(context.now, self.token, waiter, ending) {
                     self.shedding.note_wait(waited);
                 }
             }
-            First::BeyondLimit(kind) if response.starts_with(b"HTTP/1.1 503") => self.on_refusal(context, kind, from),
+            First::BeyondLimit(queue) if is_overload(response) => self.on_refusal(context, queue, from),
             First::Probe(_, since) => self.shedding.note_wait(context.now.since(since)),
             First::BeyondLimit(_) | First::None => {}
         }
     }
 
     #[cold]
-    fn on_refusal(&mut self, context: &mut Context<'_>, kind: RequestKind, from: usize) {
-        context.encoder.counters.count_shed(kind, context.now);
-        let may_probe = !self.eof && self.pipeline.is_empty();
-        if context.overload.on_refused(context.now, kind, may_probe.then_some(self.token)) {
+    fn on_refusal(&mut self, context: &mut Context<'_>, queue: QueueId, from: usize) {
+        context.encoder.counters.count_shed(queue.kind, context.now);
+        if matches!(queue.kind, RequestKind::Get | RequestKind::MultiGet) {
+            // The read was tried in memory, so its refusal has just been counted like a failure.
+            context.encoder.counters.uncount(Metric::ReadsFailed);
+        }
+        if !self.eof && self.pipeline.is_empty() && context.overload.try_probe(context.now, queue, self.token) {
             self.pipeline.push_front(context.out.split_off(from));
-            self.shedding.first = First::Probe(kind, context.now);
+            self.shedding.first = First::Probe(queue, context.now);
         }
     }
 
     /// True if the first response is a refusal that is being held back.
     #[inline]
     pub(super) fn is_probed(&self, context: &Context<'_>) -> bool {
-        matches!(self.shedding.first, First::Probe(kind, _)
-            if context.overload.is_probing(kind, self.token) && !context.stopping)
+        matches!(self.shedding.first, First::Probe(queue, _)
+            if context.overload.is_probing(queue, self.token) && !context.stopping)
     }
 
-    /// Handles the end of the client's input. If the client has left while its kind of request is limited, cancels what
-    /// has not begun. The client gets `503`, in case that it has only closed its sending side.
+    /// Handles the end of the client's input. If the client has left while its class of request has a backlog, cancels
+    /// what has not begun. The client gets `503`, in case that it has only closed its sending side.
     #[cold]
     pub(super) fn shed_after_eof(&mut self, context: &mut Context<'_>) {
         self.note_departure(context);
         if let First::Admitted(waiter) = self.shedding.first
             && self.shedding.presence == Presence::Left
-            && context.overload.is_limited(waiter.kind)
+            && context.overload.is_backlogged(waiter.queue)
         {
             self.cancel_first(context);
         }
@@ -225,15 +220,17 @@ impl Responder {
         if self.shedding.presence == Presence::Left {
             self.cancel_first(context);
         }
-        let is_writing = self.pipeline.front().is_some_and(|slot| match &slot.state {
-            State::Write(..) => true,
-            State::Transaction(transaction) => transaction.outcome.is_none(),
-            _ => false,
+        let awaited_outcomes = self.pipeline.front().map_or(0, |slot| match &slot.state {
+            State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) => 1,
+            State::MultiGet(mget) => mget.waiting(),
+            State::Transaction(transaction) => u16::from(transaction.outcome.is_none()),
+            _ => 0,
         });
-        if is_writing {
-            context.overload.add_orphan(self.token, waiter);
+        if awaited_outcomes > 0 {
+            context.overload.add_orphan(self.token, waiter, awaited_outcomes);
         } else {
-            context.overload.end(context.now, self.token, waiter, Ending::Unmeasured);
+            let ending = Ending { has_failed: false, has_client_left: true };
+            context.overload.end(context.now, self.token, waiter, ending);
         }
     }
 
@@ -249,7 +246,7 @@ impl Responder {
                 context.encoder.counters.count(Metric::GivenUp);
                 context.overload.on_given_up(context.now, waiter);
             }
-            First::Probe(kind, _) => context.overload.on_probe_given_up(context.now, kind, self.token),
+            First::Probe(queue, _) => context.overload.on_probe_given_up(context.now, queue, self.token),
             First::Admitted(_) | First::BeyondLimit(_) | First::None => {}
         }
     }
@@ -297,7 +294,7 @@ impl Conn {
         }
     }
 
-    /// True if the client has given up its request, so that a new limit may cancel it.
+    /// True if the client has given up its request, so that a backlog may cancel it.
     pub(crate) fn has_client_left(&self) -> bool {
         self.responder.shedding.presence == Presence::Left
     }

@@ -1,16 +1,21 @@
-//! Pure. Load shedding: counts the requests that wait on one core, and refuses those that would wait until their
-//! clients have given up (docs/overload.md).
+//! Pure. Overload control: counts the requests that wait on one core, and refuses those that would be queued until
+//! their clients have given up (docs/overload.md).
 //!
-//! Each kind of request has its own [`Limit`]. Only the first request of a connection counts, because those behind it
-//! belong to a client that already waits.
+//! Each [`Class`] of requests has its own [`Limit`]. Only the first request of a connection counts, because those
+//! behind it belong to a client that already waits.
 
+pub(crate) mod class;
 mod limit;
+mod patience;
+mod probe;
 
 use std::time::Duration;
 
-use self::limit::{Limit, Rules};
+use self::class::{Class, Demand};
+use self::limit::{Bounds, Limit, Situation, Wait};
+use self::patience::Timeout;
 use crate::base::hash::Map;
-use crate::base::limits::{OVERLOAD_REVIEW_INTERVAL, READS_WAITING_MAX};
+use crate::base::limits::{OVERLOAD_REVIEW_INTERVAL, READS_WAITING_MAX, RESERVED_HOLDERS_MIN};
 use crate::base::time::Instant;
 use crate::node::shared::request_kind::{LimitReports, RequestKind};
 use crate::rt::net::Token;
@@ -22,28 +27,41 @@ const FREE_READS: u32 = READS_WAITING_MAX as u32 / 4;
 pub(crate) struct Overload {
     /// False if no limit ever begins.
     is_on: bool,
-    /// By [`RequestKind`].
-    queues: Box<[Queue; RequestKind::ALL.len()]>,
+    /// `None` on a single node.
+    cluster: Option<ClusterTimes>,
+    /// By [`RequestKind`]. A class is added with its first request, and stays.
+    queues: Box<[Vec<Queue>; RequestKind::ALL.len()]>,
+    /// True if some class of gets has a limit.
+    limits_gets: bool,
     /// The number of conditional writes and transactions in progress for each key, by its fingerprint.
     writers: Map<u64, u32>,
     /// The keys for which the request of a connection counts in `writers`.
     keys: Map<Token, Vec<u64>>,
-    /// The writes that are still in progress although their connections have ended.
-    orphans: Map<Token, Waiter>,
+    /// The requests that are still in progress although their connections have ended, each with the number of outcomes
+    /// that it awaits.
+    orphans: Map<Token, (Waiter, u16)>,
     /// `None` while no client gives up.
     pub review_at: Option<Instant>,
 }
 
-/// The requests of one kind that are in progress.
+/// The requests of one class that are in progress.
 struct Queue {
+    class: Class,
     limit: Limit,
-    /// A request that fails after this long counts as given up.
-    network_timeout: Option<Duration>,
-    /// The arrival of the request that was answered last.
-    last_answered_arrival: Instant,
+    /// The distance at the last review, or 0 while no client gives up.
+    distance_ms: u16,
     total: u32,
+    /// Those that come from the holders of locks.
+    holders: u32,
     /// By [`Client::token_index`].
     by_token: [u32; 256],
+}
+
+/// Names the queue of one class.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueId {
+    pub kind: RequestKind,
+    index: u8,
 }
 
 /// The times for which a member waits for the others.
@@ -64,58 +82,62 @@ pub(crate) struct Client {
     pub longest_wait: Duration,
 }
 
-/// A request that counts towards the limit of its kind, until it is passed to [`Overload::end`].
+/// A request that counts towards the limit of its class, until it is passed to [`Overload::end`].
 #[derive(Clone, Copy)]
 pub(crate) struct Waiter {
-    pub kind: RequestKind,
+    pub queue: QueueId,
     pub since: Instant,
-    position: u32,
+    position: u16,
+    distance_ms: u16,
     token_index: u8,
+    is_of_holder: bool,
 }
 
 /// How a request has ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
-    Answered,
-    /// The work was done, but the client had left.
-    Wasted,
-    /// The request has failed while its client was still waiting.
-    Failed,
-    /// The request has failed without a client, was cancelled, or did not have to wait, so it says nothing about the
-    /// capacity.
-    Unmeasured,
+#[derive(Clone, Copy)]
+pub(crate) struct Ending {
+    pub has_failed: bool,
+    pub has_client_left: bool,
 }
 
 /// What the event loop must do after a review.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// The kinds whose limits have begun, each with the timeout of its clients.
+    /// The kinds of the limits that have begun, each with the timeout of its clients.
     pub begun: Vec<(RequestKind, Duration)>,
     /// The connections whose refusals must be sent now.
     pub probed: Vec<Token>,
+    /// True if a class has got a backlog, so that the work for clients that have left must be cancelled.
+    pub has_new_backlog: bool,
+    /// True if requests are slow although hardly any are admitted, so the members may be further away than they seem.
+    pub doubts_distance: bool,
+}
+
+/// Keeps a [`Waiter`] small, because every connection has room for one.
+#[inline]
+fn saturated(number: impl TryInto<u16>) -> u16 {
+    number.try_into().unwrap_or(u16::MAX)
+}
+
+impl Waiter {
+    fn wait_until(self, now: Instant) -> Wait {
+        let distance = Duration::from_millis(self.distance_ms.into());
+        Wait { length: now.since(self.since), position: self.position.into(), distance, has_timed_out: false }
+    }
 }
 
 impl Queue {
-    fn new(kind: RequestKind, cluster: Option<ClusterTimes>) -> Queue {
-        let positions_max = match kind {
-            RequestKind::Get => READS_WAITING_MAX as u32 - FREE_READS,
+    #[cold]
+    fn new(class: Class, cluster: Option<ClusterTimes>) -> Queue {
+        // If reads waited longer, each would be hedged, which makes the queues of the replicas longer still.
+        let timeout_max = cluster.map_or(Duration::MAX, |cluster| cluster.hedge_delay_max);
+        let bounds = match class.kind {
+            RequestKind::Get => Bounds { positions_max: READS_WAITING_MAX as u32 - FREE_READS, timeout_max },
             // Multi-gets leave those reads free by themselves, except for one read each.
-            RequestKind::MultiGet => FREE_READS,
-            _ => u32::MAX,
+            RequestKind::MultiGet => Bounds { positions_max: FREE_READS, timeout_max },
+            _ => Bounds { positions_max: u32::MAX, timeout_max: Duration::MAX },
         };
-        let reads_keys = matches!(kind, RequestKind::Get | RequestKind::MultiGet);
-        let rules = Rules {
-            positions_max,
-            // If reads waited longer, each would be hedged, which makes the queues of the replicas longer still.
-            timeout_max: cluster.filter(|_| reads_keys).map_or(Duration::MAX, |cluster| cluster.hedge_delay_max),
-            is_shared: matches!(kind, RequestKind::ContendedConditional | RequestKind::ContendedTransaction),
-            serves_from_memory: reads_keys,
-        };
-        // Reads of keys that time out are held back by `WaitingReads` instead.
-        let learns_from_timeouts = matches!(kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
-        let network_timeout = cluster.filter(|_| learns_from_timeouts).map(|cluster| cluster.network_timeout);
-        let limit = Limit::new(rules);
-        Queue { limit, network_timeout, last_answered_arrival: Instant::default(), total: 0, by_token: [0; 256] }
+        Queue { class, limit: Limit::new(bounds), distance_ms: 0, total: 0, holders: 0, by_token: [0; 256] }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -123,14 +145,20 @@ impl Queue {
         let own = self.by_token[usize::from(token_index)];
         own * 2 < self.total && own * 2 * self.by_token.iter().filter(|count| **count > 0).count() as u32 <= self.total
     }
+
+    /// True if the holders of locks have fewer requests than the limit allows for everybody.
+    fn has_reserve_for_holder(&self) -> bool {
+        self.limit.positions().is_none_or(|positions| self.holders < positions.max(RESERVED_HOLDERS_MIN))
+    }
 }
 
 impl Overload {
-    /// `cluster` is `None` on a single node.
     pub(crate) fn new(is_on: bool, cluster: Option<ClusterTimes>) -> Overload {
         Overload {
             is_on,
-            queues: Box::new(RequestKind::ALL.map(|kind| Queue::new(kind, cluster))),
+            cluster,
+            queues: Box::default(),
+            limits_gets: false,
             writers: Map::default(),
             keys: Map::default(),
             orphans: Map::default(),
@@ -139,34 +167,58 @@ impl Overload {
     }
 
     #[inline]
-    fn limit(&mut self, kind: RequestKind) -> &mut Limit {
-        &mut self.queues[kind as usize].limit
+    fn queue(&self, id: QueueId) -> &Queue {
+        &self.queues[id.kind as usize][usize::from(id.index)]
     }
 
     #[inline]
-    pub(crate) fn is_limited(&self, kind: RequestKind) -> bool {
-        self.queues[kind as usize].limit.is_limiting()
+    fn queue_mut(&mut self, id: QueueId) -> &mut Queue {
+        &mut self.queues[id.kind as usize][usize::from(id.index)]
     }
 
-    /// Admits a request, or returns the kind whose limit it exceeds. `keys` has the fingerprints of the keys that a
-    /// conditional write or a transaction writes.
-    pub(crate) fn admit(
-        &mut self,
-        now: Instant,
-        client: Client,
-        kind: RequestKind,
-        keys: Vec<u64>,
-    ) -> Result<Waiter, RequestKind> {
-        let writers = keys.iter().filter_map(|key| self.writers.get(key)).max();
-        let (kind, position) = match (kind, writers) {
-            (RequestKind::Conditional, Some(writers)) => (RequestKind::ContendedConditional, writers + 1),
-            (RequestKind::Transaction, Some(writers)) => (RequestKind::ContendedTransaction, writers + 1),
-            _ => (kind, self.queues[kind as usize].total + 1),
-        };
-        let queue = &self.queues[kind as usize];
-        if !queue.limit.admits(position, client.longest_wait) && !queue.has_reserve_for(client.token_index) {
-            return Err(kind);
+    #[inline]
+    pub(crate) fn queue_of(&mut self, class: Class) -> QueueId {
+        let queues = &mut self.queues[class.kind as usize];
+        let index = queues.iter().position(|queue| queue.class == class).unwrap_or(queues.len());
+        if index == queues.len() {
+            queues.push(Queue::new(class, self.cluster));
         }
+        QueueId { kind: class.kind, index: u8::try_from(index).expect("a kind has few classes") }
+    }
+
+    #[inline]
+    pub(crate) fn limits_gets(&self) -> bool {
+        self.limits_gets
+    }
+
+    pub(crate) fn is_limited(&self, id: QueueId) -> bool {
+        self.queue(id).limit.positions().is_some()
+    }
+
+    /// See [`Limit::is_backlogged`].
+    pub(crate) fn is_backlogged(&self, id: QueueId) -> bool {
+        self.queue(id).limit.is_backlogged()
+    }
+
+    /// Admits a request, or returns the queue whose limit it exceeds.
+    pub(crate) fn admit(&mut self, now: Instant, client: Client, demand: Demand) -> Result<Waiter, QueueId> {
+        let Demand { mut class, keys, is_of_holder } = demand;
+        let writers = keys.iter().filter_map(|key| self.writers.get(key)).max().copied();
+        class.kind = match (class.kind, writers) {
+            (RequestKind::Conditional, Some(_)) => RequestKind::ContendedConditional,
+            (RequestKind::Transaction, Some(_)) => RequestKind::ContendedTransaction,
+            (kind, _) => kind,
+        };
+        let id = self.queue_of(class);
+        let queue = self.queue_mut(id);
+        let position = writers.unwrap_or(queue.total) + 1;
+        let is_admitted = queue.limit.admits(position, client.longest_wait)
+            || queue.has_reserve_for(client.token_index)
+            || is_of_holder && queue.has_reserve_for_holder();
+        if !is_admitted {
+            return Err(id);
+        }
+        queue.holders += u32::from(is_of_holder);
         if !keys.is_empty() {
             for key in &keys {
                 *self.writers.entry(*key).or_default() += 1;
@@ -174,16 +226,17 @@ impl Overload {
             let earlier = self.keys.insert(client.connection, keys);
             debug_assert!(earlier.is_none(), "only one request of a connection counts");
         }
-        Ok(Waiter { position, ..self.add(now, kind, client.token_index) })
+        Ok(Waiter { position: saturated(position), is_of_holder, ..self.add(now, id, client.token_index) })
     }
 
-    /// Counts a request whose kind has no limit at present.
+    /// Counts a request whose class has no limit at present.
     #[inline]
-    pub(crate) fn add(&mut self, now: Instant, kind: RequestKind, token_index: u8) -> Waiter {
-        let queue = &mut self.queues[kind as usize];
+    pub(crate) fn add(&mut self, now: Instant, id: QueueId, token_index: u8) -> Waiter {
+        let queue = self.queue_mut(id);
         queue.total += 1;
         queue.by_token[usize::from(token_index)] += 1;
-        Waiter { kind, since: now, position: queue.total, token_index }
+        let position = saturated(queue.total);
+        Waiter { queue: id, since: now, position, distance_ms: queue.distance_ms, token_index, is_of_holder: false }
     }
 
     /// Stops counting a request. Returns how long it has waited, if it was answered while other clients gave up.
@@ -192,33 +245,34 @@ impl Overload {
         if !self.keys.is_empty() {
             self.release_keys(connection);
         }
-        let queue = &mut self.queues[waiter.kind as usize];
+        let has_timed_out = ending.has_failed && self.on_failed(now, waiter, ending);
+        let queue = self.queue_mut(waiter.queue);
         queue.total -= 1;
+        queue.holders -= u32::from(waiter.is_of_holder);
         queue.by_token[usize::from(waiter.token_index)] -= 1;
-        if ending == Ending::Answered {
-            queue.last_answered_arrival = waiter.since;
-        } else if ending == Ending::Failed {
-            self.on_failed(now, waiter);
+        if !queue.limit.is_observing() {
             return None;
         }
-        if !queue.limit.is_observing() || ending == Ending::Unmeasured {
+        let wait = Wait { has_timed_out, ..waiter.wait_until(now) };
+        queue.limit.measure(wait);
+        if ending.has_failed || ending.has_client_left {
             return None;
         }
-        let waited = now.since(waiter.since);
-        queue.limit.on_served(waiter.position, waited, ending == Ending::Answered);
-        (ending == Ending::Answered).then_some(waited)
+        queue.limit.on_answered(wait.length);
+        Some(wait.length)
     }
 
+    /// Returns true if a failed request has timed out between the members. The node has then given it up, which counts
+    /// like a client that leaves. Reads of keys that time out are held back by `WaitingReads` instead.
     #[cold]
-    fn on_failed(&mut self, now: Instant, waiter: Waiter) {
-        let queue = &mut self.queues[waiter.kind as usize];
-        let waited = now.since(waiter.since);
-        if self.is_on && queue.network_timeout.is_some_and(|timeout| waited >= timeout) {
-            // Requests that arrive close together may be answered in any order, so only a much later one counts.
-            let was_overtaken = queue.last_answered_arrival > waiter.since + waited / 2;
-            queue.limit.on_timed_out(now, waiter.position, waited, was_overtaken);
-            self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
+    fn on_failed(&mut self, now: Instant, waiter: Waiter, ending: Ending) -> bool {
+        let wait = now.since(waiter.since);
+        let has_timed_out = self.cluster.is_some_and(|cluster| wait >= cluster.network_timeout);
+        let learns = matches!(waiter.queue.kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
+        if has_timed_out && learns && !ending.has_client_left {
+            self.learn_timeout(now, waiter.queue, Timeout { wait, is_own: true });
         }
+        has_timed_out
     }
 
     fn release_keys(&mut self, connection: Token) {
@@ -232,63 +286,86 @@ impl Overload {
         }
     }
 
-    /// Keeps counting a write whose connection has ended, because later requests still queue behind it.
-    pub(crate) fn add_orphan(&mut self, connection: Token, waiter: Waiter) {
-        self.orphans.insert(connection, waiter);
+    /// Keeps counting a request whose connection has ended, because later requests still queue behind it.
+    pub(crate) fn add_orphan(&mut self, connection: Token, waiter: Waiter, awaited_outcomes: u16) {
+        self.orphans.insert(connection, (waiter, awaited_outcomes));
     }
 
     /// Notes an outcome for a connection that has ended.
     #[cold]
-    pub(crate) fn end_orphan(&mut self, now: Instant, connection: Token, ending: Ending) {
-        if let Some(waiter) = self.orphans.remove(&connection) {
-            self.end(now, connection, waiter, ending);
+    pub(crate) fn on_orphan_outcome(&mut self, now: Instant, connection: Token, has_failed: bool) {
+        match self.orphans.remove(&connection) {
+            Some((waiter, awaited @ 2..)) => self.add_orphan(connection, waiter, awaited - 1),
+            Some((waiter, _)) => {
+                self.end(now, connection, waiter, Ending { has_failed, has_client_left: true });
+            }
+            None => {}
         }
     }
 
     /// Notes that the client of a request has left.
     pub(crate) fn on_given_up(&mut self, now: Instant, waiter: Waiter) {
-        if !self.is_on {
-            return;
-        }
-        self.limit(waiter.kind).on_given_up(now, waiter.position, now.since(waiter.since));
-        self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
+        self.learn_timeout(now, waiter.queue, Timeout { wait: now.since(waiter.since), is_own: false });
+        // The request may end only much later.
+        self.queue_mut(waiter.queue).limit.measure(waiter.wait_until(now));
     }
 
-    /// See [`Limit::on_refused`].
-    pub(crate) fn on_refused(&mut self, now: Instant, kind: RequestKind, connection: Option<Token>) -> bool {
-        self.limit(kind).on_refused(now, connection)
+    fn learn_timeout(&mut self, now: Instant, id: QueueId, timeout: Timeout) {
+        if self.is_on {
+            self.queue_mut(id).limit.on_given_up(now, timeout);
+            self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
+        }
+    }
+
+    /// See [`Limit::try_probe`].
+    pub(crate) fn try_probe(&mut self, now: Instant, id: QueueId, connection: Token) -> bool {
+        self.queue_mut(id).limit.try_probe(now, connection)
     }
 
     /// True while the refusal on this connection must be held back.
-    pub(crate) fn is_probing(&self, kind: RequestKind, connection: Token) -> bool {
-        self.queues[kind as usize].limit.is_probing(connection)
+    pub(crate) fn is_probing(&self, id: QueueId, connection: Token) -> bool {
+        self.queue(id).limit.is_probing(connection)
     }
 
-    pub(crate) fn on_probe_given_up(&mut self, now: Instant, kind: RequestKind, connection: Token) {
-        self.limit(kind).on_probe_given_up(now, connection);
+    pub(crate) fn on_probe_given_up(&mut self, now: Instant, id: QueueId, connection: Token) {
+        self.queue_mut(id).limit.on_probe_given_up(now, connection);
     }
 
-    /// Reviews all limits; see [`Limit::review`].
-    pub(crate) fn review(&mut self, now: Instant, is_stalled: bool) -> Changes {
+    /// Reviews all limits; see [`Situation`]. `round_trip` returns the time of one round trip to the members that a
+    /// class needs.
+    pub(crate) fn review(&mut self, now: Instant, is_stalled: bool, round_trip: impl Fn(Class) -> Duration) -> Changes {
         let mut changes = Changes::default();
-        for kind in RequestKind::ALL {
-            let review = self.limit(kind).review(now, is_stalled);
-            changes.begun.extend(review.begun.map(|timeout| (kind, timeout)));
+        self.review_at = None;
+        for queue in self.queues.iter_mut().flatten().filter(|queue| queue.limit.is_observing()) {
+            let distance = round_trip(queue.class) * queue.class.round_trips();
+            let was_backlogged = queue.limit.is_backlogged();
+            let review = queue.limit.review(Situation { now, in_progress: queue.total, distance, is_stalled });
+            changes.begun.extend(review.begun.map(|timeout| (queue.class.kind, timeout)));
             changes.probed.extend(review.probed);
+            changes.has_new_backlog |= queue.limit.is_backlogged() && !was_backlogged;
+            changes.doubts_distance |= review.doubts_distance;
+            queue.distance_ms = 0;
+            if queue.limit.is_observing() {
+                queue.distance_ms = saturated(distance.as_millis());
+                self.review_at = Some(now + OVERLOAD_REVIEW_INTERVAL);
+            }
         }
-        let is_observing = self.queues.iter().any(|queue| queue.limit.is_observing());
-        self.review_at = is_observing.then(|| now + OVERLOAD_REVIEW_INTERVAL);
+        self.limits_gets = self.queues[RequestKind::Get as usize].iter().any(|queue| queue.limit.positions().is_some());
         changes
     }
 
-    /// Returns the limit of each kind, for the metrics.
+    /// Returns the limits of each kind, for the metrics.
     pub(crate) fn reports(&self) -> LimitReports {
-        self.queues.each_ref().map(|queue| queue.limit.report())
+        let mut reports = LimitReports::default();
+        for queue in self.queues.iter().flatten() {
+            reports[queue.class.kind as usize].merge(queue.limit.report());
+        }
+        reports
     }
 
     /// True if no request of an open connection is counted.
     pub(crate) fn has_only_orphans(&self) -> bool {
-        let total: u32 = self.queues.iter().map(|queue| queue.total).sum();
+        let total: u32 = self.queues.iter().flatten().map(|queue| queue.total).sum();
         total as usize == self.orphans.len() && self.keys.len() <= self.orphans.len()
     }
 }

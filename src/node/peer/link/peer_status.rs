@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::peers::Peers;
-use super::state::{Link, LinkState};
+use super::state::Link;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -30,12 +30,19 @@ impl Peers {
         if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
     }
 
-    /// True if a peer has requests to answer, but has sent nothing on any of its links since this time.
-    pub(crate) fn is_any_silent(&self, since: Instant) -> bool {
-        let is_active =
-            |link: &Link| matches!(link.state, LinkState::Open { last_received, .. } if last_received > since);
-        let is_silent = |links: &[Link]| links.iter().any(|link| link.requests > 0) && !links.iter().any(is_active);
-        self.peers.iter().any(|peer| is_silent(&peer.links))
+    /// Returns the round trip, without any queue, to the furthest member that a request may wait for if it can do
+    /// without `spare` ones. One that is down counts as so far away that requests time out.
+    pub(crate) fn base_round_trip(&self, spare: usize) -> Duration {
+        let now = self.rt.now();
+        let round_trip = |node| match self.state(node) {
+            PeerState::Down => self.config.timeout,
+            PeerState::Up | PeerState::Suspect => self.latencies.base_round_trip(now, node),
+        };
+        let mut round_trips: Vec<Duration> = self.others().map(round_trip).collect();
+        round_trips.sort_unstable();
+        let needed = round_trips.iter().nth_back(spare).copied().unwrap_or_default();
+        // Requests avoid only a member that is more than twice as slow as the others.
+        round_trips.into_iter().rfind(|round_trip| *round_trip <= 2 * needed).unwrap_or_default()
     }
 
     /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.

@@ -477,8 +477,10 @@ impl Peers {
     }
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
+        let now = self.rt.now();
+        self.latencies.on_ping(now, link_id.node);
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(self.rt.now(), link_id, RequestKind::Ping.tag(0), &Message::Ping).ok();
+        self.send_on(now, link_id, RequestKind::Ping.tag(0), &Message::Ping).ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {

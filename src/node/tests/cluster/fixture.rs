@@ -20,7 +20,7 @@ use crate::rt::sim::World;
 use crate::wire::proof::Secret;
 
 pub(super) const NODES: u16 = 3;
-pub(super) const NETWORK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const NETWORK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of the simulated host on which clients run. It is not a node.
 pub(crate) const CLIENTS: u16 = 9;
 pub(super) const NAMES: [&str; NODES as usize] = ["a:1", "b:1", "c:1"];
@@ -310,7 +310,7 @@ pub(crate) fn ip_of(node: u16) -> u16 {
     node + 1
 }
 
-pub(super) fn address(node: u16) -> SocketAddr {
+pub(crate) fn address(node: u16) -> SocketAddr {
     SocketAddr::new(World::ip(ip_of(node)), PORT)
 }
 

@@ -1,6 +1,8 @@
 //! Tests of nodes with slow disks that are asked for more than they can do. All times are simulated.
 
 mod cluster;
+mod holders;
+mod search;
 mod single;
 
 use std::ops::RangeBounds;
@@ -67,7 +69,13 @@ fn order(product: &str, number: u64) -> String {
 }
 
 /// Begins to send requests that are given up after `timeout`.
-fn offer(rush: &Rc<Rush>, per_second: u32, span: Duration, timeout: Duration, request: fn(u64) -> String) {
+fn offer(
+    rush: &Rc<Rush>,
+    per_second: u32,
+    span: Duration,
+    timeout: Duration,
+    request: impl Fn(u64) -> String + 'static,
+) {
     rush.offer(per_second, span, move |number| (vec![request(number).into_bytes()], Patience::Closes(timeout)));
 }
 

@@ -4,15 +4,15 @@ use super::*;
 use crate::cluster::ring::Member;
 use crate::node::Credentials;
 use crate::node::api::auth::tokens::{Right, Tokens};
-use crate::node::tests::client::by;
-use crate::node::tests::cluster::fixture::CLIENTS;
+use crate::node::tests::client::{Client, by, with_client};
+use crate::node::tests::cluster::fixture::{CLIENTS, address};
 use crate::rt::reload::Latest;
 
 /// The time from the start of a rush by which the node must have recovered.
 const SETTLING: Duration = Duration::from_millis(3500);
 
 /// Returns a node with a slow disk and keys that are only there. The keys `warm0` to `warm9` are in memory.
-fn slow_node(cores: usize) -> TestCluster {
+pub(super) fn slow_node(cores: usize) -> TestCluster {
     slow_node_with(cores, |_| ())
 }
 
@@ -37,12 +37,17 @@ fn slow_node_with(cores: usize, adjust: impl Fn(&mut NodeConfig) + 'static) -> T
     node
 }
 
-fn clients(node: &TestCluster) -> Rc<Rush> {
+pub(super) fn clients(node: &TestCluster) -> Rc<Rush> {
     Rush::new(&node.client, ip_of(A)..=ip_of(A))
 }
 
 /// Begins a rush, and waits until the node has had time to limit it.
-fn overload(node: &TestCluster, per_second: u32, span: Duration, request: fn(u64) -> String) -> Rc<Rush> {
+pub(super) fn overload(
+    node: &TestCluster,
+    per_second: u32,
+    span: Duration,
+    request: impl Fn(u64) -> String + 'static,
+) -> Rc<Rush> {
     let rush = clients(node);
     offer(&rush, per_second, SETTLING + span, TIMEOUT, request);
     node.world.run_for(SETTLING);
@@ -137,6 +142,22 @@ fn reads_from_memory_are_served_while_others_overload_the_disk() {
     let found = tally(&node.world, &warm, ..);
     assert!(found.answered == 400 && found.longest_answer < TIMEOUT / 10, "{found:?}");
     assert!(tally(&node.world, &cold, ..).refused > 0);
+    assert_eq!(node.metric(A, "reads_failed"), 0, "a refusal is no failure");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_rush_of_counts_gets_no_other_scan_refused() {
+    let node = slow_node(1);
+    let counts = overload(&node, 250, 4 * SECOND, |_| get("/scan?prefix=cold000&count=true"));
+    let others = clients(&node);
+    let began = node.world.now();
+    for target in ["/scan?prefix=warm", "/scan?prefix=warm&limit=5"] {
+        offer(&others, 50, 2 * SECOND, TIMEOUT, |_| get(target));
+    }
+    let found = tally(&node.world, &others, ..);
+    assert_eq!(found.answered, 200, "{found:?}");
+    assert!(tally(&node.world, &counts, began..).refused > 0);
 }
 
 #[test]
@@ -297,4 +318,23 @@ fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable()
     assert!(both_refused > 0);
     offer(&pipelines, 100, SECOND / 10, 10 * SECOND, new_put);
     assert_eq!(tally(&node.world, &pipelines, ..).answered, 10);
+}
+
+#[test]
+fn a_stream_of_writes_that_outlasts_the_limit_after_a_refusal_is_closed() {
+    let node = slow_node(1);
+    overload(&node, 600, SECOND, new_put);
+    // The stream never pauses between two requests, because each part ends within one.
+    let write = put("streamed", "v");
+    let (head, tail) = write.split_at(10);
+    let responses = with_client(&node.world, &node.client, address(A), async |client: &mut Client| {
+        let mut responses = vec![client.request(&format!("{write}{head}")).await];
+        while responses.len() < 200 && !responses.iter().any(|response| response.contains(" close ")) {
+            node.client.sleep(SECOND / 10).await;
+            responses.push(client.request(&format!("{tail}{head}")).await);
+        }
+        responses
+    });
+    let [.., refused, last] = &responses[..] else { panic!("{responses:?}") };
+    assert!(refused.starts_with("503 overloaded") && last.starts_with("503 close overloaded"), "{responses:?}");
 }

@@ -1,220 +1,160 @@
 //! Tests of when a limit begins, how high it is, and when it ends.
 
-use super::evidence::GIVEN_UP_MIN;
+use super::super::patience::GIVEN_UP_MIN;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
-const REVIEW: Duration = Duration::from_millis(250);
-const RULES: Rules =
-    Rules { positions_max: 1000, timeout_max: Duration::MAX, is_shared: false, serves_from_memory: false };
+const CONNECTION: Token = Token(7);
 
-fn at(reviews: u32) -> Instant {
-    Instant::default() + REVIEW * reviews
+fn wait(position: u32, length: Duration) -> Wait {
+    Wait { length, position, distance: Duration::ZERO, has_timed_out: false }
 }
 
-/// Returns a limit after one review, before which this many requests have ended in each way. The queue serves 100
-/// requests a second.
-fn reviewed(given_up: u32, quick: u32, patient: u32, is_stalled: bool) -> Limit {
-    let mut limit = Limit::new(RULES);
-    for _ in 0..given_up {
-        limit.on_given_up(at(0), 100, TIMEOUT);
-    }
-    for _ in 0..25 {
-        limit.on_served(100, TIMEOUT, false);
-    }
-    for _ in 0..quick {
-        limit.on_served(100, Duration::from_micros(10), true);
-    }
-    for _ in 0..patient {
-        limit.on_served(200, 2 * TIMEOUT, true);
-    }
-    limit.review(at(1), is_stalled);
-    limit
+/// A limit, and the situation at its next review.
+struct Story {
+    limit: Limit,
+    situation: Situation,
 }
 
-#[test]
-fn a_limit_begins_only_if_many_clients_give_up_and_few_are_patient() {
-    for (given_up, quick, patient, is_stalled, begins) in [
-        (16, 0, 0, false, true),
-        (15, 0, 0, false, false),
-        (100, 399, 0, false, true),
-        (100, 400, 0, false, false),
-        (100, 0, 24, false, true),
-        (100, 0, 25, false, false),
-        (100, 0, 0, true, false),
-    ] {
-        let limit = reviewed(given_up, quick, patient, is_stalled);
-        assert_eq!(limit.is_limiting(), begins, "{given_up} {quick} {patient} {is_stalled}");
-    }
-}
-
-#[test]
-fn clients_that_give_up_one_by_one_begin_a_limit_unless_they_are_far_apart() {
-    for (reviews_apart, begins) in [(2, true), (8, true), (10, false)] {
-        let mut limit = Limit::new(RULES);
-        for review in 0..=(GIVEN_UP_MIN - 1) * reviews_apart {
-            let gives_up = review % reviews_apart == 0;
-            if gives_up {
-                limit.on_given_up(at(review), 100, TIMEOUT);
-            }
-            // The core has no reply between two clients.
-            limit.review(at(review), !gives_up);
+impl Story {
+    /// Begins after this many clients have given up.
+    fn after(given_up: u32) -> Story {
+        let mut limit = Limit::new(Bounds { positions_max: 1000, timeout_max: Duration::MAX });
+        for _ in 0..given_up {
+            limit.on_given_up(Instant(0), Timeout { wait: TIMEOUT, is_own: false });
         }
-        assert_eq!(limit.is_limiting(), begins, "{reviews_apart}");
+        let situation = Situation { now: Instant(0), in_progress: 200, distance: Duration::ZERO, is_stalled: false };
+        Story { limit, situation }
+    }
+
+    /// Begins with the limit of a queue that serves 100 requests a second.
+    fn limited() -> Story {
+        let mut story = Story::after(GIVEN_UP_MIN);
+        assert_eq!([story.serve(100, 1000), story.serve(100, 1000)], [None, Some(50)]);
+        story
+    }
+
+    fn review(&mut self) -> Review {
+        self.situation.now = self.situation.now + OVERLOAD_REVIEW_INTERVAL;
+        self.limit.review(self.situation)
+    }
+
+    /// Lets a request end that has found this position, and returns the limit after the next review.
+    fn serve(&mut self, position: u32, waited_ms: u64) -> Option<u32> {
+        self.limit.measure(wait(position, Duration::from_millis(waited_ms)));
+        self.review();
+        self.limit.positions()
+    }
+
+    fn begins_limit(mut self, waited_ms: u64) -> bool {
+        (0..4).any(|_| self.serve(100, waited_ms).is_some())
     }
 }
 
 #[test]
-fn answers_from_memory_do_not_hide_a_long_queue_of_reads() {
-    for (serves_from_memory, position, answers, answer_ms, begins) in [
-        (true, 16, 3000, 1, true),
-        (false, 16, 3000, 1, false),
-        (true, 15, 3000, 1, false),
-        (true, 16, 3200, 1, false),
-        (true, 16, 3000, 40, false),
-    ] {
-        let mut limit = Limit::new(Rules { serves_from_memory, ..RULES });
-        for _ in 0..100 {
-            limit.on_given_up(at(0), position, TIMEOUT);
+fn a_limit_needs_a_timeout_that_nearly_all_clients_have() {
+    for (given_up, patient, begins) in [(8, 0, true), (7, 0, false), (100, 24, true), (100, 25, false)] {
+        let mut story = Story::after(given_up);
+        for _ in 0..patient {
+            story.limit.on_answered(2 * TIMEOUT);
         }
-        for _ in 0..answers {
-            limit.on_served(position, Duration::from_millis(answer_ms), true);
-        }
-        limit.review(at(1), false);
-        assert_eq!(limit.is_limiting(), begins, "{serves_from_memory} {position} {answers} {answer_ms}");
+        assert_eq!(story.begins_limit(1000), begins, "{given_up}, {patient}");
     }
-}
-
-/// Returns a limit after one review, before which 100 requests have timed out and others were answered.
-fn timed_out(answered: u32, was_one_overtaken: bool) -> Limit {
-    let mut limit = Limit::new(RULES);
-    for number in 0..100 {
-        limit.on_timed_out(at(0), 100, TIMEOUT, was_one_overtaken && number == 0);
-    }
-    for _ in 0..answered {
-        limit.on_served(100, TIMEOUT, true);
-    }
-    limit.review(at(1), false);
-    limit
 }
 
 #[test]
-fn timeouts_between_members_begin_a_limit_without_probes_if_answers_are_few_and_in_order() {
-    for (answered, was_one_overtaken, begins) in
-        [(0, false, true), (25, false, true), (26, false, false), (0, true, false)]
+fn only_the_time_beyond_the_distance_begins_a_limit() {
+    for (distance_ms, waited_ms, begins) in
+        [(0, 490, false), (0, 510, true), (400, 690, false), (400, 710, true), (2000, 2240, false), (2000, 2260, true)]
     {
-        let mut limit = timed_out(answered, was_one_overtaken);
-        assert_eq!(limit.is_limiting(), begins, "{answered} {was_one_overtaken}");
-        assert!(!limit.on_refused(at(8), Some(Token(0))));
+        let mut story = Story::after(GIVEN_UP_MIN);
+        story.situation.distance = Duration::from_millis(distance_ms);
+        assert_eq!(story.begins_limit(waited_ms), begins, "{distance_ms}, {waited_ms}");
     }
 }
 
 #[test]
-fn a_limit_ends_if_timeouts_go_on_beside_quick_answers() {
-    for (quick_answers, last_timeout, stays) in [(0, 100, true), (5, 100, false), (5, 10, true)] {
-        let mut limit = timed_out(0, false);
-        for review in 2..100 {
-            if review <= last_timeout && review % 4 == 0 {
-                limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT, false);
+fn a_request_that_began_at_a_longer_distance_was_not_queued_for_that() {
+    let mut story = Story::limited();
+    story.limit.measure(Wait { distance: 3 * TIMEOUT, ..wait(50, 3 * TIMEOUT) });
+    story.review();
+    assert_eq!(story.limit.positions(), Some(100));
+}
+
+#[test]
+fn a_stall_and_a_backlog_that_drains_begin_no_limit() {
+    let mut story = Story::after(GIVEN_UP_MIN);
+    story.situation.is_stalled = true;
+    assert!(!story.begins_limit(1000));
+
+    let mut story = Story::after(GIVEN_UP_MIN);
+    for _ in 0..4 {
+        story.situation.in_progress -= 25;
+        assert_eq!(story.serve(200, 1000), None);
+        assert!(story.limit.is_backlogged());
+    }
+}
+
+#[test]
+fn answers_from_memory_hardly_change_the_limit() {
+    let mut story = Story::limited();
+    for _ in 0..10_000 {
+        story.limit.measure(wait(60, Duration::from_micros(1)));
+    }
+    assert_eq!(story.serve(60, 750), Some(41));
+}
+
+#[test]
+fn requests_that_time_out_between_the_members_leave_no_room() {
+    let mut story = Story::limited();
+    story.limit.measure(Wait { has_timed_out: true, ..wait(50, TIMEOUT) });
+    assert_eq!(story.serve(50, 1000), Some(13));
+}
+
+#[test]
+fn a_short_queue_raises_the_limit_and_low_demand_does_not_lower_it() {
+    let mut story = Story::limited();
+    assert_eq!([story.serve(1, 200), story.serve(50, 400), story.serve(50, 1)], [Some(50), Some(63), Some(126)]);
+}
+
+#[test]
+fn a_limit_ends_when_the_queue_has_been_short_for_the_timeout_and_a_second() {
+    let mut story = Story::limited();
+    assert!((0..20).all(|_| story.serve(50, 300).is_some()));
+    assert_eq!((0..20).position(|_| story.serve(50, 200).is_none()), Some(7));
+    assert!(!story.limit.is_observing());
+}
+
+#[test]
+fn slow_requests_at_the_first_positions_cast_doubt_on_the_distance() {
+    for (position, doubts) in [(2, true), (3, false)] {
+        let mut story = Story::limited();
+        story.limit.measure(wait(position, TIMEOUT));
+        assert_eq!(story.review().doubts_distance, doubts);
+    }
+}
+
+#[test]
+fn a_limit_ends_when_the_clients_of_two_probes_in_a_row_stay() {
+    for (stays, is_limited) in [(&[true, false, true][..], true), (&[true, true], false)] {
+        let mut story = Story::limited();
+        for &stays in stays {
+            while !story.limit.try_probe(story.situation.now, CONNECTION) {
+                story.serve(50, 500);
             }
-            for _ in 0..quick_answers {
-                limit.on_served(POSITIONS_MIN, TIMEOUT / 100, true);
+            if !stays {
+                story.limit.on_probe_given_up(story.situation.now, CONNECTION);
             }
-            limit.on_refused(at(review), None);
-            limit.review(at(review), false);
-        }
-        assert_eq!(limit.is_limiting(), stays, "{quick_answers} {last_timeout}");
-    }
-}
-
-#[test]
-fn timeouts_keep_a_limit_at_its_minimum_only_until_an_answer_is_quick() {
-    for (wait, stays) in [(TIMEOUT, true), (TIMEOUT / 5, false)] {
-        let mut limit = timed_out(0, false);
-        limit.on_served(1, wait, true);
-        for review in 2..100 {
-            limit.on_timed_out(at(review), POSITIONS_MIN, TIMEOUT, false);
-            limit.on_refused(at(review), None);
-            limit.review(at(review), false);
-        }
-        assert_eq!(limit.is_limiting(), stays, "{wait:?}");
-    }
-}
-
-#[test]
-fn requests_without_a_queue_are_no_evidence() {
-    let mut limit = Limit::new(RULES);
-    for _ in 0..100 {
-        limit.on_given_up(at(0), POSITIONS_MIN, TIMEOUT);
-    }
-    assert!(!limit.is_observing());
-}
-
-#[test]
-fn the_limit_is_half_a_timeout_of_work_however_many_quick_requests_there_are() {
-    for quick in [0, 300] {
-        let limit = reviewed(100, quick, 0, false);
-        assert!(limit.admits(50, Duration::ZERO) && !limit.admits(52, Duration::ZERO), "{quick}");
-        assert!(limit.admits(52, 2 * TIMEOUT) && !limit.admits(52, TIMEOUT));
-    }
-}
-
-#[test]
-fn a_shorter_timeout_of_the_node_lowers_the_limit() {
-    let mut limit = reviewed(100, 0, 0, false);
-    limit.rules.timeout_max = TIMEOUT / 2;
-    for _ in 0..25 {
-        limit.on_served(50, TIMEOUT / 2, true);
-    }
-    limit.review(at(2), false);
-    assert!(limit.admits(25, Duration::ZERO) && !limit.admits(27, Duration::ZERO));
-}
-
-#[test]
-fn a_limit_that_refuses_nothing_ends() {
-    let mut limit = reviewed(100, 0, 0, false);
-    limit.on_refused(at(4), None);
-    limit.review(at(11), false);
-    assert!(limit.is_limiting() && limit.admits(POSITIONS_MIN, Duration::ZERO));
-    limit.review(at(12), false);
-    assert!(!limit.is_limiting() && !limit.is_observing());
-}
-
-#[test]
-fn a_limit_ends_if_its_requests_are_slow_without_a_queue_here_or_on_other_cores() {
-    for is_shared in [false, true] {
-        let mut limit = reviewed(100, 0, 0, false);
-        limit.rules.is_shared = is_shared;
-        for review in 2..100 {
-            let admitted = (1..100).filter(|position| limit.admits(*position, Duration::ZERO));
-            for position in admitted.collect::<Vec<_>>() {
-                limit.on_served(position, TIMEOUT * 7 / 10, true);
+            while story.limit.is_probing(CONNECTION) {
+                story.serve(50, 500);
             }
-            limit.on_refused(at(review), None);
-            limit.review(at(review), false);
         }
-        assert_eq!(limit.is_limiting(), is_shared);
+        assert_eq!(story.limit.positions().is_some(), is_limited);
     }
 }
 
 #[test]
-fn a_limit_ends_after_two_probes_in_a_row_whose_clients_have_stayed() {
-    let mut limit = reviewed(100, 0, 0, false);
-    assert!(!limit.on_refused(at(4), Some(Token(0))), "the evidence is fresh");
-    for (number, stays) in [(1, true), (2, false), (3, true), (4, true)] {
-        assert!(limit.is_limiting());
-        let began = 10 * number;
-        let connection = Token(number.into());
-        assert!(limit.on_refused(at(began), Some(connection)) && !limit.on_refused(at(began), Some(Token(0))));
-        for _ in 0..100 {
-            limit.on_served(50, TIMEOUT / 2, true);
-        }
-        assert_eq!(limit.review(at(began + 5), false).probed, None);
-        if !stays {
-            limit.on_probe_given_up(at(began + 5), connection);
-        }
-        assert_eq!(limit.review(at(began + 6), false).probed, stays.then_some(connection));
-        assert!(!limit.is_probing(connection));
-    }
-    assert!(!limit.is_limiting());
+fn a_connection_that_has_been_patient_is_admitted_beyond_the_limit() {
+    let limit = Story::limited().limit;
+    assert!(limit.admits(50, Duration::ZERO) && !limit.admits(51, TIMEOUT) && limit.admits(51, 2 * TIMEOUT));
 }

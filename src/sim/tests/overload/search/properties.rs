@@ -1,0 +1,220 @@
+//! The three properties of overload control, each checked for given machines and clients.
+
+use std::collections::BTreeMap;
+
+use super::super::*;
+use super::testbed::{Flaw, Kind, Machines, Testbed, Work};
+use crate::node::tests::cluster::fixture::NETWORK_TIMEOUT;
+
+const SPELL_SPAN: Duration = Duration::from_secs(5);
+/// The time beyond the clients' timeout for which a limit may outlast its cause.
+const RECOVERY: Duration = Duration::from_secs(2);
+/// The time for which a property is observed after the cluster has settled.
+const OBSERVATION: Duration = Duration::from_secs(6);
+/// With fewer answers than this, chance decides their ratio.
+const ANSWERS_MIN: usize = 200;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Holds,
+    /// The manual does not promise the property for this load.
+    Excluded,
+}
+
+/// Clients that are alike.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Group {
+    pub work: Work,
+    pub load: Load,
+    pub timeout: Duration,
+    pub reuses_connections: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Load {
+    /// Requests at random times, at this multiple of the capacity.
+    Share(f64),
+    /// This share of the capacity, in bursts that drain within a quarter of the timeout.
+    Bursts(f64),
+    /// This many requests a second, for work whose capacity is not measured.
+    Rate(f64),
+}
+
+/// A disturbance of all members that passes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Spell {
+    /// The round trips take this long.
+    SlowLinks(Duration),
+    /// Each operation of a disk takes this long.
+    SlowDisks(Duration),
+    /// The disks allow a tenth of their operations.
+    ThrottledDisks,
+}
+
+/// A group, and the requests that it sends at a time and in a second.
+#[derive(Clone, Copy, Debug)]
+struct Offer {
+    group: Group,
+    burst: u32,
+    per_second: f64,
+    /// The longest time that a lone client has waited.
+    lone_wait: Duration,
+}
+
+/// Measures the capacities with the control off, and turns the loads into rates.
+fn plan(machines: Machines, groups: &[Group]) -> Vec<Offer> {
+    let testbed = Testbed::start(machines, false);
+    testbed.world().run_for(SECOND);
+    let bursting = groups.iter().filter(|group| matches!(group.load, Load::Bursts(_))).count();
+    let mut offers = Vec::new();
+    for (index, &group) in groups.iter().enumerate() {
+        let measured = || testbed.capacity(group.work, index);
+        offers.push(match group.load {
+            Load::Rate(per_second) => Offer { group, burst: 1, per_second, lone_wait: Duration::ZERO },
+            Load::Share(share) => {
+                let (capacity, lone_wait) = measured();
+                Offer { group, burst: 1, per_second: share * capacity, lone_wait }
+            }
+            Load::Bursts(share) => {
+                let (capacity, lone_wait) = measured();
+                // Bursts may coincide, and the other groups take up to half of the capacity meanwhile.
+                let shortest = groups.iter().map(|group| group.timeout).min().expect("there is this one");
+                let burst = capacity * shortest.as_secs_f64() / 8.0 / bursting as f64;
+                Offer { group, burst: (burst as u32).max(1), per_second: share * capacity, lone_wait }
+            }
+        });
+    }
+    offers
+}
+
+/// Lets each group send until its clients are stopped.
+fn begin(testbed: &Testbed, offers: &[Offer]) -> Vec<Rc<Rush>> {
+    let begin = |(index, offer): (usize, &Offer)| {
+        let Group { work, timeout, reuses_connections, load } = offer.group;
+        let rush = testbed.clients(index, reuses_connections);
+        let mut rng = fastrand::Rng::with_seed(testbed.machines.seed << 8 | index as u64);
+        let mean = SECOND.mul_f64(f64::from(offer.burst) / offer.per_second.max(0.5));
+        let is_regular = matches!(load, Load::Bursts(_));
+        let pause = move || if is_regular { mean } else { mean.mul_f64(2.0 * rng.f64()) };
+        rush.offer_until_stopped(offer.burst, pause, timeout, move |number| work.request(number));
+        rush
+    };
+    offers.iter().enumerate().map(begin).collect()
+}
+
+fn begin_spell(testbed: &Testbed, spell: Spell) {
+    let world = testbed.world();
+    let throttled = Limits { operations_per_second: testbed.machines.disk_operations / 10, ..SLOW_DISK };
+    for disk in testbed.healthy_members().map(|member| world.disk(member)) {
+        match spell {
+            Spell::SlowDisks(delay) => disk.slow_down(delay),
+            Spell::ThrottledDisks => disk.set_limits(Some(throttled)),
+            Spell::SlowLinks(_) => {}
+        }
+    }
+    if let Spell::SlowLinks(round_trip) = spell {
+        for (from, to) in testbed.links() {
+            world.delay_link(from, to, round_trip / 2);
+        }
+    }
+}
+
+/// Checks that nothing is refused while all that it needs is below half of its capacity.
+pub(super) fn no_needless_refusal(
+    machines: Machines,
+    groups: &[Group],
+    spell: Option<Spell>,
+) -> Result<Verdict, String> {
+    let offers = plan(machines, groups);
+    let testbed = Testbed::start(machines, true);
+    let world = testbed.world();
+    let mut calm_since = world.now();
+    let rushes = begin(&testbed, &offers);
+    let longest_timeout = groups.iter().map(|group| group.timeout).max().expect("a group");
+    if let Some(spell) = spell {
+        world.run_for(3 * SECOND);
+        begin_spell(&testbed, spell);
+        world.run_for(SPELL_SPAN);
+        testbed.set_lasting_conditions();
+        // The operations and messages in flight keep their delay.
+        if let Spell::SlowDisks(delay) | Spell::SlowLinks(delay) = spell {
+            world.run_for(delay);
+        }
+        testbed.wait_until_drained();
+        calm_since = world.now();
+    }
+    let settled = |group: &Group| if spell.is_some() { calm_since + group.timeout + RECOVERY } else { calm_since };
+    let shed_before: Vec<u64> = groups.iter().map(|group| testbed.shed(group.work.kind)).collect();
+    world.run_for(longest_timeout.min(2 * SECOND) + RECOVERY + OBSERVATION);
+    rushes.iter().for_each(|rush| rush.stop());
+    for ((group, rush), shed_before) in groups.iter().zip(&rushes).zip(shed_before) {
+        let needs_slow_disk = group.work.level == "all" && matches!(machines.flaw, Flaw::SlowDisk(_));
+        let found = tally(world, rush, settled(group)..);
+        if found.refused > 0 && testbed.shed(group.work.kind) > shed_before && !needs_slow_disk {
+            return Err(format!("needless refusals for {group:?}: {found:?}\n{offers:?}"));
+        }
+    }
+    Ok(Verdict::Holds)
+}
+
+/// Checks that under a steady load, each kind gets nearly as many answers in time as without the control.
+pub(super) fn no_harm(machines: Machines, groups: &[Group]) -> Result<Verdict, String> {
+    let offers = plan(machines, groups);
+    let longest_timeout = groups.iter().map(|group| group.timeout).max().expect("a group");
+    let [with, without] = [true, false].map(|controls_overload| {
+        let testbed = Testbed::start(machines, controls_overload);
+        let rushes = begin(&testbed, &offers);
+        testbed.world().run_for(10 * longest_timeout);
+        rushes.iter().for_each(|rush| rush.stop());
+        let mut answers = BTreeMap::<Kind, usize>::new();
+        for (group, rush) in groups.iter().zip(&rushes) {
+            *answers.entry(group.work.kind).or_default() += tally(testbed.world(), rush, ..).answered;
+        }
+        answers
+    });
+    if without.iter().any(|(kind, answers)| *answers >= ANSWERS_MIN && 10 * with[kind] < 9 * answers) {
+        return Err(format!("the control does harm: {with:?} answers instead of {without:?}\n{offers:?}"));
+    }
+    Ok(Verdict::Holds)
+}
+
+/// Checks that the first group, which offers twice the capacity, gets most of that capacity answered in time.
+pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, String> {
+    // The busiest of unequal members falls behind the rounds of the others, and its hints then take its capacity.
+    if machines.members > 3 && groups[0].work.kind >= Kind::Conditional {
+        return Ok(Verdict::Excluded);
+    }
+    let mut offers = plan(machines, groups);
+    let capacity = offers[0].per_second / 2.0;
+    // Each core admits two requests in any case, and those must fit into half of the timeout.
+    let cores = f64::from(machines.members) * machines.cores as f64;
+    let timeout = groups[0].timeout.max(Duration::from_secs_f64(4.0 * cores / capacity.max(1.0)));
+    let timeout = timeout.max(2 * offers[0].lone_wait);
+    if timeout > NETWORK_TIMEOUT {
+        return Ok(Verdict::Excluded);
+    }
+    offers.iter_mut().for_each(|offer| offer.group.timeout = timeout);
+    let testbed = Testbed::start(machines, true);
+    let world = testbed.world();
+    let rushes = begin(&testbed, &offers);
+    // The queue takes two timeouts to outlast the first client, and the work that is then queued takes as long again.
+    // A core also needs to see some clients leave.
+    world.run_for(5 * timeout + 4 * SECOND + SECOND.mul_f64(12.0 * cores / capacity));
+    if matches!(machines.flaw, Flaw::NarrowLinks | Flaw::BusyCpu) {
+        // Pings take seconds to show such a queue, which grows meanwhile.
+        world.run_for(8 * SECOND);
+    }
+    if !matches!(machines.flaw, Flaw::Distant(_) | Flaw::SlowDisk(_)) {
+        // The writes that have timed out before the limit began are sent again, and take a part of the capacity.
+        testbed.wait_for_hints();
+        world.run_for(2 * timeout);
+    }
+    let settled = world.now();
+    world.run_for(OBSERVATION + timeout);
+    rushes.iter().for_each(|rush| rush.stop());
+    let found = tally(world, &rushes[0], settled..settled + OBSERVATION);
+    if (found.answered as f64) < 0.8 * capacity * OBSERVATION.as_secs_f64() {
+        return Err(format!("too few answers in {OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"));
+    }
+    Ok(Verdict::Holds)
+}
