@@ -118,7 +118,10 @@ impl Net {
     #[inline]
     #[must_use]
     pub fn tls_progress(&self, token: Token) -> (bool, usize) {
-        self.session(token).map_or((false, 0), |session| (session.is_handshaking(), session.held_bytes()))
+        match &self.0 {
+            NetInner::Tls(net) => net.progress(token),
+            _ => (false, 0),
+        }
     }
 
     #[inline]
@@ -271,9 +274,6 @@ impl Net {
         until: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> io::Result<()> {
-        if matches!(&self.0, NetInner::Tls(net) if net.has_readable()) {
-            return Ok(());
-        }
-        net!(self, bare net => net.park(until, ready).await)
+        net!(self, net => net.park(until, ready).await)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -28,6 +29,32 @@ fn put(stream: &mut (impl Read + Write)) {
         stream.read_exact(&mut byte).expect("an answer that ends with OK");
         answer.extend(byte);
     }
+}
+
+#[test]
+fn a_client_that_has_left_gets_no_signature_and_a_hello_may_arrive_in_parts() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    node.signal("STOP");
+    let mut left = authority.connect(node.port);
+    left.conn.write_tls(&mut left.sock).expect("the kernel takes the hello");
+    left.sock.shutdown(Shutdown::Write).expect("it is open");
+    let mut waiting = [(); 20].map(|()| authority.connect(node.port));
+    let mut rests = Vec::new();
+    for stream in &mut waiting {
+        let mut hello = Vec::new();
+        stream.conn.write_tls(&mut hello).expect("it has a hello");
+        stream.sock.write_all(&hello[..3]).expect("it is open");
+        rests.push(hello.split_off(3));
+    }
+    node.signal("CONT");
+    let mut answer = Vec::new();
+    left.sock.read_to_end(&mut answer).expect("the node closes the connection");
+    assert_eq!(answer, b"");
+    for (stream, rest) in waiting.iter_mut().zip(rests) {
+        stream.sock.write_all(&rest).expect("it is open");
+    }
+    waiting.iter_mut().for_each(put);
 }
 
 /// Some of these connections move to another core before their first byte has been read.

@@ -17,6 +17,7 @@ mod direct_io;
 mod epoll_executor;
 mod error;
 mod file;
+mod hello_queue;
 mod idle_wait;
 mod in_flight;
 mod io_threads;

@@ -249,6 +249,10 @@ impl Net {
         self.insert(connect(to)?, WRITABLE)
     }
 
+    pub(super) fn now(&self) -> Instant {
+        self.core.now()
+    }
+
     /// Closes a connection and begins another under its token, without any interest.
     pub(super) fn reconnect(&mut self, token: Token, to: SocketAddr) -> io::Result<()> {
         *self.connection(token)? = Connection::new(connect(to)?, 0);

@@ -1,8 +1,8 @@
 //! A TLS layer over a core's sockets. A node without TLS runs none of this code.
 //!
 //! ```text
-//! accepted ─▶ undetected ─ first byte 0x16 ─▶ encrypted ◀─ outgoing
-//!               └─ any other ─▶ plaintext ◀─────┘ TLS is optional and the peer has none: reconnect
+//! accepted ─▶ undetected ─ first byte 0x16 ─▶ hello ─ its turn ─▶ encrypted ◀─ outgoing
+//!               └─ any other ─▶ plaintext ◀─────────────────────────┘ TLS is optional and the peer has none: reconnect
 //! ```
 //!
 //! The socket's registered interest can differ from the caller's. During the handshake a writer waits for the peer, not
@@ -11,12 +11,15 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
+use std::task::Context;
 
+use super::hello_queue::HelloQueue;
 use super::net::{Detached, Net};
 use crate::base::hash::Map;
-use crate::rt::net::{Event, Token};
+use crate::base::time::Instant;
+use crate::rt::net::{Event, Token, Unread};
 use crate::rt::tls::Tls;
-use crate::rt::tls::session::{FIRST_BYTE, SCRATCH_BYTES, Session};
+use crate::rt::tls::session::{FIRST_BYTE, SCRATCH_BYTES, Session, has_whole_record};
 
 /// The sockets of one core, with the TLS state of each connection.
 pub(in crate::rt) struct TlsNet {
@@ -27,12 +30,15 @@ pub(in crate::rt) struct TlsNet {
     states: Map<Token, State>,
     /// The connections that the next `poll` reports as readable, regardless of their sockets.
     readable: Vec<Token>,
+    hellos: HelloQueue,
     scratch: Box<[u8]>,
 }
 
 pub(in crate::rt) enum State {
     /// The connection was accepted and has sent nothing yet, so it is unknown whether it uses TLS.
     Undetected,
+    /// What an accepted connection has sent of its handshake. With a whole record, it waits in the [`HelloQueue`].
+    Hello(Vec<u8>),
     TlsConnection(Box<TlsConnection>),
 }
 
@@ -51,23 +57,45 @@ struct Socket<'a>(&'a mut Net, Token);
 
 impl TlsNet {
     pub(in crate::rt) fn new(net: Net, tls: Tls) -> TlsNet {
-        TlsNet { net, tls, states: Map::default(), readable: Vec::new(), scratch: vec![0; SCRATCH_BYTES].into() }
+        let scratch = vec![0; SCRATCH_BYTES].into();
+        TlsNet { net, tls, states: Map::default(), readable: Vec::new(), hellos: HelloQueue::default(), scratch }
     }
 
     pub(in crate::rt) fn session(&self, token: Token) -> Option<&Session> {
         match self.states.get(&token)? {
             State::TlsConnection(connection) => Some(&connection.session),
-            State::Undetected => None,
+            State::Undetected | State::Hello(_) => None,
         }
     }
 
-    /// Whether `poll` has something to report that no socket will wake the core for.
-    pub(in crate::rt) fn has_readable(&self) -> bool {
-        !self.readable.is_empty()
+    /// Returns whether a handshake is in progress, and the memory of the connection in bytes.
+    pub(in crate::rt) fn progress(&self, token: Token) -> (bool, usize) {
+        match self.states.get(&token) {
+            Some(State::TlsConnection(open)) => (open.session.is_handshaking(), open.session.held_bytes()),
+            Some(State::Hello(hello)) => (true, hello.len()),
+            Some(State::Undetected) | None => (false, 0),
+        }
+    }
+
+    /// Like [`Net::park`], but does not sleep while there is work for which no socket will wake the core.
+    pub(in crate::rt) async fn park(
+        &mut self,
+        mut until: Option<Instant>,
+        ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
+    ) -> io::Result<()> {
+        if !self.readable.is_empty() {
+            return Ok(());
+        }
+        self.hellos.on_idle();
+        if !self.hellos.is_empty() {
+            until = Some(self.net.now());
+        }
+        self.net.park(until, ready).await
     }
 
     pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
-        if self.has_readable() {
+        self.answer_hello();
+        if !self.readable.is_empty() {
             let should_report_readable = |token: &Token| match self.states.get(token) {
                 Some(State::TlsConnection(connection)) => connection.should_report_readable(),
                 _ => false,
@@ -109,25 +137,62 @@ impl TlsNet {
         match self.with(token, |connection, socket, scratch| connection.session.read(socket, scratch, buf)) {
             Some(Err(error)) if error.kind() == ErrorKind::Unsupported => self.fall_back(token, error),
             Some(read) => read,
-            None if self.states.contains_key(&token) => self.read_first(token, buf),
+            None if self.states.contains_key(&token) => self.read_before_session(token, buf),
             None => self.net.read(token, buf),
         }
     }
 
-    fn read_first(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
+    fn read_before_session(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         let count = self.net.read(token, buf)?;
-        match buf[..count].first() {
-            None => Ok(0),
-            Some(&FIRST_BYTE) => {
-                let mut connection = TlsConnection::new(self.tls.accept()?);
-                connection.session.process_records(&mut Socket(&mut self.net, token), &buf[..count], &mut []);
-                self.states.insert(token, State::TlsConnection(connection));
-                self.read(token, buf)
+        let Some(state) = self.states.get_mut(&token).filter(|_| count > 0) else {
+            return Ok(0);
+        };
+        if matches!(state, State::Undetected) && buf[0] == FIRST_BYTE {
+            *state = State::Hello(Vec::new());
+        }
+        let State::Hello(hello) = state else {
+            self.states.remove(&token);
+            return if self.tls.is_required { Err(ErrorKind::Unsupported.into()) } else { Ok(count) };
+        };
+        if hello.len() >= SCRATCH_BYTES {
+            return Err(io::Error::new(ErrorKind::InvalidData, "the client sends without waiting for the handshake"));
+        }
+        let is_queued = has_whole_record(hello);
+        hello.extend_from_slice(&buf[..count]);
+        if !is_queued && has_whole_record(hello) {
+            self.hellos.push(token);
+            self.answer_hello();
+        }
+        Err(ErrorKind::WouldBlock.into())
+    }
+
+    /// Answers one hello, if its turn has come. Those of clients that have left are skipped, and the next read of their
+    /// connections finds the end.
+    fn answer_hello(&mut self) {
+        while !self.hellos.is_empty() {
+            let began = self.net.now();
+            let Some(token) = self.hellos.take_turn(began) else { return };
+            if self.net.unread(token).is_ok_and(|unread| unread != Unread::End) {
+                self.begin_session(token);
+                return self.hellos.on_answered(began, self.net.now());
             }
-            Some(_) => {
-                self.states.remove(&token);
-                if self.tls.is_required { Err(ErrorKind::Unsupported.into()) } else { Ok(count) }
-            }
+        }
+    }
+
+    fn begin_session(&mut self, token: Token) {
+        let Some(State::Hello(hello)) = self.states.get_mut(&token) else { return };
+        let hello = std::mem::take(hello);
+        let began = self.tls.accept().and_then(|session| {
+            self.states.insert(token, State::TlsConnection(TlsConnection::new(session)));
+            let processed = self.with(token, |connection, socket, _| {
+                connection.session.process_records(socket, &hello, &mut []);
+                Ok(())
+            });
+            processed.expect("it has a session")
+        });
+        if began.is_err() {
+            // The client sees that the handshake has failed, and closes the connection.
+            self.net.shutdown_write(token);
         }
     }
 
@@ -182,8 +247,10 @@ impl TlsNet {
     }
 
     pub(in crate::rt) fn close(&mut self, token: Token) {
-        if let Some(State::TlsConnection(mut connection)) = self.states.remove(&token) {
-            connection.session.finish(&mut Socket(&mut self.net, token));
+        match self.states.remove(&token) {
+            Some(State::TlsConnection(mut connection)) => connection.session.finish(&mut Socket(&mut self.net, token)),
+            Some(State::Hello(_)) => self.hellos.remove(token),
+            Some(State::Undetected) | None => {}
         }
         self.net.close(token);
     }

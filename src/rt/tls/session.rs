@@ -27,6 +27,16 @@ const IDLE_BYTES: usize = 8 << 10;
 /// The first byte of every TLS connection, in both directions. No HTTP message begins with it.
 pub(in crate::rt) const FIRST_BYTE: u8 = 0x16;
 
+/// True unless `input` is the beginning of a valid record whose rest is missing.
+pub(in crate::rt) fn has_whole_record(input: &[u8]) -> bool {
+    const RECORD_BYTES_MAX: usize = 16 << 10;
+    let [_kind, major_version, _minor_version, high, low, body @ ..] = input else {
+        return false;
+    };
+    let length = usize::from(u16::from_be_bytes([*high, *low]));
+    body.len() >= length || *major_version != 3 || length > RECORD_BYTES_MAX
+}
+
 pub(in crate::rt) struct Session {
     connection: Connection,
     /// Decrypted, and not yet read.
