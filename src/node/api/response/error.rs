@@ -665,9 +665,9 @@ impl ApiError {
     /// too. `None` means that the status is sufficient.
     pub(crate) fn outcome(&self) -> Option<&'static str> {
         match self {
-            ApiError::Store(failure) | ApiError::PartialBatch(PartialBatch { failure, .. }) => {
-                Some(outcome_of(*failure))
-            }
+            ApiError::Store(failure) => Some(outcome_of(*failure)),
+            // A client that repeated the whole batch would write its stored items again, perhaps over newer values.
+            ApiError::PartialBatch(_) => Some("unknown"),
             ApiError::PartialDeletion { cause, .. } => cause.outcome().or(Some("not_applied")),
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))

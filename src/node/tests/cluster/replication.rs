@@ -381,6 +381,7 @@ fn a_partially_failed_batch_lists_the_failed_items() {
         let expected: Vec<usize> = (0..keys.len()).filter(dead).collect();
         assert!((5..30).contains(&expected.len()), "SEED={seed}: {expected:?}");
         assert_eq!(failed, expected, "SEED={seed}");
+        assert_eq!(response["outcome"], "unknown", "SEED={seed}: some items are stored");
         let plain = cluster.request(A, &request);
         let count = format!("{} of 40 items failed (the others are stored): ", expected.len());
         assert!(plain.contains(&count), "SEED={seed}: {plain}");
