@@ -184,16 +184,28 @@ tests:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations:
               summary: "a:1 has no memory for 1MiB of indexes and filters; a higher MEMORY_LIMIT would speed up reads"
-  - name: gets are refused for a moment, and scans for long
+  - name: gets are refused for two minutes, writes and transactions rarely, and scans for long
     interval: 1m
     input_series:
       - series: kvstore_shed_requests_total{instance="a:1", kind="get"}
-        values: "0x4 600x10"
+        values: "0x2 6000 12000x12"
+      - series: kvstore_shed_requests_total{instance="a:1", kind="write"}
+        values: "0+60x15"
+      - series: kvstore_shed_requests_total{instance="b:1", kind="txn"}
+        values: "0+1x15"
+      - series: kvstore_requests_total{instance="a:1", op="get"}
+        values: "0+600x15"
+      - series: kvstore_requests_total{instance="a:1", op="scan"}
+        values: "0+600x15"
+      - series: kvstore_requests_total{instance="a:1", op="put"}
+        values: "0+60000x15"
+      - series: kvstore_requests_total{instance="b:1", op="txn"}
+        values: "0x15"
       - series: kvstore_shed_requests_total{instance="a:1", kind="scan"}
         values: "0+600x15"
     alert_rule_test:
       - alertname: KvstoreOverloaded
-        eval_time: 8m
+        eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:1", kind: scan }
             exp_annotations:
@@ -306,6 +318,15 @@ tests:
         values: "18x20"
       - series: kvstore_throttled_seconds_total{instance="c:1"}
         values: "0+60x20"
+      - series: kvstore_shards_throttled{instance="c:1"}
+        values: "1x20"
+      # Each of 64 shards is throttled for a hundredth of the time.
+      - series: kvstore_shards{instance="e:1"}
+        values: "64x20"
+      - series: kvstore_throttled_seconds_total{instance="e:1"}
+        values: "0+38x20"
+      - series: kvstore_shards_throttled{instance="e:1"}
+        values: "0 1 0 0 2 1 0 1 0 0 1 1 0 0 1 0 2 0 0 1 1"
       # Both shards have a backlog at the limit, and are throttled only now and then.
       - series: kvstore_shards{instance="d:1"}
         values: "2x20"

@@ -90,19 +90,27 @@ groups:
           summary: "the prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its max-size"
 
       # Writers are slowed from a backlog of 8, if MAX_L0_FILES is 4, its default. Older nodes report only level 0.
-      # The throttled time is a sum over the shards, and is not divided by their number, so that one of them suffices.
+      # The throttled time is a sum over the shards. It counts if one is always throttled, or all are for a tenth.
       - alert: KvstoreCompactionBehind
         expr: >-
           (kvstore_compaction_backlog or kvstore_l0_files) / kvstore_shards > 12
           or rate(kvstore_throttled_seconds_total[5m]) > 0.5
+          and (kvstore_shards_throttled > 0 or rate(kvstore_throttled_seconds_total[5m]) / kvstore_shards > 0.1)
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} writes faster than it compacts; its writes are slowed"
 
+      # The refusals of a kind exceed a hundredth of the accepted gets, scans or writes, and one in ten seconds.
       - alert: KvstoreOverloaded
-        expr: rate(kvstore_shed_requests_total[2m]) > 0
-        for: 3m
+        expr: >-
+          rate(kvstore_shed_requests_total{kind=~"get|mget"}[2m]) > on (instance) group_left
+          0.01 * sum by (instance) (rate(kvstore_requests_total{op="get"}[2m])) + 0.1
+          or rate(kvstore_shed_requests_total{kind=~"scan|past"}[2m]) > on (instance) group_left
+          0.01 * sum by (instance) (rate(kvstore_requests_total{op="scan"}[2m])) + 0.1
+          or rate(kvstore_shed_requests_total{kind!~"get|mget|scan|past"}[2m]) > on (instance) group_left
+          0.01 * sum by (instance) (rate(kvstore_requests_total{op!~"get|scan"}[2m])) + 0.1
+        for: 5m
         labels: { severity: warning }
         annotations:
           summary: >-
