@@ -21,8 +21,10 @@ use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, start_
 mod transactions;
 
 /// Commits whose programs may still be members of a cluster, oldest first. `.ci/steps` reads this list.
-pub(crate) const RELEASED: [&str; 9] =
-    ["7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315", "8c987c8d", "ced2c9d2", "3a7e3a6e", "59b5133e"];
+pub(crate) const RELEASED: [&str; 10] = [
+    "7357970", "83fb99f", "5689e8a9", "a67c2e1e", "89180315", "8c987c8d", "ced2c9d2", "3a7e3a6e", "59b5133e",
+    "21807131",
+];
 /// The releases that have no blob files, and that purge tombstones by their age alone.
 const BEFORE_0_9: [&str; 2] = [RELEASED[0], RELEASED[1]];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.

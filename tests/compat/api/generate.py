@@ -7,7 +7,7 @@ In an exported tree of each release, make the rustdoc JSON (target/doc/kvstore.j
 
 Name each file after its commit, and pass all of them, oldest first:
 
-    generate.py {7357970,83fb99f,5689e8a9,a67c2e1e,89180315,8c987c8d,ced2c9d2,3a7e3a6e,59b5133e}.json
+    generate.py {7357970,83fb99f,5689e8a9,a67c2e1e,89180315,8c987c8d,ced2c9d2,3a7e3a6e,59b5133e,21807131}.json
 
 This writes vCOMMIT.rs beside the script, with what no earlier release has. A new release thus changes no earlier file.
 

@@ -3,6 +3,8 @@
 //! `generate.py` writes these modules and says what they pin. Each has only what no earlier release has.
 
 #[rustfmt::skip]
+mod v21807131;
+#[rustfmt::skip]
 mod v3a7e3a6e;
 #[rustfmt::skip]
 mod v5689e8a9;
