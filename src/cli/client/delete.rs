@@ -139,8 +139,9 @@ fn delete_on_node(nodes: &mut Client, range: &Range, deleted: &mut u64) -> Resul
             Ok(response) => response,
             Err(error) => {
                 *deleted += error.body["deleted"].as_u64().unwrap_or(0);
-                // Listing can still succeed after a `400` from an older node, or without a majority.
-                let may_list = error.kind != Kind::Unknown && matches!(error.status(), Some(400 | 500..));
+                // Listing can still succeed after a `400` from an older node, without a majority, or if the prefix and
+                // `start` are too long for one query.
+                let may_list = error.kind != Kind::Unknown && matches!(error.status(), Some(400 | 414 | 500..));
                 return if may_list { Ok(false) } else { Err(error) };
             }
         };

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::ndjson;
+use crate::base::limits::TARGET_BYTES_MAX;
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
 use crate::remote::client::{Client, Error, key_target, put_parameter};
@@ -13,6 +14,8 @@ use crate::remote::connection::Response;
 
 /// The maximum number of rows in one request. The node ends a page earlier if the page grows large.
 const PAGE_ROWS_MAX: u64 = 10_000;
+/// The room in a request target for the parameters that are added after the prefix has been fitted.
+const LATER_PARAMETERS_BYTES_MAX: usize = 256;
 
 /// The keys that a scan reads. An empty field sets no bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +40,10 @@ pub(super) struct Pages {
     target: String,
     /// The encoded key at which the next page begins, or `None` after the last page.
     next: Option<String>,
+    /// True if `next` is known not to come before the keys with the prefix.
+    has_reached_prefix: bool,
+    prefix: Vec<u8>,
+    has_delimiter: bool,
     rows_left: u64,
 }
 
@@ -62,12 +69,19 @@ impl Pages {
         }
         let [advancing, fixed] = bounds;
         let mut target = format!("/scan?format=ndjson&keys={keys}&reverse={}", range.reverse);
-        for (name, value) in [("prefix", &range.prefix), fixed, (advancing.0, &Vec::new())] {
+        for (name, value) in [fixed, (advancing.0, &Vec::new())] {
             put_parameter(&mut target, name, value);
         }
         let mut next = String::new();
         put_query_value(&mut next, advancing.1);
-        Pages { target, next: Some(next), rows_left: rows_max.unwrap_or(u64::MAX) }
+        Pages {
+            target,
+            next: Some(next),
+            has_reached_prefix: advancing.1.starts_with(&range.prefix),
+            prefix: range.prefix.clone(),
+            has_delimiter: false,
+            rows_left: rows_max.unwrap_or(u64::MAX),
+        }
     }
 
     /// Reads from a majority of the replicas, whatever R the node is configured with.
@@ -92,6 +106,7 @@ impl Pages {
         let mut beginning = "?delimiter=".to_owned();
         put_query_value(&mut beginning, delimiter);
         self.target = self.target.replacen('?', &(beginning + "&"), 1);
+        self.has_delimiter = true;
         self
     }
 
@@ -106,12 +121,30 @@ impl Pages {
             return Ok(None);
         };
         let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
-        let response = nodes.read(format!("{}{next}&limit={rows_max}{parameters}", self.target), None)?;
+        let mut target = format!("{}{next}&limit={rows_max}{parameters}", self.target);
+        let prefix = self.prefix_within(TARGET_BYTES_MAX.saturating_sub(target.len() + LATER_PARAMETERS_BYTES_MAX));
+        put_parameter(&mut target, "prefix", prefix);
+        let response = nodes.read(target, None)?;
         let next = response.next.clone();
-        let page = Page::of_response(response)?;
-        self.next = next;
+        let mut page = Page::of_response(response)?;
+        let has_left_prefix = prefix.len() < self.prefix.len() && page.truncate_to_prefix(&self.prefix)?;
+        self.next = next.filter(|_| !has_left_prefix);
+        self.has_reached_prefix = true;
         self.rows_left -= page.rows.min(self.rows_left);
         Ok(Some(page))
+    }
+
+    /// Returns as much of the prefix as fits into `room` bytes of a query, in which the position repeats it. It stays
+    /// whole if a shorter one could add rows before the wanted ones, or change the common prefixes.
+    fn prefix_within(&self, room: usize) -> &[u8] {
+        let mut encoded = String::new();
+        put_query_value(&mut encoded, &self.prefix);
+        if encoded.len() <= room || !self.has_reached_prefix || self.has_delimiter {
+            return &self.prefix;
+        }
+        // The cut may fall inside a character.
+        let cut = &self.prefix[..room / "%00".len()];
+        cut.utf8_chunks().next().map_or(&[], |chunk| chunk.valid().as_bytes())
     }
 }
 
@@ -132,6 +165,13 @@ impl Page {
             text.truncate(text.rfind("{\"end\":true,").ok_or_else(malformed_page)?);
         }
         Ok(Page { rows: text.lines().count() as u64, text })
+    }
+
+    /// Removes the rows from the first whose key lacks the prefix. Returns true if there was one.
+    fn truncate_to_prefix(&mut self, prefix: &[u8]) -> Result<bool, Error> {
+        let kept = self.keys()?.iter().take_while(|key| key.as_bytes().starts_with(prefix)).count();
+        self.text.truncate(self.text.split_inclusive('\n').take(kept).map(str::len).sum());
+        Ok(std::mem::replace(&mut self.rows, kept as u64) > kept as u64)
     }
 
     /// Returns the keys, and among them the common prefixes of a scan with a delimiter.

@@ -274,7 +274,8 @@ impl Client {
         target
     }
 
-    /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
+    /// Sends a request and turns an error response into an error. A request that is refused for overload is repeated
+    /// until the timeout, and a bulk client retries other transient failures too.
     pub(crate) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, Error> {
         let mut request = accepting_json(request);
         let clock = Clock::start();
@@ -282,7 +283,9 @@ impl Client {
         let mut deadline = None;
         let mut may_be_applied = false;
         loop {
-            let mut error = match self.send_with_failover(&mut request, kind, &mut may_be_applied) {
+            let outcome = self.send_with_failover(&mut request, kind, &mut may_be_applied);
+            let was_declined = outcome.as_ref().is_ok_and(|response| is_declined(response, kind));
+            let mut error = match outcome {
                 Ok(response) if response.status == 200 && is_from_node(&response) => return Ok(response),
                 Ok(response) => Error::of_response(&response, kind, self.current()),
                 Err(error) => error,
@@ -292,7 +295,8 @@ impl Client {
             let is_transient = is_unavailable || error.status().is_none() && (self.has_reached_node || may_be_applied);
             // The time for retries begins at the first failure, which may itself have been a timeout.
             let deadline = *deadline.get_or_insert(clock.now() + self.options.timeout);
-            if !self.is_bulk || !is_transient || clock.now() >= deadline {
+            let may_retry = self.is_bulk && is_transient || was_declined && error.code() == "overloaded";
+            if !may_retry || clock.now() >= deadline {
                 // An earlier attempt may even be what made the condition false. A bulk import, however, only needs to
                 // know that the key exists, not whether its own attempt wrote it.
                 let is_conclusive = error.kind == Kind::Unknown || self.is_bulk && error.kind != Kind::NotDone;

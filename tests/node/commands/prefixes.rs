@@ -54,6 +54,26 @@ fn del_keeps_to_a_range_on_the_node_in_its_own_listing_and_in_a_dry_run() {
     assert_eq!(run_cli("ls"), "e&1\ne&4\ne&6\n");
 }
 
+#[test]
+fn commands_page_within_a_long_prefix() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let stem = "é".repeat(2040);
+    // These keys fill more than one page.
+    let keys: Vec<_> = (0..400).map(|n| format!("{stem}b{n:03}")).collect();
+    let neighbours = [format!("{stem}a"), format!("{stem}c")];
+    let items: Vec<_> =
+        keys.iter().chain(&neighbours).map(|key| serde_json::json!({"key": key, "value": ""})).collect();
+    let body = serde_json::json!({ "items": items }).to_string();
+    assert_eq!(node.connect().post("/batch", body.as_bytes()).expect("an answer").status, 200);
+    let run_cli = |line: &str| printed(&node.run(&format!("{line} -timeout 60s -prefix {stem}b")), 0);
+    assert!(run_cli("scan -keys").lines().eq(&keys));
+    assert!(run_cli("scan -keys -reverse").lines().eq(keys.iter().rev()));
+    assert_eq!(run_cli(&format!("scan -count -start {}", keys[390])), "10\n");
+    assert_eq!(run_cli(&format!("del -start {}", keys[1])), "399 keys deleted\n");
+    assert_eq!(printed(&node.run("scan -count"), 0), "3\n");
+}
+
 fn delete_with_responses(script: &[(&str, u16, &str)]) -> Ended {
     run_with_responses("del -timeout 60s -prefix p/", script)
 }
@@ -96,6 +116,24 @@ fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_
     let unknown = ("POST /delete?", 503, r#"{"error":"uncertain","outcome":"unknown","deleted":2}"#);
     let (_, hint) = refused(&delete_with_responses(&[status, first, unknown]), 4);
     assert!(hint.starts_with("at least 7 keys deleted, and some may remain"), "{hint}");
+}
+
+#[test]
+fn a_request_that_is_refused_for_overload_is_repeated_until_the_timeout() {
+    let overloaded = r#"{"error":"overloaded","message":"overloaded","outcome":"not_applied"}"#;
+    let page = "{\"key\":\"p/1\",\"bytes\":1}\n{\"end\":true,\"rows\":1}\n";
+    for (line, request, body, want) in [
+        ("scan -keys", "GET /scan?", page, "p/1\n"),
+        ("scan -count", "GET /scan?", page, "1\n"),
+        ("du -json -largest 1", "GET /scan?", page, "{\"key\":\"p/1\",\"bytes\":1}\n"),
+        ("get k", "GET /get?", "v", "v"),
+        ("del k", "POST /delete?", "", ""),
+    ] {
+        let script = [(request, 503, overloaded), (request, 503, overloaded), (request, 200, body)];
+        assert_eq!(printed(&run_with_responses(&format!("{line} -timeout 60s"), &script), 0), want);
+    }
+    let unknown = overloaded.replace("not_applied", "unknown");
+    refused(&run_with_responses("del -timeout 60s k", &[("POST /delete?", 503, &unknown)]), 4);
 }
 
 #[test]
