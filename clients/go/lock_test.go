@@ -1,0 +1,211 @@
+package kvstore
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// busy renews without a pause, and gives each renewal plenty of time.
+var busy = schedule{ttl: 2 * time.Hour, cancelAfter: time.Hour, timeout: time.Minute}
+
+// clientOfProxy returns a client whose writes pass through onWrite. That gets their number, counted from 1, and the
+// handler that forwards to the real node.
+func clientOfProxy(t *testing.T, onWrite func(int32, http.ResponseWriter, *http.Request, http.Handler)) *Client {
+	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: realNode(t)})
+	node.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
+	var writes atomic.Int32
+	return clientOfStub(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			onWrite(writes.Add(1), w, r, node)
+		} else {
+			node.ServeHTTP(w, r)
+		}
+	})
+}
+
+func loseAnswer(w http.ResponseWriter, r *http.Request, node http.Handler) {
+	node.ServeHTTP(httptest.NewRecorder(), r)
+	w.WriteHeader(http.StatusBadGateway)
+}
+
+// hold writes a new key directly to the node, and lets kv hold it with this schedule.
+func hold(t *testing.T, kv *Client, s schedule) (*Lease, string) {
+	row := Row{Key: newKey(t), Value: []byte("ours")}
+	row.Version = must(clientOf(t, realNode(t)).Put(ctx, row.Key, row.Value))
+	return kv.startLease(ctx, kv.cluster.untilClosed(), row, s, now()), row.Key
+}
+
+func wantEnd(t *testing.T, lease *Lease, cause error) {
+	t.Helper()
+	select {
+	case <-lease.Context().Done():
+		wantError(t, context.Cause(lease.Context()), cause)
+	case <-time.After(time.Minute):
+		t.Fatal("the lease goes on")
+	}
+}
+
+func TestTheScheduleIsThatOfTheCommand(t *testing.T) {
+	const ms = time.Millisecond
+	want := schedule{ttl: 20_000 * ms, renewAfter: 4650 * ms, cancelAfter: 13_950 * ms, timeout: 2325 * ms}
+	if got := must(scheduleOf(want.ttl)); got != want {
+		t.Fatal(got)
+	}
+}
+
+func TestHoldersTakeTurnsAndTheirTokensIncrease(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	var holders atomic.Int32
+	var lastToken atomic.Value
+	lastToken.Store("")
+	var group sync.WaitGroup
+	for range 12 {
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			lease := must(kv.Lock(ctx, key, time.Hour))
+			if holders.Add(1) != 1 || lease.Token() <= lastToken.Swap(lease.Token()).(string) {
+				t.Error("the holders overlap, or a token has not increased")
+			}
+			if version := must(kv.Get(ctx, key)).Version; version != lease.Token() {
+				t.Errorf("the key has version %s, not %s", version, lease.Token())
+			}
+			holders.Add(-1)
+			must(0, lease.Release(ctx))
+		}()
+	}
+	group.Wait()
+}
+
+func TestCandidatesWithOneNameAreToldApart(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	waiting, cancel := context.WithCancel(ctx)
+	lease := must(kv.Lock(waiting, key, time.Hour))
+	cancel()
+	wantError(t, errorOf(kv.TryLock(ctx, key, time.Hour)), ErrConditionFailed)
+	wantError(t, errorOf(kv.Lock(waiting, key, time.Hour)), context.Canceled)
+	wantError(t, lease.Context().Err())
+	wantError(t, lease.Release(ctx))
+	wantError(t, lease.Release(ctx))
+	wantError(t, errorOf(kv.Leader(ctx, key)), ErrNotFound)
+
+	next := must(kv.TryLock(ctx, key, time.Hour))
+	wantEnd(t, lease, context.Canceled)
+	kv.Close()
+	wantEnd(t, next, ErrClosed)
+}
+
+func TestAWaiterGetsTheLockOfAHolderThatHasDied(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	must(kv.Put(ctx, key, []byte("dead"), TTL(300*time.Millisecond)))
+	wantError(t, must(kv.Lock(ctx, key, time.Hour)).Release(ctx))
+}
+
+func TestLostAnswersNeitherLockOutTheHolderNorFailItsRelease(t *testing.T) {
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if number == 1 || number == 3 {
+			loseAnswer(w, r, node)
+		} else {
+			node.ServeHTTP(w, r)
+		}
+	})
+	key := newKey(t)
+	wantError(t, must(kv.TryLock(ctx, key, time.Hour)).Release(ctx))
+	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}
+
+func TestALateGrantIsNotUsed(t *testing.T) {
+	kv := clientOfProxy(t, func(_ int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		skip(20 * time.Minute)
+		node.ServeHTTP(w, r)
+	})
+	wantError(t, errorOf(kv.Lock(ctx, newKey(t), time.Hour)), ErrUnavailable)
+}
+
+func TestAHolderSurvivesPassingErrors(t *testing.T) {
+	survived := make(chan struct{})
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		switch number {
+		case 1:
+			loseAnswer(w, r, node)
+		case 4:
+			http.Error(w, `{"error":"overloaded"}`, http.StatusServiceUnavailable)
+		case 5:
+			http.Error(w, `{"error":"wrong_token"}`, http.StatusUnauthorized)
+		case 8:
+			// A server notices that its client has left only once it has read the body.
+			io.Copy(io.Discard, r.Body)
+			close(survived)
+			<-r.Context().Done()
+		default:
+			node.ServeHTTP(w, r)
+		}
+	})
+	lease, key := hold(t, kv, busy)
+	select {
+	case <-survived:
+	case <-lease.Context().Done():
+		t.Fatal(context.Cause(lease.Context()))
+	}
+	if row := must(kv.Get(ctx, key)); row.TTL == 0 || row.Version <= lease.Token() {
+		t.Fatalf("%+v was not renewed", row)
+	}
+	wantError(t, lease.Release(ctx))
+}
+
+func TestALeaseWaitsInNoQueue(t *testing.T) {
+	arrived := make(chan struct{})
+	kv := clientOfProxy(t, func(_ int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Query().Get("key") == "held" {
+			arrived <- struct{}{}
+			<-r.Context().Done()
+		} else {
+			node.ServeHTTP(w, r)
+		}
+	})
+	lease := must(kv.Lock(ctx, newKey(t), time.Hour))
+	occupy(t, kv, arrived)
+	wantError(t, lease.Release(ctx))
+}
+
+func TestALeaseEndsWhenSomebodyElseWritesItsKey(t *testing.T) {
+	kv := clientOf(t, realNode(t))
+	lease, key := hold(t, kv, busy)
+	must(kv.Put(ctx, key, []byte("theirs"), If(Any)))
+	wantEnd(t, lease, ErrLeaseLost)
+	wantError(t, lease.Release(ctx), ErrLeaseLost)
+	if value := must(kv.Get(ctx, key)).Value; string(value) != "theirs" {
+		t.Fatalf("the key holds %q", value)
+	}
+}
+
+func TestALeaseEndsWhileItsRenewalHasNoAnswer(t *testing.T) {
+	kv := clientOfProxy(t, func(_ int32, _ http.ResponseWriter, r *http.Request, node http.Handler) {
+		node.ServeHTTP(httptest.NewRecorder(), r)
+		<-r.Context().Done()
+	})
+	lease, _ := hold(t, kv, schedule{ttl: time.Hour, cancelAfter: 100 * time.Millisecond, timeout: time.Hour})
+	wantEnd(t, lease, ErrLeaseLost)
+}
+
+func TestALeaseCountsFromSendingItsRenewal(t *testing.T) {
+	// Each renewal is in time if counted from the answer before it, but not if counted from the request before it.
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if number <= 2 {
+			skip(40 * time.Minute)
+		}
+		node.ServeHTTP(w, r)
+	})
+	lease, key := hold(t, kv, busy)
+	wantEnd(t, lease, ErrLeaseLost)
+	wantError(t, lease.Release(ctx), ErrLeaseLost)
+	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}

@@ -1,0 +1,140 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// concurrentRequests also limits the connections in use.
+	concurrentRequests = 64
+	// With this many requests for a key under way, the next is waiting at the node when the key becomes free.
+	requestsPerKey = 8
+)
+
+var errQueued = errors.New("it has waited too long behind others of this client")
+
+// A semaphore has an element for each request under way.
+type semaphore chan struct{}
+
+func (s semaphore) tryAcquire() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (s semaphore) acquire(ctx context.Context, giveUp <-chan time.Time) error {
+	if s.tryAcquire() {
+		return nil
+	}
+	select {
+	case s <- struct{}{}:
+		return nil
+	case <-giveUp:
+		return errQueued
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// queues limit the requests under way, in all and for each key. The cluster applies the transactions and conditional
+// writes of one key one after the other. Sent all at once, they would take every connection, and time out in the node.
+type queues struct {
+	all semaphore
+	// expiredAt is when a request has last waited too long.
+	expiredAt atomic.Pointer[time.Time]
+
+	mu    sync.Mutex
+	byKey map[string]*keyQueue
+}
+
+type keyQueue struct {
+	key   string
+	turns semaphore
+	// requests counts those that are under way or waiting.
+	requests int
+}
+
+func newQueues() *queues {
+	return &queues{all: make(semaphore, concurrentRequests), byKey: map[string]*keyQueue{}}
+}
+
+// waitMax returns half of the time that a caller has left. A request that is sent later would make the node work for a
+// caller who leaves before the answer. While requests expire in the queues, it returns a quarter, because an overloaded
+// node takes half of the deadline for its answers.
+func (q *queues) waitMax(ctx context.Context) time.Duration {
+	left := timeLeft(ctx)
+	if at := q.expiredAt.Load(); at != nil && now().Sub(*at) < left {
+		return left / 4
+	}
+	return left / 2
+}
+
+// enter waits until a request may be sent.
+func (q *queues) enter(ctx context.Context, keys []string, timeout time.Duration) (leave func(), failure *Error) {
+	giveUp := time.NewTimer(min(timeout, q.waitMax(ctx)))
+	defer giveUp.Stop()
+	joined := q.join(keys)
+	var held []semaphore
+	leave = func() {
+		for _, s := range held {
+			<-s
+		}
+		q.part(joined)
+	}
+	// The keys come first, so that a request takes no connection while it waits for a key. It waits only in the longest
+	// of their queues, so that it holds up no other key meanwhile.
+	awaited := []semaphore{q.all}
+	if len(joined) > 0 {
+		awaited = []semaphore{joined[0].turns, q.all}
+	}
+	for _, s := range awaited {
+		if err := s.acquire(ctx, giveUp.C); err != nil {
+			if at := now(); err == errQueued {
+				q.expiredAt.Store(&at)
+			}
+			leave()
+			return nil, unavailable("the request was not sent", err)
+		}
+		held = append(held, s)
+	}
+	for index, queue := range joined {
+		if index > 0 && queue.turns.tryAcquire() {
+			held = append(held, queue.turns)
+		}
+	}
+	return leave, nil
+}
+
+// join counts a request in the queues of its keys, and returns them, the longest first.
+func (q *queues) join(keys []string) []*keyQueue {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	var joined []*keyQueue
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		if q.byKey[key] == nil {
+			q.byKey[key] = &keyQueue{key: key, turns: make(semaphore, requestsPerKey)}
+		}
+		q.byKey[key].requests++
+		joined = append(joined, q.byKey[key])
+	}
+	slices.SortStableFunc(joined, func(a, b *keyQueue) int { return b.requests - a.requests })
+	return joined
+}
+
+func (q *queues) part(joined []*keyQueue) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, queue := range joined {
+		if queue.requests--; queue.requests == 0 {
+			delete(q.byKey, queue.key)
+		}
+	}
+}

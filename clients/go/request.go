@@ -1,0 +1,69 @@
+package kvstore
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+// A request can be sent to any node.
+type request struct {
+	path   string
+	query  url.Values
+	header http.Header
+	// body is sent as JSON, unless it is nil.
+	body    map[string]any
+	isWrite bool
+	// lockedKeys are those for which a node makes the request wait behind other transactions and conditional writes.
+	lockedKeys []string
+}
+
+func (r *request) toHTTP(host string, common http.Header) *http.Request {
+	out := &http.Request{Method: http.MethodGet, Header: common.Clone()}
+	out.URL = &url.URL{Host: host, Path: r.path, RawQuery: r.query.Encode()}
+	maps.Copy(out.Header, r.header)
+	if r.isWrite || r.body != nil {
+		out.Method = http.MethodPost
+	}
+	if r.body != nil {
+		// The body has only strings, numbers and booleans, which can always be encoded.
+		body, _ := json.Marshal(r.body)
+		out.Body, out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	}
+	return out
+}
+
+// An answer is a response that has been read to its end.
+type answer struct {
+	status int
+	header http.Header
+	body   []byte
+}
+
+func readAnswer(response *http.Response) (*answer, error) {
+	body, err := io.ReadAll(response.Body)
+	return &answer{response.StatusCode, response.Header, body}, err
+}
+
+// seconds returns the duration in a header, or 0 if it has none.
+func (a *answer) seconds(name string) time.Duration {
+	seconds, err := strconv.ParseUint(a.header.Get(name), 10, 32)
+	if err != nil {
+		return 0
+	}
+	return time.Duration(seconds) * time.Second
+}
+
+func (a *answer) version(r *request) (string, error) {
+	version := a.header.Get("X-KV-Version")
+	if version == "" {
+		return "", malformed(r, errors.New("it has no X-KV-Version"))
+	}
+	return version, nil
+}
