@@ -59,7 +59,17 @@ RETRIES_PER_SECOND = 10
 RESERVED_RETRIES = 50
 # With this many requests for a key under way, the next is waiting at the node when the key becomes free.
 REQUESTS_PER_KEY = 8
+# A call that is interrupted sooner was not ended by its caller's deadline.
+DEADLINE_SECONDS_MIN = 0.1
+# A call may spend this share of its time in a queue. An overloaded node takes half of the deadline for its answers.
+QUEUE_SHARE = 0.25
+# A call that has lasted this many of the callers' deadlines has a longer one.
+DEADLINES_OUTLASTED = 1.25
+# The callers' deadline is forgotten once nobody has given up for this many deadlines.
+DEADLINES_REMEMBERED = 2
 IDLE_CONNECTIONS_PER_NODE = 64
+# A client keeps this many idle connections to all its nodes together.
+IDLE_CONNECTIONS_MAX = 128
 # Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
 IDLE_SECONDS = 50.0
 # This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
@@ -70,7 +80,9 @@ PROBE_SECONDS = 0.5
 PROBE_INTERVAL_SECONDS = 2.0
 # A silent node has this long to answer, because it may be distant and the only one that is left.
 SILENT_PROBE_SECONDS = 2.0
-# A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
+# A node accepts a query of 16 KiB. This leaves room for the parameters that are not keys.
+ENCODED_KEYS_MAX = 16_000
+# A cursor takes up to 5.4 KiB of a query.
 ENCODED_RANGE_MAX = 10_000
 # The packages in which the timeout of a socket is raised.
 SOCKET_PACKAGES = ("socket", "ssl", "http", "gevent", "eventlet")
@@ -346,7 +358,7 @@ class Client:
                         reported.add(str(error))
                         _log.warning("the watch of %r tries again: %s", watch.query["prefix"], error)
                     on_break()
-                    time.sleep(error.retry_after + random.uniform(0, LONGEST_PAUSE_SECONDS))
+                    time.sleep(self._cluster.pause_after(error, LONGEST_PAUSE_SECONDS))
         finally:
             self._cluster.watches.discard(watch)
 
@@ -392,6 +404,7 @@ class _Cluster:
         self.set_nodes(addresses)
         self._preferred = self._nodes[0]
         self._budget = _RetryBudget()
+        self._patience = _Patience()
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
         self._times_closed = 0
@@ -406,7 +419,7 @@ class _Cluster:
         random.shuffle(nodes)
         self._nodes = nodes
         for removed in previous.values():
-            removed.close_idle()
+            removed.retire()
 
     def close(self) -> None:
         self._times_closed += 1
@@ -417,20 +430,30 @@ class _Cluster:
 
     def send(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
+        called_at = time.monotonic()
+        try:
+            return self._retry(request, timeout, retry_for)
+        except Error:
+            raise
+        except BaseException:
+            # The timeouts of gevent and of signal handlers raise their exceptions inside the call.
+            self._patience.record_interruption(called_at)
+            raise
+
+    def _retry(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
         times_closed = self._times_closed
         self.rebalance(timeout)
         started_at = time.monotonic()
         deadline = started_at + retry_for
         queue_deadline = started_at + max(retry_for, timeout)
         try:
-            return self._attempt(request, timeout, queue_deadline)
+            return self._attempt(request, timeout, started_at, queue_deadline)
         except Unavailable as error:
             failure = error
         backoff = FIRST_PAUSE_SECONDS
         while True:
             self.check_certificates()
-            # The random part keeps clients that have failed together from coming back together.
-            pause = failure.retry_after + random.uniform(0, backoff)
+            pause = self.pause_after(failure, backoff)
             if time.monotonic() + pause > deadline or self._times_closed != times_closed:
                 raise failure
             time.sleep(pause)
@@ -439,7 +462,7 @@ class _Cluster:
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
             if self._budget.take(failure):
                 try:
-                    answer = self._attempt(request, timeout, queue_deadline)
+                    answer = self._attempt(request, timeout, started_at, queue_deadline)
                 except Unavailable as error:
                     failure = error
                 except Error:
@@ -449,7 +472,25 @@ class _Cluster:
                     self._budget.give_back()
                     return answer
 
-    def _attempt(self, request: _Request, timeout: float, queue_deadline: float) -> tuple[HTTPResponse, bytes]:
+    def pause_after(self, failure: Unavailable, backoff: float) -> float:
+        """Retry-After counts from the last failure of the next node, so one that has not refused is tried at once."""
+        retry_at = self._best_node().failed_at + failure.retry_after
+        # The random part keeps clients that have failed together from coming back together.
+        return max(0, retry_at - time.monotonic()) + random.uniform(0, backoff)
+
+    def _attempt(
+        self, request: _Request, timeout: float, started_at: float, queue_deadline: float
+    ) -> tuple[HTTPResponse, bytes]:
+        while True:
+            queued_at = time.monotonic()
+            with self._turn(request, queue_deadline):
+                delay = self._patience.delay(started_at, queued_at)
+                if delay == 0:
+                    return self._send_once(request, timeout)
+            time.sleep(min(delay, max(0, queue_deadline - time.monotonic())))
+
+    @contextmanager
+    def _turn(self, request: _Request, queue_deadline: float) -> Iterator[None]:
         keys = sorted(set(request.locked_keys))
         queues = [_key_queues.setdefault((os.getpid(), id(self), key), _KeyQueue()) for key in keys]
         queues.sort(key=_KeyQueue.length, reverse=True)
@@ -457,12 +498,23 @@ class _Cluster:
             # A request waits only in the longest of its queues, so it holds up no other key meanwhile.
             for queue in queues:
                 turns.enter_context(queue.turn(queue_deadline if queue is queues[0] else None))
-            node = self.choose_node(timeout)
-            try:
-                return node.request(request, timeout)
-            except (Unavailable, UnknownOutcome):
-                node.mark_failed()
-                raise
+            yield
+
+    def _send_once(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
+        node = self.choose_node(timeout)
+        try:
+            return node.request(request, timeout)
+        except (Unavailable, UnknownOutcome):
+            node.mark_failed()
+            raise
+        finally:
+            self._limit_idle_connections(node)
+
+    def _limit_idle_connections(self, current: "_Node") -> None:
+        nodes = self._nodes
+        for node in nodes:
+            while node is not current and node.idle and sum(len(other.idle) for other in nodes) > IDLE_CONNECTIONS_MAX:
+                node.close_oldest()
 
     def rebalance(self, timeout: float) -> None:
         """Moves to a random node from time to time, and after a fork. It also closes the expired connections."""
@@ -506,7 +558,7 @@ class _Cluster:
 
     def check_certificates(self) -> None:
         """Gives up if a certificate is untrusted, unless another node is still untried or has answered before."""
-        if all(node.certificate_error or (node.is_silent and not node.has_answered) for node in self._nodes):
+        if all(node.certificate_error or (node.is_silent and node.answers == 0) for node in self._nodes):
             for node in self._nodes:
                 if error := node.certificate_error:
                     raise Unavailable(f"cannot connect to {node.name}: {error}") from error
@@ -553,6 +605,32 @@ class _KeyQueue:
 _key_queues: WeakValueDictionary[tuple[int, int, str], _KeyQueue] = WeakValueDictionary()
 
 
+class _Patience:
+    """Learns the callers' deadline from those who give up, because a call is not told when it will be interrupted."""
+
+    def __init__(self) -> None:
+        self._deadline = 0.0
+        self._learned_at = -math.inf
+
+    def record_interruption(self, started_at: float) -> None:
+        now = time.monotonic()
+        if now - started_at >= DEADLINE_SECONDS_MIN:
+            self._deadline = now - started_at
+            self._learned_at = now
+
+    def delay(self, started_at: float, queued_at: float) -> float:
+        """Returns how long a call whose turn has come must stay unsent.
+
+        If the queue has taken too much of its time, the node would work for a caller who leaves before the answer. The
+        call then waits until it has proved patient.
+        """
+        now = time.monotonic()
+        left = started_at + self._deadline - queued_at
+        is_known = now < self._learned_at + DEADLINES_REMEMBERED * self._deadline
+        is_late = is_known and left > 0 and now - queued_at > QUEUE_SHARE * left
+        return max(0, started_at + DEADLINES_OUTLASTED * self._deadline - now) if is_late else 0
+
+
 class _RetryBudget:
     """A token bucket. Each retry takes a token, and gives it back unless it finds the node unavailable.
 
@@ -594,7 +672,7 @@ class _Range:
         return replace(self, start=max(self.start, key))
 
     def query(self, cursor: str | None) -> Json:
-        """Returns the parameters of a page. If the bounds are too long for a query, the page may run past the range."""
+        """Returns the parameters of a page. If the keys are too long for a query, the page may run past the range."""
         query: Json = {"prefix": self.prefix, "start": self.start or None, "end": self.end or None}
         first, last = ("end", "start") if self.reverse else ("start", "end")
         if self.reverse:
@@ -602,8 +680,16 @@ class _Range:
         if len(quote_plus(self.prefix + self.start + self.end)) > ENCODED_RANGE_MAX:
             query[last] = None
         if cursor is not None:
-            query |= {"prefix": _shortened(self.prefix), first: None, "cursor": cursor}
+            query |= {"prefix": _shortened(self.prefix, ENCODED_RANGE_MAX), first: None, "cursor": cursor}
+        elif self._begins_at_prefix(query[first]):
+            query[first] = None
+        else:
+            query["prefix"] = _shortened(self.prefix, ENCODED_KEYS_MAX - len(quote_plus(query[first])))
         return query
+
+    def _begins_at_prefix(self, first: str | None) -> bool:
+        """Says whether the first bound excludes no key with the prefix."""
+        return first is None or (not first.startswith(self.prefix) and (first < self.prefix) != self.reverse)
 
     def contains(self, key: str) -> bool:
         return key.startswith(self.prefix) and key >= self.start and (not self.end or key <= self.end)
@@ -715,17 +801,18 @@ class _Node:
         if tls is not None and not self._is_https:
             raise ValueError(f"tls needs https:// URLs, but got {address}")
         self._tls = tls
-        self._idle: deque[_Connection] = deque()
+        self._is_retired = False
+        self.idle: deque[_Connection] = deque()
         self.name = url.netloc
         self.origin = (url.scheme, url.netloc)
         self.failed_at = -math.inf
         self.is_failing = False
         self.is_silent = False
-        self.has_answered = False
+        self.answers = 0
         self.certificate_error: ssl.SSLCertVerificationError | None = None
 
     def mark_answered(self) -> None:
-        self.has_answered = True
+        self.answers += 1
         self.is_failing = False
         self.is_silent = False
 
@@ -741,8 +828,16 @@ class _Node:
         # After a reboot of the node's host, each idle connection would fail a write.
         self.close_idle()
 
+    def _mark_unanswered(self, error: Exception, answers_before: int) -> None:
+        # An overloaded node leaves single requests unanswered while it serves others.
+        if isinstance(error, TimeoutError) and self.answers > answers_before:
+            self.mark_failed()
+        else:
+            self.mark_silent()
+
     def request(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
         connection = self._take_idle() or self.connect(timeout)
+        answers_before = self.answers
         try:
             response = connection.send(request, timeout)
             body = response.read()
@@ -751,7 +846,7 @@ class _Node:
             connection.reset()
             if not isinstance(error, OSError | HTTPException):
                 raise
-            self.mark_silent()
+            self._mark_unanswered(error, answers_before)
             if _is_callers_timeout(error):
                 raise
             kind = UnknownOutcome if request.is_write else Unavailable
@@ -765,11 +860,12 @@ class _Node:
     def connect(self, timeout: float) -> _Connection:
         http = HTTPSConnection(self.name, context=self._tls) if self._is_https else HTTPConnection(self.name)
         http.timeout = min(timeout, CONNECT_SECONDS)
+        answers_before = self.answers
         try:
             http.connect()
         except OSError as error:
             http.close()
-            self.mark_silent()
+            self._mark_unanswered(error, answers_before)
             if _is_callers_timeout(error):
                 raise
             self.certificate_error = error if isinstance(error, ssl.SSLCertVerificationError) else None
@@ -780,7 +876,7 @@ class _Node:
     def _take_idle(self) -> _Connection | None:
         while True:
             try:
-                connection = self._idle.pop()
+                connection = self.idle.pop()
             except IndexError:
                 return None
             if connection.is_reusable():
@@ -788,22 +884,33 @@ class _Node:
             connection.close()
 
     def _keep_idle(self, connection: _Connection) -> None:
-        if len(self._idle) < IDLE_CONNECTIONS_PER_NODE:
-            self._idle.append(connection)
+        if len(self.idle) < IDLE_CONNECTIONS_PER_NODE:
+            self.idle.append(connection)
         else:
             connection.close()
+        if self._is_retired:
+            self.close_idle()
 
     def close_expired(self) -> None:
         """Closes the connections that have been idle for too long. The oldest come first."""
         # Other threads may take the last connection at any moment.
         with suppress(IndexError):
-            while not (oldest := self._idle.popleft()).is_reusable():
+            while not (oldest := self.idle.popleft()).is_reusable():
                 oldest.close()
-            self._idle.appendleft(oldest)
+            self.idle.appendleft(oldest)
+
+    def close_oldest(self) -> None:
+        with suppress(IndexError):
+            self.idle.popleft().close()
 
     def close_idle(self) -> None:
         while connection := self._take_idle():
             connection.close()
+
+    def retire(self) -> None:
+        """Closes the idle connections, and each of the others when its request has ended."""
+        self._is_retired = True
+        self.close_idle()
 
 
 _sockets: WeakSet[socket.socket] = WeakSet()
@@ -871,10 +978,12 @@ def _optional_key(key: Key | None) -> str | None:
     return None if key is None else _key(key)
 
 
-def _shortened(prefix: str) -> str:
-    """Returns as much of a prefix as fits into a query beside a cursor."""
-    while len(quote_plus(prefix)) > ENCODED_RANGE_MAX:
-        prefix = prefix[:-1]
+def _shortened(prefix: str, room: int) -> str:
+    """Returns as much of a prefix as fits into this room in a query."""
+    for index, character in enumerate(prefix):
+        room -= len(quote_plus(character))
+        if room < 0:
+            return prefix[:index]
     return prefix
 
 

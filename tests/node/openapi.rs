@@ -254,11 +254,9 @@ fn the_documented_example_programs_run() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let manual = include_str!("../../docs/clients.md").replace(":8081", &format!(":{}", node.port));
-    for (language, program, probe, arguments) in [
-        ("python", "python3", &["--version"][..], &["kv.py"][..]),
-        ("js", "node", &["-e", "fetch"], &["kv.mjs"]),
-        ("go", "go", &["version"], &["run", "kv.go"]),
-    ] {
+    for (language, program, probe, arguments) in
+        [("python", "python3", &["--version"][..], &["kv.py"][..]), ("js", "node", &["-e", "fetch"], &["kv.mjs"])]
+    {
         let (_, rest) = manual.split_once(&format!("```{language}\n")).expect(language);
         let (source, _) = rest.split_once("```").expect("its end");
         if is_installed(program, runs(program, probe)) {
@@ -267,7 +265,6 @@ fn the_documented_example_programs_run() {
             std::fs::write(file, source).expect("a scratch file");
             let mut command = Command::new(program);
             command.args(arguments).current_dir(dir.path()).env("no_proxy", "localhost");
-            command.env("GOCACHE", concat!(env!("CARGO_TARGET_TMPDIR"), "/go"));
             let output = output(&mut command).exits(0);
             assert!(output.stdout.starts_with(b"Alice\n"), "{output:?}");
         }

@@ -4,6 +4,7 @@ import { randomInt } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 
 import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
+import { Patience } from "./patience.js";
 import { KeyQueues, RequestQueue, RetryBudget, sleep } from "./waiting.js";
 
 /** @import { Answer, Node, Request } from "./node.js" */
@@ -17,6 +18,8 @@ import { KeyQueues, RequestQueue, RetryBudget, sleep } from "./waiting.js";
 
 // This also limits the connections to each node.
 const CONCURRENT_REQUESTS = 64;
+// A client keeps this many idle connections to all its nodes together.
+const IDLE_CONNECTIONS_MAX = 128;
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
 // This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
@@ -29,12 +32,15 @@ const PROBE_INTERVAL_MS = 2000;
 const BACKGROUND_PROBE_MS = 2000;
 // The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
 const RESERVED_RETRIES = 50;
+// Beyond this share of maxCalls, a call does not wait for the budget to fill, which would shut out new calls.
+const WAITING_CALLS_SHARE = 0.5;
 
 export class Cluster {
   #closing = new AbortController();
   #budget = new RetryBudget();
   #queue = new RequestQueue(CONCURRENT_REQUESTS);
   #keyQueues = new KeyQueues();
+  #patience = new Patience();
   #rebalancedAt = performance.now();
   /** @type {Node[]} */
   #nodes = [];
@@ -64,7 +70,7 @@ export class Cluster {
     }
     const kept = this.#nodes.filter((node) => wanted.some((other) => other.origin === node.origin));
     const added = wanted.filter((node) => !kept.some((other) => other.origin === node.origin));
-    this.#nodes.filter((node) => !kept.includes(node)).forEach((node) => node.pool.closeIdle());
+    this.#nodes.filter((node) => !kept.includes(node)).forEach((node) => node.pool.retire());
     this.#nodes = [...kept, ...added];
   }
 
@@ -99,15 +105,26 @@ export class Cluster {
    * Sends a request until it succeeds, or until repeating it would be useless or unsafe.
    * @type {(request: Request, settings: Settings, rules?: RetryRules) => Promise<Answer>}
    */
-  async request(request, settings, { isFinal, continuesFrom, closing = this.closing } = {}) {
+  async request(request, settings, rules = {}) {
     this.rebalance();
-    const startedAt = continuesFrom ?? performance.now();
+    const startedAt = rules.continuesFrom ?? performance.now();
+    try {
+      return await this.#retry(request, settings, startedAt, rules);
+    } finally {
+      if (request.signal?.aborted) {
+        this.#patience.recordAbort(startedAt);
+      }
+    }
+  }
+
+  /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {RetryRules} rules */
+  async #retry(request, settings, startedAt, { isFinal, continuesFrom, closing = this.closing }) {
     /** @type {Unavailable | undefined} */
     let failure;
     for (let backoff = FIRST_PAUSE_MS; ; backoff = Math.min(2 * backoff, LONGEST_PAUSE_MS)) {
       const isFallback = continuesFrom !== undefined && failure === undefined;
       const isRetry = isFallback || failure !== undefined;
-      if (!isRetry || this.#budget.take(isKeyUnavailable(failure) ? RESERVED_RETRIES : 0)) {
+      if (!isRetry || this.#budget.take(reservedFrom(failure))) {
         failure = undefined;
         try {
           return await this.#attempt(request, settings, startedAt, closing);
@@ -124,9 +141,9 @@ export class Cluster {
           }
         }
       }
-      // The random part keeps clients that have failed together from coming back together.
-      const pause = (failure?.retryAfterMs ?? 0) + Math.random() * backoff;
-      if (performance.now() + pause > startedAt + settings.retryForMs) {
+      const pause = this.pauseAfter(failure, backoff);
+      const isCrowded = this.#calls > WAITING_CALLS_SHARE * this.#maxCalls && !this.#budget.has(reservedFrom(failure));
+      if (isCrowded || performance.now() + pause > startedAt + settings.retryForMs) {
         throw failure ?? new Unavailable("the budget for retries is used up");
       }
       await sleep(pause, request.signal, closing);
@@ -137,28 +154,56 @@ export class Cluster {
     }
   }
 
+  /**
+   * Returns the pause before a retry. Retry-After counts from the last failure of the next node, so one that has not
+   * refused is tried at once. The random part keeps clients that have failed together from coming back together.
+   * @param {Unavailable | undefined} failure @param {number} backoffMs
+   */
+  pauseAfter(failure, backoffMs) {
+    const retryAt = this.bestNode().failedAt + (failure?.retryAfterMs ?? 0);
+    return Math.max(0, retryAt - performance.now()) + Math.random() * backoffMs;
+  }
+
   /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {AbortSignal} closing */
-  #attempt(request, { timeoutMs, retryForMs }, startedAt, closing) {
+  async #attempt(request, { timeoutMs, retryForMs }, startedAt, closing) {
     const deadline = startedAt + Math.max(retryForMs, timeoutMs);
+    while (true) {
+      const queuedAt = performance.now();
+      let delayMs = 0;
+      const answer = await this.#inTurn(request, deadline, async () => {
+        delayMs = request.signal ? this.#patience.delayMs(startedAt, queuedAt) : 0;
+        return delayMs > 0 ? undefined : this.#send(request, timeoutMs, closing);
+      });
+      if (answer) {
+        return answer;
+      }
+      await sleep(Math.min(delayMs, Math.max(0, deadline - performance.now())), request.signal);
+      request.signal?.throwIfAborted();
+    }
+  }
+
+  /** @template T @param {Request} request @param {number} deadline @param {() => Promise<T>} run */
+  #inTurn({ lockedKeys = [], signal }, deadline, run) {
     // The keys come first, so that a request takes no connection while it waits for a key.
-    return this.#keyQueues.run(request.lockedKeys ?? [], deadline, request.signal, async () => {
-      await this.#queue.enter(deadline, request.signal);
+    return this.#keyQueues.run(lockedKeys, deadline, signal, async () => {
+      await this.#queue.enter(deadline, signal);
       try {
-        if (request.isWrite) {
-          // After a whole turn of the event loop, the pool knows which of its connections have been closed.
-          await setImmediate();
-          await setImmediate();
-        }
-        request.signal?.throwIfAborted();
-        return await this.#sendTo(this.bestNode(), request, timeoutMs, closing);
+        return await run();
       } finally {
         this.#queue.leave();
       }
     });
   }
 
-  /** @param {Node} node @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing */
-  async #sendTo(node, request, timeoutMs, closing) {
+  /** @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing */
+  async #send(request, timeoutMs, closing) {
+    if (request.isWrite) {
+      // After a whole turn of the event loop, the pool knows which of its connections have been closed.
+      await setImmediate();
+      await setImmediate();
+    }
+    request.signal?.throwIfAborted();
+    const node = this.bestNode();
     const answersBefore = node.answers;
     try {
       return await node.request(request, timeoutMs);
@@ -171,7 +216,16 @@ export class Cluster {
         this.probeSilentNodes(closing);
       }
       throw error;
+    } finally {
+      this.#limitIdleConnections(node);
     }
+  }
+
+  /** @param {Node} current The node whose connections are closed last. */
+  #limitIdleConnections(current) {
+    const others = this.#nodes.filter((node) => node !== current).flatMap((node) => node.pool.idle);
+    const excess = others.length + current.pool.idle.length - IDLE_CONNECTIONS_MAX;
+    others.slice(0, Math.max(0, excess)).forEach((socket) => socket.destroy());
   }
 
   /**
@@ -213,4 +267,12 @@ export class Cluster {
       throw new Unavailable(`cannot connect to ${untrusted.name}: ${cause?.message}`, { cause });
     }
   }
+}
+
+/**
+ * Returns the part of the budget that the retry of a failure must leave.
+ * @type {(failure: Unavailable | undefined) => number}
+ */
+function reservedFrom(failure) {
+  return isKeyUnavailable(failure) ? RESERVED_RETRIES : 0;
 }

@@ -4,7 +4,7 @@ import { once } from "node:events";
 
 import { errorOf, Unavailable, UnknownOutcome } from "./errors.js";
 import { Pool } from "./pool.js";
-import { deferred, onAbort, startTimeout } from "./waiting.js";
+import { deferred, onAbort, startTimeout, Timeout } from "./waiting.js";
 
 /** @import * as http from "node:http" */
 /** @import { Socket } from "node:net" */
@@ -152,8 +152,9 @@ export class Node {
      * @type {<T>(step: Promise<T>, ms: number) => Promise<T>}
      */
     const wait = async (step, ms) => {
+      const answersBefore = this.answers;
       const { promise, resolve, reject } = deferred();
-      const cancelTimeout = startTimeout(ms, () => reject(new Error("timed out")));
+      const cancelTimeout = startTimeout(ms, () => reject(new Timeout("timed out")));
       step.then(resolve, reject);
       try {
         return await onAbort(promise, signal, () => reject(signal?.reason));
@@ -163,7 +164,9 @@ export class Node {
         }
         outgoing.destroy();
         const wasSent = sentOn !== undefined && !this.pool.isConnectError(/** @type {Error} */ (cause));
-        throw this.#failure(cause, wasSent && isWrite === true, signal);
+        // An overloaded node leaves single requests unanswered while it serves others.
+        const isServing = cause instanceof Timeout && this.answers > answersBefore;
+        throw this.#failure(cause, wasSent && isWrite === true, isServing, signal);
       } finally {
         cancelTimeout();
       }
@@ -171,15 +174,17 @@ export class Node {
     return { response, wait, close: () => outgoing.destroy() };
   }
 
-  /** @type {(cause: any, mayHaveWritten: boolean, signal: AbortSignal | undefined) => unknown} */
-  #failure(cause, mayHaveWritten, signal) {
+  /** @type {(cause: any, mayHaveWritten: boolean, isServing: boolean, signal: AbortSignal | undefined) => unknown} */
+  #failure(cause, mayHaveWritten, isServing, signal) {
     if (signal?.aborted) {
       return mayHaveWritten ? new UnknownOutcome("the write was aborted", { cause }) : signal.reason;
     }
     this.markFailed();
-    this.isSilent = true;
-    // After a reboot of the node's host, each idle connection would fail a write.
-    this.pool.closeIdle();
+    if (!isServing) {
+      this.isSilent = true;
+      // After a reboot of the node's host, each idle connection would fail a write.
+      this.pool.closeIdle();
+    }
     const Kind = mayHaveWritten ? UnknownOutcome : Unavailable;
     return new Kind(`no answer from ${this.name}: ${cause.message || cause.code}`, { cause });
   }

@@ -7,7 +7,7 @@ import https from "node:https";
 import net from "node:net";
 import tls from "node:tls";
 
-import { startTimeout } from "./waiting.js";
+import { startTimeout, Timeout } from "./waiting.js";
 
 // A node has this long to accept a connection once its name is resolved, and the TLS handshake as long again.
 const CONNECT_MS = 3000;
@@ -68,10 +68,19 @@ export class Pool {
     }
   }
 
+  /** The idle connections, the oldest first. */
+  get idle() {
+    return Object.values(this.#agent.freeSockets).flatMap((sockets = []) => sockets.filter((s) => !s.destroyed));
+  }
+
   closeIdle() {
-    for (const socket of Object.values(this.#agent.freeSockets).flat()) {
-      socket?.destroy();
-    }
+    this.idle.forEach((socket) => socket.destroy());
+  }
+
+  /** Closes the idle connections, and each of the others when its request has ended. */
+  retire() {
+    this.#agent.maxFreeSockets = 0;
+    this.closeIdle();
   }
 
   /** @param {Error} error */
@@ -118,7 +127,7 @@ export class Pool {
   #supervise(socket, event) {
     let cancelTimeout = () => {};
     const limitTime = () => {
-      cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Error("connecting timed out")));
+      cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Timeout("connecting timed out")));
     };
     if (socket.connecting && this.#awaitingLookup.length > 0) {
       socket.once("lookup", limitTime);

@@ -1,10 +1,12 @@
 // The keys of a scan, and the parameters that ask for a page of them.
 
-import { checkedKey, target } from "./encoding.js";
+import { checkedKey } from "./encoding.js";
 
 /** @import { ScanOptions } from "./api.js" */
 
-// A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
+// A node accepts a query of 16 KiB. This leaves room for the parameters that are not keys.
+const ENCODED_KEYS_MAX = 16_000;
+// A cursor takes up to 5.4 KiB of a query.
 const ENCODED_RANGE_MAX = 10_000;
 
 export class Range {
@@ -28,7 +30,7 @@ export class Range {
   }
 
   /**
-   * Returns the parameters of a page. If the bounds are too long for a query, the page may run past the range.
+   * Returns the parameters of a page. If the keys are too long for a query, the page may run past the range.
    * @param {string | undefined} cursor
    */
   query(cursor) {
@@ -38,14 +40,27 @@ export class Range {
     if (this.reverse) {
       query.reverse = "true";
     }
-    if (!fits(this.prefix + this.start + this.end)) {
+    if (encodedLength(this.prefix + this.start + this.end) > ENCODED_RANGE_MAX) {
       query[last] = undefined;
     }
     if (cursor !== undefined) {
-      query.prefix = shortened(this.prefix);
+      query.prefix = shortened(this.prefix, ENCODED_RANGE_MAX);
       query[first] = undefined;
+    } else if (this.#beginsAtPrefix(query[first] ?? "")) {
+      query[first] = undefined;
+    } else {
+      query.prefix = shortened(this.prefix, ENCODED_KEYS_MAX - encodedLength(query[first] ?? ""));
     }
     return query;
+  }
+
+  /**
+   * Says whether the first bound excludes no key with the prefix.
+   * @param {string} first
+   */
+  #beginsAtPrefix(first) {
+    const isBelow = compare(first, this.prefix) < 0;
+    return first === "" || (!first.startsWith(this.prefix) && isBelow !== this.reverse);
   }
 
   /** @param {string} key */
@@ -64,19 +79,23 @@ function compare(a, b) {
   return Buffer.compare(Buffer.from(a), Buffer.from(b));
 }
 
-/** @type {(text: string) => boolean} */
-function fits(text) {
-  return target("", { text }).length <= ENCODED_RANGE_MAX;
+/** @type {(text: string) => number} */
+function encodedLength(text) {
+  return new URLSearchParams({ "": text }).toString().length - "=".length;
 }
 
 /**
- * Returns as much of a prefix as fits into a query beside a cursor.
- * @type {(prefix: string) => string}
+ * Returns as much of a prefix as fits into this room in a query.
+ * @type {(prefix: string, room: number) => string}
  */
-function shortened(prefix) {
-  const characters = [...prefix];
-  while (!fits(characters.join(""))) {
-    characters.pop();
+function shortened(prefix, room) {
+  let kept = "";
+  for (const character of prefix) {
+    room -= encodedLength(character);
+    if (room < 0) {
+      break;
+    }
+    kept += character;
   }
-  return characters.join("");
+  return kept;
 }

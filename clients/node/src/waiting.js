@@ -9,6 +9,9 @@ const RETRIES_PER_SECOND = 10;
 // With this many requests for a key under way, the next is waiting at the node when the key becomes free.
 const REQUESTS_PER_KEY = 8;
 
+/** A node has taken longer than one of the client's own timeouts. */
+export class Timeout extends Error {}
+
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const abortCallbacks = new WeakMap();
 
@@ -89,12 +92,17 @@ export class RetryBudget {
   #filledAt = performance.now();
 
   /** @param {number} reserved The tokens that must remain. */
-  take(reserved) {
+  has(reserved) {
     const now = performance.now();
     const earned = ((now - this.#filledAt) / 1000) * RETRIES_PER_SECOND;
     this.#tokens = Math.min(RETRY_BURST, this.#tokens + earned);
     this.#filledAt = now;
-    if (this.#tokens < reserved + 1) {
+    return this.#tokens >= reserved + 1;
+  }
+
+  /** @param {number} reserved The tokens that must remain. */
+  take(reserved) {
+    if (!this.has(reserved)) {
       return false;
     }
     this.#tokens -= 1;

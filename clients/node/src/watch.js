@@ -38,7 +38,7 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
         node.markFailed();
         cluster.probeSilentNodes(ending.signal);
         await onBreak?.(error);
-        await sleep(error.retryAfterMs + Math.random() * LONGEST_PAUSE_MS, ending.signal);
+        await sleep(cluster.pauseAfter(error, LONGEST_PAUSE_MS), ending.signal);
       }
     }
     signal?.throwIfAborted();

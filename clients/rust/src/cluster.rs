@@ -5,18 +5,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Error;
-use crate::key_queues::KeyQueues;
+use crate::key_queues::{KeyQueues, Place};
 use crate::node::{Node, NodeOptions, lock};
+use crate::patience::Patience;
 use crate::request::{Answer, Request};
 use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF, RetryBudget, pause_after};
 
 /// This also limits the connections to each node.
 const CONCURRENT_REQUESTS: usize = 64;
+/// A client keeps this many idle connections to all its nodes together.
+const IDLE_CONNECTIONS_MAX: usize = 128;
 /// This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// A client moves only to a node that says within this time that it is ready.
@@ -40,6 +43,7 @@ pub(crate) struct Cluster {
     calls: Semaphore,
     key_queues: KeyQueues,
     requests: Semaphore,
+    patience: Patience,
     budget: Mutex<RetryBudget>,
     rebalanced_at: Mutex<Instant>,
     closing: watch::Sender<()>,
@@ -54,6 +58,7 @@ impl Cluster {
             calls: Semaphore::new(max_calls.min(Semaphore::MAX_PERMITS)),
             key_queues: KeyQueues::default(),
             requests: Semaphore::new(CONCURRENT_REQUESTS),
+            patience: Patience::default(),
             budget: Mutex::new(RetryBudget::new(Instant::now())),
             rebalanced_at: Mutex::new(Instant::now()),
             closing: watch::Sender::new(()),
@@ -64,7 +69,9 @@ impl Cluster {
     pub(crate) fn set_nodes(&self, addresses: &[String]) -> Result<(), Error> {
         let wanted = self.node_options.create_nodes(addresses)?;
         let mut nodes = lock(&self.nodes);
-        nodes.retain(|node| wanted.iter().any(|other| other.endpoint == node.endpoint));
+        for removed in nodes.extract_if(.., |node| wanted.iter().all(|other| other.endpoint != node.endpoint)) {
+            removed.pool.retire();
+        }
         for node in wanted {
             if !nodes.iter().any(|other| other.endpoint == node.endpoint) {
                 nodes.push(node);
@@ -85,14 +92,20 @@ impl Cluster {
             )));
         };
         self.rebalance();
+        let mut call = self.patience.begin_call();
+        let result = self.retry(request, timeouts, call.started_at).await;
+        call.is_finished = true;
+        result
+    }
+
+    async fn retry(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
         let mut closing = self.closing();
-        let started_at = Instant::now();
         let mut backoff = FIRST_BACKOFF;
         let mut result = self.attempt(request, timeouts, started_at).await;
         while let Err(failure @ Error::Unavailable { .. }) = &result {
             self.check_certificates()?;
-            let pause = pause_after(failure, backoff);
-            if started_at.elapsed() + pause > timeouts.retry_for {
+            let pause = pause_after(failure, &self.best_node(), backoff);
+            if started_at.elapsed() + pause > timeouts.retry_for || self.would_shut_out_calls(failure) {
                 break;
             }
             let is_closed = timeout(pause, closing.changed()).await.is_ok();
@@ -110,11 +123,34 @@ impl Cluster {
         result
     }
 
+    /// True if over half of `max_calls` are in progress, and a retry would have to wait for the budget to fill.
+    fn would_shut_out_calls(&self, failure: &Error) -> bool {
+        let is_crowded = self.calls.available_permits() < self.max_calls.min(Semaphore::MAX_PERMITS).div_ceil(2);
+        is_crowded && !lock(&self.budget).has_token(failure, Instant::now())
+    }
+
+    /// Waits until a request may be sent, and returns the permits that it must hold meanwhile.
+    async fn take_turn<'a>(
+        &'a self,
+        request: &'a Request,
+        started_at: Instant,
+    ) -> (Vec<Place<'a>>, SemaphorePermit<'a>) {
+        loop {
+            let queued_at = Instant::now();
+            // The keys come first, so that a request takes no connection while it waits for a key.
+            let places = self.key_queues.enter(&request.locked_keys).await;
+            let permits = (places, self.requests.acquire().await.expect("the semaphore is never closed"));
+            let Some(until) = self.patience.delay_until(started_at, queued_at) else {
+                return permits;
+            };
+            drop(permits);
+            sleep_until(until).await;
+        }
+    }
+
     async fn attempt(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
         let time_left = timeouts.retry_for.max(timeouts.timeout).saturating_sub(started_at.elapsed());
-        // The keys come first, so that a request takes no connection while it waits for a key.
-        let waiting = async { (self.key_queues.enter(&request.locked_keys).await, self.requests.acquire().await) };
-        let Ok(_permits) = timeout(time_left, waiting).await else {
+        let Ok(_permits) = timeout(time_left, self.take_turn(request, started_at)).await else {
             return Err(Error::unavailable("the request has waited too long behind others of this client"));
         };
         let node = self.best_node();
@@ -125,7 +161,17 @@ impl Cluster {
         if result.as_ref().is_err_and(Error::is_node_failure) {
             self.probe_silent_nodes();
         }
+        self.limit_idle_connections(&node);
         result
+    }
+
+    fn limit_idle_connections(&self, current: &Arc<Node>) {
+        let nodes = lock(&self.nodes);
+        let idle: usize = nodes.iter().map(|node| node.pool.len()).sum();
+        let mut excess = idle.saturating_sub(IDLE_CONNECTIONS_MAX);
+        for node in nodes.iter().filter(|node| !Arc::ptr_eq(node, current)) {
+            excess -= node.pool.close_oldest(excess);
+        }
     }
 
     pub(crate) fn best_node(&self) -> Arc<Node> {
@@ -190,7 +236,7 @@ impl Cluster {
     pub(crate) fn close(&self) {
         self.closing.send_replace(());
         for node in lock(&self.nodes).iter() {
-            node.close_idle();
+            node.pool.clear();
         }
     }
 }

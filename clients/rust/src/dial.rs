@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::connection::within;
 use crate::endpoint::Endpoint;
@@ -17,13 +17,16 @@ use crate::node::lock;
 
 /// An address that has not answered within this time may drop packets, so the next is tried beside it (RFC 8305).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+/// A lookup that has begun this long ago is not used, because the name may have another address by now.
+const LOOKUP_AGE_MAX: Duration = Duration::from_secs(30);
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
 
 /// Keeps a lookup until an attempt has taken its result. One that is slower than the timeout thus serves a retry.
 #[derive(Default)]
 pub(crate) struct Resolver {
-    pending: Mutex<Option<Lookup>>,
+    /// The lookup, and when it has begun.
+    pending: Mutex<Option<(Lookup, Instant)>>,
 }
 
 impl Resolver {
@@ -36,7 +39,8 @@ impl Resolver {
         &self,
         lookup: BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>,
     ) -> io::Result<Vec<SocketAddr>> {
-        let pending = lock(&self.pending).get_or_insert_with(|| lookup.shared()).clone();
+        lock(&self.pending).take_if(|(_, begun_at)| begun_at.elapsed() > LOOKUP_AGE_MAX);
+        let (pending, _) = lock(&self.pending).get_or_insert_with(|| (lookup.shared(), Instant::now())).clone();
         let result = pending.await;
         *lock(&self.pending) = None;
         result.map_err(io::Error::other)
@@ -96,6 +100,16 @@ mod tests {
         assert!(resolver.join_or_begin(slow_lookup.map(Result::unwrap).boxed()).now_or_never().is_none());
         answer.send(Ok(Vec::new())).unwrap();
         assert!(resolver.join_or_begin(pending().boxed()).now_or_never().is_some());
+        assert!(resolver.join_or_begin(pending().boxed()).now_or_never().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_lookup_is_not_used() {
+        let resolver = Resolver::default();
+        let (answer, slow_lookup) = oneshot::channel();
+        assert!(resolver.join_or_begin(slow_lookup.map(Result::unwrap).boxed()).now_or_never().is_none());
+        answer.send(Ok(Vec::new())).unwrap();
+        tokio::time::advance(Duration::from_secs(31)).await;
         assert!(resolver.join_or_begin(pending().boxed()).now_or_never().is_none());
     }
 }

@@ -65,6 +65,9 @@
 //! connection of the request, and makes no further attempt. **A write that is dropped after its first poll has an
 //! unknown outcome**: it may have been applied, or may still be. Treat it like [`Error::UnknownOutcome`].
 //!
+//! The client learns the callers' deadline from the futures that they drop. It does not send a call that has spent over
+//! a quarter of that time in its queue, unless the call then outlasts the deadline.
+//!
 //! A scan or watch loses nothing if only the future of its `next()` is dropped, so it can be used in `select!`.
 
 mod builder;
@@ -77,6 +80,7 @@ mod error;
 mod key_queues;
 mod node;
 mod options;
+mod patience;
 mod pool;
 mod request;
 mod retry;

@@ -56,7 +56,7 @@ pub(crate) struct Node {
     headers: HeaderMap,
     health: Mutex<Health>,
     resolver: Resolver,
-    pool: Pool,
+    pub(crate) pool: Pool,
 }
 
 #[derive(Default)]
@@ -111,9 +111,10 @@ impl Node {
             let response = connection.send(http).await?;
             connection.read_answer(response).await
         };
+        let answers_before = self.health().answers;
         let result = within(timeout, exchange).await;
-        let answer =
-            result.map_err(|cause| self.no_answer(cause, request.is_write && connection.has_open_request()))?;
+        let may_have_written = request.is_write && connection.has_open_request();
+        let answer = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
         self.mark_answered();
         self.pool.put(connection);
         if answer.status == 200 {
@@ -129,7 +130,7 @@ impl Node {
     /// Sends a read on a connection of its own, and leaves the body of the response to the caller.
     pub(crate) async fn stream(&self, request: &Request, timeout: Duration) -> Result<(Connection, Incoming), Error> {
         let http = request.to_http(&self.headers)?;
-        let no_answer = |cause| self.no_answer(cause, false);
+        let no_answer = |cause| self.no_answer(cause, false, None);
         let mut connection = self.connect(timeout).await?;
         let response = within(timeout, connection.send(http)).await.map_err(no_answer)?;
         self.mark_answered();
@@ -140,18 +141,14 @@ impl Node {
         Err(Error::from_answer(&answer, false))
     }
 
-    pub(crate) fn close_idle(&self) {
-        self.pool.clear();
-    }
-
     /// Ranks the node behind those that have failed before.
     pub(crate) fn mark_failed(&self) {
         self.health().failed_at = Some(Instant::now());
     }
 
     /// Records that a request has got no answer, and returns the error for it.
-    pub(crate) fn no_answer(&self, cause: io::Error, may_have_written: bool) -> Error {
-        self.mark_silent();
+    pub(crate) fn no_answer(&self, cause: io::Error, may_have_written: bool, answers_before: Option<u64>) -> Error {
+        self.mark_unanswered(&cause, answers_before);
         let mut message = format!("no answer from {}: {cause}", self.name());
         if let Some(source) = std::error::Error::source(&cause) {
             message = format!("{message}: {source}");
@@ -159,11 +156,17 @@ impl Node {
         if may_have_written { Error::unknown_outcome(message) } else { Error::unavailable(message) }
     }
 
-    fn mark_silent(&self) {
+    /// Takes the node for silent, unless a request has timed out and the count of answers has passed `answers_before`.
+    /// An overloaded node leaves single requests unanswered while it serves others.
+    fn mark_unanswered(&self, cause: &io::Error, answers_before: Option<u64>) {
         self.mark_failed();
+        if cause.kind() == io::ErrorKind::TimedOut && answers_before.is_some_and(|count| self.health().answers > count)
+        {
+            return;
+        }
         self.health().is_silent = true;
         // After a reboot of the node's host, each idle connection would fail a write.
-        self.close_idle();
+        self.pool.clear();
     }
 
     fn mark_answered(&self) {
@@ -180,6 +183,7 @@ impl Node {
             let tcp = connect_to_any(addresses, CONNECT_TIMEOUT).await?;
             within(CONNECT_TIMEOUT, Connection::open(tcp, &self.endpoint, self.tls.as_ref())).await
         });
+        let answers_before = self.health().answers;
         let cause = match within(timeout, opening).await {
             Ok(connection) => return Ok(connection),
             Err(cause) => cause,
@@ -188,7 +192,7 @@ impl Node {
         let is_untrusted = rejection.is_some();
         let reason = rejection.unwrap_or_else(|| cause.to_string());
         let error = Error::unavailable(format!("cannot connect to {}: {reason}", self.name()));
-        self.mark_silent();
+        self.mark_unanswered(&cause, Some(answers_before));
         self.health().certificate_error = is_untrusted.then(|| error.clone());
         Err(error)
     }

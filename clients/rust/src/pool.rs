@@ -15,7 +15,7 @@ use crate::node::lock;
 /// Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 /// Without this limit, a program that starts a runtime for each call would leave a connection behind each time.
-const IDLE_CONNECTIONS_MAX: usize = 64;
+const IDLE_CONNECTIONS_PER_NODE: usize = 64;
 
 pub(crate) struct Pool {
     idle_timeout: Duration,
@@ -28,6 +28,7 @@ struct State {
     idle: VecDeque<(Connection, Instant)>,
     /// Present while the thread that closes expired connections runs. Dropping it ends that thread.
     closer: Option<Sender<()>>,
+    is_retired: bool,
 }
 
 impl Pool {
@@ -52,7 +53,10 @@ impl Pool {
 
     pub(crate) fn put(&self, connection: Connection) {
         let mut state = lock(&self.state);
-        if state.idle.len() == IDLE_CONNECTIONS_MAX {
+        if state.is_retired {
+            return;
+        }
+        if state.idle.len() == IDLE_CONNECTIONS_PER_NODE {
             state.idle.pop_front();
         }
         state.idle.push_back((connection, Instant::now() + self.idle_timeout));
@@ -67,6 +71,25 @@ impl Pool {
 
     pub(crate) fn clear(&self) {
         lock(&self.state).idle.clear();
+    }
+
+    /// Closes the idle connections, and each of the others when its request has ended. A watch may keep a node that
+    /// was removed for any length of time.
+    pub(crate) fn retire(&self) {
+        lock(&self.state).is_retired = true;
+        self.clear();
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        lock(&self.state).idle.len()
+    }
+
+    /// Closes up to `count` connections, and returns their number.
+    pub(crate) fn close_oldest(&self, count: usize) -> usize {
+        let mut state = lock(&self.state);
+        let count = count.min(state.idle.len());
+        state.idle.drain(..count);
+        count
     }
 }
 

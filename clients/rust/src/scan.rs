@@ -7,7 +7,9 @@ use crate::row::rows_of;
 use crate::{Client, Error, Row};
 
 const DEFAULT_PAGE_ROWS: usize = 1000;
-/// A node accepts a query of 16 KiB, of which a cursor takes up to 5.4 KiB.
+/// A node accepts a query of 16 KiB. This leaves room for the parameters that are not keys.
+const ENCODED_KEYS_MAX: usize = 16_000;
+/// A cursor takes up to 5.4 KiB of a query.
 const ENCODED_RANGE_MAX: usize = 10_000;
 
 /// The options of [`Client::scan`]. [`Scan::stream`] returns the rows.
@@ -96,7 +98,7 @@ impl Scan {
         }
     }
 
-    /// Returns the request for a page. If the bounds are too long for a query, the page may run past the range.
+    /// Returns the request for a page. If the keys are too long for a query, the page may run past the range.
     fn request(&self, cursor: Option<&str>, rows: usize) -> Request {
         let mut request = self.client.read("/scan").with("format", "ndjson").with("limit", rows);
         let mut bounds = [("start", &self.start), ("end", &self.end)];
@@ -109,9 +111,18 @@ impl Scan {
             request.set(last_name, last_key);
         }
         match cursor {
-            Some(cursor) => request.with("prefix", shortened(&self.prefix)).with("cursor", cursor),
-            None => request.with("prefix", &self.prefix).with(first_name, first_key),
+            Some(cursor) => request.with("prefix", shortened(&self.prefix, ENCODED_RANGE_MAX)).with("cursor", cursor),
+            None if self.begins_at_prefix(first_key) => request.with("prefix", &self.prefix),
+            None => {
+                let room = ENCODED_KEYS_MAX.saturating_sub(encoded_len(first_key));
+                request.with("prefix", shortened(&self.prefix, room)).with(first_name, first_key)
+            }
         }
+    }
+
+    /// True if the first bound excludes no key with the prefix.
+    fn begins_at_prefix(&self, first: &str) -> bool {
+        first.is_empty() || !first.starts_with(&self.prefix) && (first < self.prefix.as_str()) != self.reverse
     }
 
     fn contains(&self, row: &Row) -> bool {
@@ -150,11 +161,12 @@ fn encoded_len(text: &str) -> usize {
     form_urlencoded::byte_serialize(text.as_bytes()).map(str::len).sum()
 }
 
-/// Returns as much of a prefix as fits into a query beside a cursor.
-fn shortened(prefix: &str) -> String {
-    let mut prefix = prefix.to_owned();
-    while encoded_len(&prefix) > ENCODED_RANGE_MAX {
-        prefix.pop();
-    }
-    prefix
+/// Returns as much of a prefix as fits into this room in a query.
+fn shortened(prefix: &str, room: usize) -> String {
+    let mut used = 0;
+    let fits = |character: &char| {
+        used += encoded_len(character.encode_utf8(&mut [0; 4]));
+        used <= room
+    };
+    prefix.chars().take_while(fits).collect()
 }

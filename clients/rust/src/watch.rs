@@ -137,7 +137,7 @@ impl Follower {
                     node.mark_failed();
                     self.cluster.check_certificates()?;
                     self.cluster.probe_silent_nodes();
-                    self.pause = pause_after(&error, LONGEST_BACKOFF);
+                    self.pause = pause_after(&error, &self.cluster.best_node(), LONGEST_BACKOFF);
                     return Ok(Event::Interrupted(error));
                 }
                 Err(error) => return Err(error),
@@ -228,7 +228,7 @@ impl Lines {
             self.start = 0;
             searched = self.buffer.len();
             let reading = within(self.silence_max, self.connection.read(&mut self.body, &mut self.buffer));
-            let has_more = reading.await.map_err(|cause| self.node.no_answer(cause, false))?;
+            let has_more = reading.await.map_err(|cause| self.node.no_answer(cause, false, None))?;
             if !has_more {
                 return Err(Error::unavailable(format!("the stream from {} has ended", self.node.name())));
             }

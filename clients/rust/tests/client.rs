@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use kvstore_client::{Client, Condition, Error, Event, Item};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -46,6 +47,57 @@ async fn a_dropped_write_is_reset_and_the_next_call_avoids_its_node() -> TestRes
     let write = tokio::spawn(kv.delete("a").into_future());
     receive(healthy).await?.write_all(OK).await?;
     Ok(write.await??)
+}
+
+async fn skip(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn a_call_that_has_spent_most_of_the_callers_deadline_in_a_queue_waits_until_it_has_outlasted_it() -> TestResult {
+    let (listener, address) = listen().await?;
+    let kv = Client::builder([address]).timeout(Duration::MAX).build()?;
+    let write = || kv.delete("a").condition(Condition::Present).into_future();
+    let mut first = Vec::new();
+    for _ in 0..8 {
+        first.push((tokio::spawn(write()), receive(&listener).await?));
+    }
+    let mut impatient = write();
+    assert!((&mut impatient).now_or_never().is_none());
+    skip(1000).await;
+    drop(impatient);
+    let mut late = write();
+    assert!((&mut late).now_or_never().is_none());
+    skip(600).await;
+
+    // One turn becomes free. If the late call took it, the fresh one would get none.
+    let (call, mut socket) = first.remove(0);
+    socket.write_all(OK).await?;
+    call.await??;
+    drop(socket);
+    assert!((&mut late).now_or_never().is_none());
+    let fresh = tokio::spawn(write());
+    receive(&listener).await?.write_all(OK).await?;
+    fresh.await??;
+
+    skip(700).await;
+    let late = tokio::spawn(late);
+    receive(&listener).await?.write_all(OK).await?;
+    Ok(late.await??)
+}
+
+#[tokio::test]
+async fn calls_that_wait_for_the_budget_leave_room_for_others() -> TestResult {
+    // A socket that does not listen refuses connections.
+    let down = TcpSocket::new_v4()?;
+    down.bind("127.0.0.1:0".parse()?)?;
+    let kv = Client::builder([down.local_addr()?.to_string()]).max_calls(200).retry_for(Duration::MAX).build()?;
+    let writes: FuturesUnordered<_> = (0..200).map(|_| kv.delete("a").into_future()).collect();
+    let ended = tokio::time::timeout(Duration::from_secs(60), writes.take(100).collect::<Vec<_>>()).await?;
+    assert!(ended.iter().all(|result| matches!(result, Err(Error::Unavailable { .. }))));
+    Ok(())
 }
 
 #[tokio::test]

@@ -115,3 +115,7 @@ class NodeClient(DrivenClient):
 
 class RustClient(DrivenClient):
     command = os.environ.get("RUST_DRIVER")
+
+
+class GoClient(DrivenClient):
+    command = (os.environ.get("GO_DRIVER"), "-driver")

@@ -1,5 +1,7 @@
 //! The clients in `clients`. `shared.py` has the scenarios that all must pass, and each has further tests of its own.
 
+mod go;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -41,6 +43,17 @@ fn run_scenarios(group: &str, languages: &[&str], more_settings: &[(&str, &str)]
         cargo(format!("{ROOT}/clients/rust")).run("build --locked --example driver").exits(0);
     }
     let dir = scratch();
+    let go_driver = dir.path().join("go-driver");
+    let has_go = languages.contains(&"go") && go::build_driver(&go_driver);
+    let is_available = |language: &&str| match *language {
+        "node" => has_node(),
+        "go" => has_go,
+        _ => true,
+    };
+    let languages: Vec<&str> = languages.iter().copied().filter(is_available).collect();
+    if languages.is_empty() {
+        return;
+    }
     Authority::new().issue(dir.path(), "localhost", 4000);
     let [ca, certificate, key] = ["ca.pem", "node.pem", "node.key"].map(|name| dir.path().join(name));
     let text = |path| Path::to_str(path).expect("the path is UTF-8");
@@ -55,8 +68,9 @@ fn run_scenarios(group: &str, languages: &[&str], more_settings: &[(&str, &str)]
     let mut nodes = ThreeNodes::start(&[&settings, more_settings].concat());
     let mut python = script("python3", "shared.py");
     python.env("CERTIFICATES", dir.path()).env("RUST_DRIVER", format!("{RUST_TARGET}/debug/examples/driver"));
-    python.args([group, &peer_list(&nodes.ports)]);
-    python.args(languages.iter().filter(|language| **language != "node" || has_node()));
+    // A race must fail the scenario, although nobody waits for the exit code of the driver.
+    python.env("GORACE", "halt_on_error=1");
+    python.env("GO_DRIVER", go_driver).args([group, &peer_list(&nodes.ports)]).args(languages);
     run_with_faults(&mut python, &mut nodes);
 }
 
@@ -73,8 +87,20 @@ fn the_rust_client_handles_calls_tokens_tls_and_stale_connections() {
 
 #[test]
 #[ignore = "long run"]
+fn the_go_client_handles_calls_tokens_tls_and_stale_connections() {
+    run_scenarios("calls", &["go"], &[]);
+}
+
+#[test]
+#[ignore = "long run"]
 fn all_clients_outlast_restarts_freezes_and_kills() {
-    run_scenarios("faults", &["python", "node", "rust"], &[SHORT_TIMEOUT]);
+    run_scenarios("faults", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
+}
+
+#[test]
+#[ignore = "long run"]
+fn no_client_reports_an_applied_write_as_not_sent_when_its_node_is_killed() {
+    run_scenarios("kill", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
 }
 
 #[test]
@@ -113,8 +139,13 @@ fn the_node_client_merges_gets_and_limits_its_load() {
 
 /// Returns the example in the README of a client, with `node` in place of each of its nodes.
 fn example(client: &str, language: &str, node: &Node) -> String {
-    let readme = std::fs::read_to_string(format!("{ROOT}/clients/{client}/README.md")).expect("a README");
-    let (_, rest) = readme.split_once(&format!("```{language}\n")).expect("an example");
+    example_in(&format!("clients/{client}/README.md"), language, node)
+}
+
+/// Returns the first block of a language on a page, with `node` in place of each of its nodes.
+fn example_in(page: &str, language: &str, node: &Node) -> String {
+    let text = std::fs::read_to_string(format!("{ROOT}/{page}")).expect("the page exists");
+    let (_, rest) = text.split_once(&format!("```{language}\n")).expect("an example");
     let (source, _) = rest.split_once("```").expect("its end");
     let port = format!(":{}", node.port);
     source.replace(":8081", &port).replace(":8082", &port).replace(":8083", &port)

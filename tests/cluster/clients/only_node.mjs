@@ -11,6 +11,7 @@ import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 
 import { Client, Unavailable } from "../../../clients/node/src/index.js";
+import { deferred } from "../../../clients/node/src/waiting.js";
 
 const { NODE, CLIENT_TOKEN: token } = process.env;
 const kv = new Client([NODE], { token });
@@ -158,6 +159,65 @@ test("calls and connections are bounded, and an abort frees them", async (t) => 
   assert.deepEqual(names, [...times(64, () => "UnknownOutcome"), ...times(6, () => "AbortError")]);
   answer = (response) => response.end();
   await Promise.all(times(70, () => client.delete("a")));
+});
+
+test("calls that wait for the budget leave room for others", async (t) => {
+  t.mock.method(performance, "now", () => 0);
+  const server = await stub(t, (response, { url }) =>
+    url.startsWith("/get") ? response.end("served") : refusal(503, "overloaded")(response),
+  );
+  const client = new Client([server.name], { maxCalls: 200 });
+  // While the clock stands still, the budget does not grow, and a write that waits for it does so for ever.
+  const signal = AbortSignal.timeout(60_000);
+  const ended = deferred();
+  let count = 0;
+  const writes = times(200, () => client.delete("a", { signal }).catch(() => ++count === 100 && ended.resolve()));
+  await ended.promise;
+  assert.equal((await client.get("a", { signal })).text(), "served");
+  client.close();
+  await Promise.all(writes);
+});
+
+/** Fills the queue of a key, lets a caller give up after `deadlineMs`, and returns what a test needs to go on. */
+async function learnDeadline(t, deadlineMs) {
+  const clock = { now: 0 };
+  t.mock.method(performance, "now", () => clock.now);
+  const released = deferred();
+  const received = [];
+  const server = await stub(t, async (response, { headers }) => {
+    received.push(headers["idempotency-key"]);
+    await released.promise;
+    response.end();
+  });
+  const client = new Client([server.name], { timeoutMs: 6_000_000 });
+  const write = (idempotencyKey, signal) => client.delete("a", { condition: "present", idempotencyKey, signal });
+  const first = times(8, () => write("first"));
+  const controller = new AbortController();
+  const impatient = write("impatient", controller.signal);
+  clock.now += deadlineMs;
+  controller.abort();
+  await assert.rejects(impatient, { name: "AbortError" });
+  const release = () => Promise.all([released.resolve(), ...first]);
+  return { clock, write, release, received };
+}
+
+test("a call that has spent most of the callers' deadline in a queue is not sent", async (t) => {
+  const { clock, write, release, received } = await learnDeadline(t, 600_000);
+  const controller = new AbortController();
+  const late = write("late", controller.signal);
+  const withoutDeadline = write("without deadline");
+  clock.now += 400_000;
+  await Promise.all([write("fresh", controller.signal), withoutDeadline, release()]);
+  controller.abort();
+  await assert.rejects(late, { name: "AbortError" });
+  assert.deepEqual(received.filter((name) => name !== "first").sort(), ["fresh", "without deadline"]);
+});
+
+test("a call that outlasts the callers' deadline is sent", async (t) => {
+  const { clock, write, release } = await learnDeadline(t, 200);
+  const patient = write("patient", new AbortController().signal);
+  clock.now += 150;
+  await Promise.all([patient, release()]);
 });
 
 test("an abort ends only its own call", async () => {

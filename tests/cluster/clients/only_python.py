@@ -13,6 +13,7 @@ from ipaddress import ip_network
 from pathlib import Path
 from unittest import mock
 
+import kvstore
 from kvstore import Client, Row, UnknownOutcome
 from servers import Relay, running, silent, stub
 
@@ -131,6 +132,31 @@ class PythonClient(unittest.TestCase):
             finally:
                 server.release.set()
                 fork.join()
+
+    def test_a_call_that_has_spent_most_of_the_callers_deadline_in_a_queue_is_not_sent(self):
+        clock = mock.Mock(wraps=time)
+        clock.monotonic.return_value = 0
+        enter_queue = kvstore._KeyQueue.turn
+
+        def give_up(*_):
+            clock.monotonic.return_value += 100
+            raise KeyboardInterrupt
+
+        def wait_in_queue(*arguments):
+            clock.monotonic.return_value += 70
+            return enter_queue(*arguments)
+
+        with mock.patch("kvstore.time", clock), stub() as server, Client([server.name], timeout=600) as kv:
+            with mock.patch("socket.create_connection", give_up), self.assertRaises(KeyboardInterrupt):
+                kv.delete("a")
+            with mock.patch("kvstore._KeyQueue.turn", wait_in_queue):
+                clock.sleep.side_effect = KeyboardInterrupt
+                with self.assertRaises(KeyboardInterrupt):
+                    kv.delete("a", "present")
+                self.assertEqual(server.requests, [])
+                clock.sleep.side_effect = lambda _: None
+                kv.delete("a", "present")
+            self.assertEqual(server.requests, ["/delete"])
 
     def test_a_client_can_be_passed_to_a_pool_of_processes(self):
         self.kv.transaction({"key": "own/pool", "value": "passed"})

@@ -25,6 +25,10 @@ class StubHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
+    def finish(self):
+        self.server.ended.put(self.client_address)
+        super().finish()
+
     def do_GET(self):
         self.do_POST()
 
@@ -57,7 +61,7 @@ def stub(*answers, tls=None):
     """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`.
 
     For an answer of None, it closes the connection. A request with the word "held" is added to `held`, and waits for
-    the event `release`.
+    the event `release`. The client of each connection that has ended is added to `ended`.
     """
     server = Stub(("127.0.0.1", 0), StubHandler)
     if tls:
@@ -67,6 +71,7 @@ def stub(*answers, tls=None):
     server.requests = []
     server.clients = []
     server.held = SimpleQueue()
+    server.ended = SimpleQueue()
     server.release = threading.Event()
     server.was_asked = threading.Event()
     return running(server)

@@ -23,7 +23,7 @@ from types import SimpleNamespace
 from unittest import TestCase
 
 import kvstore
-from drivers import NodeClient, RustClient
+from drivers import GoClient, NodeClient, RustClient
 from kvstore import ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
 from servers import Relay, down, running, silent, stub
 
@@ -38,6 +38,10 @@ FOR_EVER = 2 * TIME_LIMIT_SECONDS
 POOLED_CONNECTIONS = 20
 # More calls than a client has connections.
 RUSH = 100
+CONCURRENT_REQUESTS = 64
+# The connections that a client closes must end before they would expire.
+CLOSING_SECONDS = 40
+KILLED_WRITERS = 16
 WRITERS = 3
 WRITES_PER_PHASE = 3
 FROM_NODE = ("Server", "kvstore")
@@ -118,6 +122,24 @@ def a_scan_pages_within_the_longest_prefix(Client, key):
     assert [row.key for row in kv.scan(f"{stem}b", reverse=True, page_rows=2)] == keys[3:0:-1]
 
 
+def a_scan_continues_within_a_long_prefix(Client, key):
+    kv = Client(NODES, TOKEN)
+    for length in [1400, 2040]:
+        stem = f"{key}/{length}{'é' * length}"
+        keys = [stem + end for end in ["a", "b1", "b2", "b3", "c"]]
+        settled(kv.batch, dict.fromkeys(keys, ""))
+        for options, expected in [
+            ({"after": keys[1]}, keys[2:4]),
+            ({"after": keys[3], "reverse": True}, keys[2:0:-1]),
+            ({"start": keys[2], "end": keys[2]}, keys[2:3]),
+            ({"start": keys[0]}, keys[1:4]),
+            ({"end": keys[4], "reverse": True}, keys[3:0:-1]),
+            ({"start": keys[4]}, []),
+            ({"end": keys[0], "reverse": True}, []),
+        ]:
+            assert [row.key for row in kv.scan(f"{stem}b", page_rows=2, **options)] == expected, list(options)
+
+
 def a_scan_takes_a_range_a_direction_and_a_limit(Client, prefix):
     kv = Client(NODES, TOKEN)
     for stem in [f"{prefix}/", f"{prefix}/{'é' * 2040}"]:
@@ -131,7 +153,7 @@ def a_scan_takes_a_range_a_direction_and_a_limit(Client, prefix):
             ({"start": keys[3], "end": keys[1]}, []),
             ({"reverse": True, "limit": 3}, keys[:1:-1]),
             ({"limit": 9}, keys),
-            ({"limit": 0}, []),
+            ({"limit": 0}, keys if Client is GoClient else []),
             ({"after": keys[1], "limit": 2}, keys[2:4]),
             ({"after": keys[1] + "x", "limit": 1}, keys[2:3]),
             ({"after": keys[2], "start": keys[0], "end": keys[3]}, keys[3:4]),
@@ -297,6 +319,66 @@ def refused_writes_end_as_unavailable_within_a_budget(Client, key):
         assert server.requests.count("/delete") - RUSH <= 1.1 * budget, len(server.requests)
 
 
+def a_node_that_has_not_refused_is_tried_at_once(Client, key):
+    refusal = (*OVERLOADED[:-1], ("Retry-After", FOR_EVER))
+    with stub(refusal) as first, stub() as second:
+        second.answers = first.answers
+        Client([first.name, second.name]).delete(key)
+        assert first.requests == second.requests == ["/delete"]
+    with stub(refusal) as first, stub(refusal) as second, raises(Unavailable):
+        Client([first.name, second.name]).delete(key)
+    assert first.requests == second.requests == ["/delete"]
+
+
+def one_timeout_does_not_drop_a_node_that_answers_other_calls(Client, key):
+    def keeps_its_connection(timeout):
+        with stub() as server, ThreadPoolExecutor(1) as pool:
+            kv = Client([server.name])
+            held = pool.submit(kv.with_options(timeout=timeout).delete, "held")
+            server.held.get()
+            kv.delete(key)
+            assert isinstance(held.exception(), UnknownOutcome)
+            kv.delete(key)
+            return server.clients[-1] == server.clients[-2]
+
+    # On a busy machine, a short timeout may be over before the other call is answered.
+    assert any(keeps_its_connection(timeout) for timeout in [0.3, 3, 20])
+
+
+def the_connections_to_a_removed_node_end_with_their_calls(Client, key):
+    with stub() as old, stub() as new, ThreadPoolExecutor(POOLED_CONNECTIONS) as pool:
+        kv = Client([old.name], timeout=FOR_EVER)
+        calls = start_all(pool, [partial(kv.delete, "held")] * POOLED_CONNECTIONS)
+        for _ in calls:
+            old.held.get()
+        kv.set_nodes([new.name])
+        old.release.set()
+        for call in calls:
+            call.result()
+            old.ended.get(timeout=CLOSING_SECONDS)
+
+
+def the_idle_connections_to_all_nodes_have_a_bound(Client, key):
+    with stub() as first, stub() as second, stub() as third, ThreadPoolExecutor(CONCURRENT_REQUESTS) as pool:
+        servers = [first, second, third]
+        kv = Client([server.name for server in servers], timeout=FOR_EVER, retry_for=0)
+        # The refusals of each round send the next round to another node.
+        for _ in servers:
+            release = threading.Event()
+            for server in servers:
+                server.usual_answer, server.release = RATE_LIMITED, release
+                server.held, server.ended = first.held, first.ended
+            calls = start_all(pool, [partial(kv.delete, "held")] * CONCURRENT_REQUESTS)
+            for _ in calls:
+                first.held.get()
+            release.set()
+            assert all(isinstance(call.exception(), Unavailable) for call in calls)
+        opened = sum(len(set(server.clients)) for server in servers)
+        # The connection of a probe counts only from the next call on.
+        for _ in range(opened - kvstore.IDLE_CONNECTIONS_MAX - len(servers)):
+            first.ended.get(timeout=CLOSING_SECONDS)
+
+
 def calls_with_other_options_share_the_connections(Client, key):
     with stub() as server:
         server.usual_answer = NO_ITEMS
@@ -383,6 +465,16 @@ def only_refused_writes_are_repeated(Client, key):
         assert type(failure.exception) is kind and len(server.requests) == 1
     with stub((502, "<html>"), (404, '{"error":"not_found"}')) as server:
         assert Client([server.name]).get(key) is None
+
+
+def a_write_is_not_sent_again_when_a_reused_connection_breaks(Client, key):
+    for write in [lambda kv, **options: kv.put(key, "", **options), lambda kv, **options: kv.delete(key, **options)]:
+        with stub(NO_ITEMS, None, NO_ITEMS) as server:
+            kv = Client([server.name])
+            write(kv)
+            with raises(UnknownOutcome):
+                write(kv, condition="absent", idempotency_key="once")
+            assert len(server.requests) == 2
 
 
 def a_write_that_a_node_refuses_in_plain_text_is_repeated(Client, key):
@@ -544,6 +636,7 @@ def calls():
         keys_and_values_are_exact,
         a_scan_pages_from_the_longest_start,
         a_scan_pages_within_the_longest_prefix,
+        a_scan_continues_within_a_long_prefix,
         a_scan_takes_a_range_a_direction_and_a_limit,
         events_expire_together_and_the_newest_come_first,
         conditions_counters_and_expiries_work,
@@ -553,11 +646,16 @@ def calls():
         a_transaction_that_waits_for_one_key_does_not_hold_up_its_others,
         transactions_with_keys_in_any_order_do_not_deadlock,
         refused_writes_end_as_unavailable_within_a_budget,
+        a_node_that_has_not_refused_is_tried_at_once,
+        one_timeout_does_not_drop_a_node_that_answers_other_calls,
+        the_connections_to_a_removed_node_end_with_their_calls,
+        the_idle_connections_to_all_nodes_have_a_bound,
         calls_with_other_options_share_the_connections,
         a_running_client_takes_new_nodes,
         an_idle_connection_is_not_used_after_50_seconds,
         the_self_signed_certificate_of_the_manual_is_accepted,
         only_refused_writes_are_repeated,
+        a_write_is_not_sent_again_when_a_reused_connection_breaks,
         a_write_that_a_node_refuses_in_plain_text_is_repeated,
         a_write_that_times_out_is_reset,
         no_part_of_a_url_is_ignored,
@@ -622,12 +720,41 @@ def faults():
         assert unknown < confirmed, (key, outcomes[key])
 
 
+def put_until_not_sent(kv, prefix, has_written):
+    """Puts new keys, and returns the first that the client reports as not written."""
+    for key in (f"{prefix}/{number}" for number in count()):
+        try:
+            with suppress(UnknownOutcome):
+                kv.put(key, "", condition="absent", idempotency_key=key)
+                has_written.set()
+        except Unavailable:
+            if has_written.is_set():
+                return key
+
+
+def kill():
+    """A node is killed under conditional puts. None that its client reports as not written has been applied."""
+    not_written = []
+    with ThreadPoolExecutor(KILLED_WRITERS) as pool:
+        for language, Client in CLIENTS.items():
+            kv = Client(NODES[:1], TOKEN, retry_for=0)
+            events = [threading.Event() for _ in range(KILLED_WRITERS)]
+            writers = [pool.submit(put_until_not_sent, kv, f"{language}/{n}", event) for n, event in enumerate(events)]
+            for event in events:
+                event.wait()
+            control("kill", 0)
+            not_written += [writer.result() for writer in writers]
+            control("start", 0)
+    applied = kvstore.Client(NODES, TOKEN, consistency="all", retry_for=120).mget(not_written)
+    assert not applied, list(applied)
+
+
 def skipping_clock():
     return time.monotonic() + PythonClient.skipped_seconds
 
 
 signal.alarm(TIME_LIMIT_SECONDS)
 kvstore.time = SimpleNamespace(monotonic=skipping_clock, time=time.time, sleep=time.sleep)
-LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient}
+LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
 CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
-{"calls": calls, "faults": faults}[sys.argv[1]]()
+{"calls": calls, "faults": faults, "kill": kill}[sys.argv[1]]()
