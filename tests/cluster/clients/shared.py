@@ -346,8 +346,11 @@ def one_timeout_does_not_drop_a_node_that_answers_other_calls(Client, key):
 
 
 def the_connections_to_a_removed_node_end_with_their_calls(Client, key):
-    with stub() as old, stub() as new, ThreadPoolExecutor(POOLED_CONNECTIONS) as pool:
+    with stub((200, '{"next":"a"}\n')) as old, stub() as new, ThreadPoolExecutor(POOLED_CONNECTIONS) as pool:
         kv = Client([old.name], timeout=FOR_EVER)
+        # A watch stays with its node, but must not keep the other connections to it.
+        lines = kv.watch(key)
+        next(lines)
         calls = start_all(pool, [partial(kv.delete, "held")] * POOLED_CONNECTIONS)
         for _ in calls:
             old.held.get()
