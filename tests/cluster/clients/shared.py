@@ -737,17 +737,15 @@ def put_until_not_sent(kv, prefix, has_written):
 
 def kill():
     """A node is killed under conditional puts. None that its client reports as not written has been applied."""
-    not_written = []
-    with ThreadPoolExecutor(KILLED_WRITERS) as pool:
-        for language, Client in CLIENTS.items():
-            kv = Client(NODES[:1], TOKEN, retry_for=0)
-            events = [threading.Event() for _ in range(KILLED_WRITERS)]
-            writers = [pool.submit(put_until_not_sent, kv, f"{language}/{n}", event) for n, event in enumerate(events)]
-            for event in events:
-                event.wait()
-            control("kill", 0)
-            not_written += [writer.result() for writer in writers]
-            control("start", 0)
+    clients = {language: Client(NODES[:1], TOKEN, retry_for=0) for language, Client in CLIENTS.items()}
+    writers = [(kv, f"{name}/{n}", threading.Event()) for name, kv in clients.items() for n in range(KILLED_WRITERS)]
+    with ThreadPoolExecutor(len(writers)) as pool:
+        calls = [pool.submit(put_until_not_sent, *writer) for writer in writers]
+        for *_, has_written in writers:
+            has_written.wait()
+        control("kill", 0)
+        not_written = [call.result() for call in calls]
+    control("start", 0)
     applied = kvstore.Client(NODES, TOKEN, consistency="all", retry_for=120).mget(not_written)
     assert not applied, list(applied)
 
