@@ -45,6 +45,12 @@ pub(crate) enum Bug {
     ReadsWhileBootstrapping,
     /// Puts use the disk space that is reserved for deletions, so a full disk cannot be freed.
     ReserveSpent,
+    /// A majority read fails if full disks refuse its write-back.
+    ReadNeedsSpace,
+    /// A read whose write-back was refused for space answers with the oldest row instead of the median one.
+    OldestRowRead,
+    /// A replica promises a ballot below the fence of a read, so that round can skip the row that the read returned.
+    BallotFenceIgnored,
     /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.
     OldCopyOverlooked,
     /// An unreadable table block is skipped without being reported.

@@ -193,10 +193,25 @@ impl Quorum {
         Quorum(self.0.map(|(group, _)| (group, needed(group.copies))))
     }
 
+    /// Returns the quorum of half of the same replicas, rounded up. Every majority includes one of them.
+    pub(super) fn half(self) -> Quorum {
+        self.with(|n| n.div_ceil(2))
+    }
+
+    /// Returns the quorum in which only the old configuration counts.
+    pub(super) fn of_old_configuration(self) -> Quorum {
+        Quorum([self.0[0]; 2])
+    }
+
+    /// Returns the replicas that count only in the new configuration.
+    pub(super) fn joining(self) -> ReplicaMask {
+        self.0[1].0.places & !self.0[0].0.places
+    }
+
     /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
     pub(super) fn unless_injected(self, bug: Bug) -> Quorum {
-        if bugs::is_active(bug) { Quorum([self.0[0]; 2]) } else { self }
+        if bugs::is_active(bug) { self.of_old_configuration() } else { self }
     }
 
     /// True if the given replicas are enough in both configurations.

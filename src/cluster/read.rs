@@ -29,6 +29,8 @@
 //!   still asked, and asked first, because a recent write through this node may not be anywhere else. Its row is
 //!   compared with the others, but an absence there proves nothing. With R = 1 and no other replica to ask, its row is
 //!   the answer, but its absence is not.
+//! - In a joint epoch, a joining replica is sent a row only once half of the old replicas hold it. If full disks refuse
+//!   the row, both configurations then still agree on the [median row](median), which answers the read instead.
 //!
 //! The state machine has no timer: the driver reports when to hedge and when the deadline has passed.
 //!
@@ -39,6 +41,7 @@
 //! again, fail, and repeat the repair.
 
 mod digests;
+pub(crate) mod median;
 
 use self::digests::Digests;
 pub use super::digest::Digest;
@@ -441,10 +444,13 @@ impl Read {
 
     /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
     fn write_back(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let half = self.quorum.with(|n| n.div_ceil(2)).unless_injected(Bug::OldQuorumHolds);
+        let mut half = self.quorum.half().unless_injected(Bug::OldQuorumHolds);
         let current = self.digests.current();
         if half.is_met(current) {
             return Some(Outcome::Found);
+        }
+        if !self.is_on_half_of_old_replicas() {
+            half = half.of_old_configuration();
         }
         self.repair_stale(out);
         while !half.is_met(current | self.repairing()) {
@@ -461,6 +467,10 @@ impl Read {
             }
         }
         None
+    }
+
+    fn is_on_half_of_old_replicas(&self) -> bool {
+        self.quorum.half().of_old_configuration().is_met(self.digests.current())
     }
 
     /// Sends the newest row to all replicas that replied with an older one or with none. If no replica has a row,
@@ -482,7 +492,10 @@ impl Read {
     /// Sends a repair to the most preferred replica in `among` for which none is in flight or has failed. Returns false
     /// if there is no such replica.
     fn repair(&mut self, among: ReplicaMask, out: &mut Vec<Action>) -> bool {
-        let idle = among & !(self.repairing() | self.repair_failed);
+        let mut idle = among & !(self.repairing() | self.repair_failed);
+        if !self.is_on_half_of_old_replicas() {
+            idle &= !self.quorum.joining();
+        }
         let Some((replica, node)) = self.targets.preferred(idle) else {
             return false;
         };

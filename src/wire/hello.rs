@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 10      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 11      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
@@ -75,8 +75,10 @@ pub(crate) const PROTOCOL_VERSION_PREFIX_SIZES: u16 = 9;
 pub(crate) const PROTOCOL_VERSION_RENEWED_PROOFS: u16 = 9;
 /// The first protocol version whose members give watches durable positions.
 pub(crate) const PROTOCOL_VERSION_DURABLE_WATCH: u16 = 10;
+/// The first protocol version whose members serve reads with a ballot fence, and report their full shards.
+pub(crate) const PROTOCOL_VERSION_FULL_DISKS: u16 = 11;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_DURABLE_WATCH;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_FULL_DISKS;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

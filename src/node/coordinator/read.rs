@@ -2,7 +2,8 @@
 //!
 //! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
 //! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which
-//! requests rows and digests from the replicas and repairs the stale ones.
+//! requests rows and digests from the replicas and repairs the stale ones. If full disks refuse a repair that the answer
+//! needs, a [`MedianRead`] takes over.
 //!
 //! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
 //! through this node. If the local read hits a corrupt block, all other replicas are asked instead
@@ -13,10 +14,12 @@ use std::rc::Rc;
 
 use super::context::{Purpose, RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
+use super::read_machine::ReadMachine;
 use super::replicas::Replicas;
 use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::member::NodeId;
@@ -26,6 +29,7 @@ use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
 use crate::cluster::read::Read;
+use crate::cluster::read::median::MedianRead;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
@@ -44,7 +48,7 @@ const CHECK_ONE_IN: u32 = 16;
 
 /// A read over replicas that is in flight.
 pub(super) struct PendingRead {
-    state_machine: Read,
+    state_machine: ReadMachine,
     /// Holds the epoch watermark of the links back while the read is in flight.
     _placement: Rc<Placement>,
     client: ReplyTo,
@@ -65,6 +69,8 @@ pub(super) struct PendingRead {
     must_repeat: bool,
     /// True if a replica has reported that it is bootstrapping.
     saw_bootstrapping: bool,
+    /// True if a replica has refused a repair for lack of disk space.
+    saw_full_disk: bool,
     /// The number of times that the read has been restarted.
     repeats: usize,
     started_at: Instant,
@@ -99,6 +105,10 @@ impl PendingRead {
         self.preempted_by = Some(by);
     }
 
+    fn row_check(&self) -> PromiseCheck {
+        self.state_machine.row_check(self.promise_check)
+    }
+
     /// Requests a row or digest from a peer. Returns an event if the request fails at once.
     fn read_from_peer(
         &self,
@@ -109,18 +119,20 @@ impl PendingRead {
     ) -> Option<read::Event> {
         let key = &self.key[..];
         let digest_only = kind == RequestKind::Digest;
-        let message = if self.promise_check == PromiseCheck::Ignore || core.replicas().is_legacy_peer(node) {
-            Message::Read { key, digest_only }
-        } else {
-            Message::Paxos(PaxosMessage::Read { key, digest_only })
+        let message = match self.row_check() {
+            PromiseCheck::Fence(fence) => Message::Paxos(PaxosMessage::FencedRead { key, fence }),
+            PromiseCheck::Enforce if !core.replicas().is_legacy_peer(node) => {
+                Message::Paxos(PaxosMessage::Read { key, digest_only })
+            }
+            _ => Message::Read { key, digest_only },
         };
         let sent = core.send(node, Some(self.hash), kind.tag(ticket), &message);
         sent.is_err().then_some(read::Event::Failed(node))
     }
 
     /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
-    fn send_repair(&self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Option<read::Event> {
-        let Some(newest) = self.state_machine.newest() else {
+    fn send_repair(&mut self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Option<read::Event> {
+        let Some(newest) = self.state_machine.row() else {
             return Some(read::Event::RepairFailed(node));
         };
         let entry = newest.as_entry();
@@ -129,7 +141,9 @@ impl PendingRead {
             let shard = self.hash.shard(core.shards.owners.shards());
             let reply_to = ReplyTo::ReadRepair(ticket);
             let row = Row { key, entry };
-            core.shards.apply(shard, &[row], self.promise_check, reply_to).is_ok()
+            let applied = core.shards.apply(shard, &[row], self.promise_check, reply_to);
+            self.saw_full_disk |= matches!(applied, Err(Failure::Full(_)));
+            applied.is_ok()
         } else {
             let message = core.replicas().write_message(node, SmallList::One(Row { key, entry }), self.promise_check);
             let request = RequestKind::ReadRepair.tag(ticket);
@@ -376,7 +390,7 @@ impl Coordinator {
             partial: bootstrapping,
             check_all,
         };
-        let state_machine = Read::with_quorum(&plan, quorum, &mut steps.actions);
+        let state_machine = ReadMachine::Newest(Read::with_quorum(&plan, quorum, &mut steps.actions));
 
         let ticket = self.pending.reserve();
         let asked = steps.actions.iter().filter_map(replica_read_by);
@@ -395,6 +409,7 @@ impl Coordinator {
             preempted_by: None,
             must_repeat: false,
             saw_bootstrapping: false,
+            saw_full_disk: false,
             repeats: read.repeats,
             started_at: now,
             is_answered: false,
@@ -406,10 +421,11 @@ impl Coordinator {
 
     /// Handles a peer's response to a request of a read.
     pub(super) fn on_peer_read(&mut self, ticket: u64, node: NodeId, kind: RequestKind, response: PeerResponse) {
-        if let PeerResponse::Refused(RefusalReason::Partial) = response
+        if let PeerResponse::Refused(why) = response
             && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
         {
-            pending.saw_bootstrapping = true;
+            pending.saw_bootstrapping |= why == RefusalReason::Partial;
+            pending.saw_full_disk |= why == RefusalReason::Full;
         }
         self.on_read_event(ticket, event_of(node, kind, response));
     }
@@ -451,7 +467,7 @@ impl Coordinator {
             let event = match action {
                 read::Action::Full(node) | read::Action::Digest(node) if core.replicas().is_me(node) => {
                     let got =
-                        core.shards.fetch(&pending.key, pending.hash, pending.promise_check, ReplyTo::Request(ticket));
+                        core.shards.fetch(&pending.key, pending.hash, pending.row_check(), ReplyTo::Request(ticket));
                     got.map(|got| pending.local_event(node, got))
                 }
                 read::Action::Full(node) => pending.read_from_peer(core, node, ticket, RequestKind::FullRow),
@@ -467,6 +483,9 @@ impl Coordinator {
                     return;
                 }
                 read::Action::Answer(outcome) => {
+                    if pending.saw_full_disk && outcome != read::Outcome::Found && self.start_median_read(ticket) {
+                        return;
+                    }
                     self.answer_read(ticket, outcome);
                     None
                 }
@@ -476,6 +495,31 @@ impl Coordinator {
                 steps.events.push(event);
             }
         }
+    }
+
+    /// Replaces a failed read by one of the median row. Returns false if there can be none, or if that has failed too.
+    #[cold]
+    fn start_median_read(&mut self, ticket: u64) -> bool {
+        let Some(Pending::Read(PendingRead { state_machine, .. })) = self.pending.get_mut(ticket) else {
+            return false;
+        };
+        let mut steps = self.read_steps.take();
+        let median = match state_machine {
+            ReadMachine::Newest(_) if bugs::is_active(Bug::ReadNeedsSpace) => None,
+            ReadMachine::Newest(failed) => MedianRead::start(failed, &mut steps.actions),
+            ReadMachine::Median(_) => None,
+        };
+        let has_started = median.is_some();
+        if let Some(median) = median {
+            *state_machine = ReadMachine::Median(Box::new(median));
+            // The new ticket keeps late replies to the failed read away.
+            let pending = self.pending.remove(ticket).expect("the read is pending");
+            let ticket = self.pending.insert(pending);
+            self.context().set_deadline(Timer::Request(ticket));
+            self.run_read_actions(ticket, &mut steps, None);
+        }
+        self.read_steps.put_back(steps);
+        has_started
     }
 
     /// Passes the outcome of a read to its client. The read may continue afterwards, for read repair.
@@ -562,8 +606,12 @@ impl Coordinator {
         let Some(me) = self.replicas().me() else {
             return;
         };
-        if let Err(Failure::Preempted(by)) = outcome {
-            self.note_preempted(ticket, me, by, RequestKind::ReadRepair);
+        match (outcome, self.pending.get_mut(ticket)) {
+            (Err(Failure::Preempted(by)), Some(Pending::Read(read))) => {
+                read.note_preempted(by, RequestKind::ReadRepair)
+            }
+            (Err(Failure::Full(_)), Some(Pending::Read(read))) => read.saw_full_disk = true,
+            _ => {}
         }
         let event = if outcome.is_ok() { read::Event::Repaired(me) } else { read::Event::RepairFailed(me) };
         self.on_read_event(ticket, event);
@@ -600,7 +648,7 @@ fn event_of(node: NodeId, kind: RequestKind, response: PeerResponse) -> read::Ev
 }
 
 /// Converts the state machine's outcome into the result for the client.
-fn client_result(outcome: read::Outcome, read: &mut Read) -> Result<Option<OwnedEntry>, Failure> {
+fn client_result(outcome: read::Outcome, read: &mut ReadMachine) -> Result<Option<OwnedEntry>, Failure> {
     match outcome {
         read::Outcome::Found => Ok(read.take_answer()),
         read::Outcome::Unavailable { alive, needed } => Err(Failure::Unavailable { alive, needed }),

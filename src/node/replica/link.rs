@@ -387,7 +387,9 @@ impl InboundLink {
             Message::Read { digest_only, .. } | Message::Paxos(PaxosMessage::Read { digest_only, .. }) => {
                 (true, !digest_only)
             }
-            Message::Scan(_) | Message::Paxos(PaxosMessage::Prepare { .. }) => (true, true),
+            Message::Scan(_) | Message::Paxos(PaxosMessage::Prepare { .. } | PaxosMessage::FencedRead { .. }) => {
+                (true, true)
+            }
             Message::Watch(WatchMessage::FeedRequest(_)) => (true, true),
             _ => (false, false),
         };

@@ -115,6 +115,7 @@ impl LinkContext<'_> {
             }
             PaxosMessage::Accept { ref rows } => self.write(writer.request_id, rows, PromiseCheck::Enforce),
             PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
+            PaxosMessage::FencedRead { key, fence } => self.read(writer, key, false, PromiseCheck::Fence(fence)),
             PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
                 Err(RefusalReason::Partial)
             }

@@ -192,6 +192,8 @@ pub(crate) enum PromiseCheck {
     Ignore,
     /// Report any promise above the row.
     Enforce,
+    /// Like `Enforce`, and promise no ballot below this version for the key from now on (`cluster::read::median`).
+    Fence(Version),
     /// Succeed only if the open promise is this ballot, which is the requester's own.
     OwnBallot(Version),
 }
@@ -205,7 +207,14 @@ impl PromiseCheck {
                 return Ok(());
             }
             PromiseCheck::Enforce => None,
-            PromiseCheck::OwnBallot(ballot) => Some(ballot),
+            PromiseCheck::Fence(fence) => {
+                store.acceptor.raise_fence(key, fence);
+                None
+            }
+            PromiseCheck::OwnBallot(ballot) => match store.acceptor.fence_above(key, ballot) {
+                Some(fence) => return Err(Failure::Preempted(fence)),
+                None => Some(ballot),
+            },
         };
         let newest = newest.unwrap_or_default();
         match store.acceptor.promised_above(key, newest) {

@@ -1,10 +1,15 @@
-//! Scenario: one disk or all disks of a cluster fill up, and an operator applies a remedy from docs/full-disk.md.
+//! Scenario: one, two or all disks of a cluster fill up, and an operator applies a remedy from docs/full-disk.md.
 //!
 //! 1. In a third of the seeds, the members vote on a change while they are still empty.
 //! 2. A client puts, overwrites and deletes keys until it is refused. Others send conditional writes and transactions,
-//!    and go on during the next step.
-//! 3. The operator applies the remedy. In a third of the seeds, a node loses its power meanwhile.
-//! 4. Puts to all replicas must work again without a restart, no value may be lost, and no deleted key may return.
+//!    and go on during the next steps.
+//! 3. The client puts keys with W = 1. Reads, and conditions and transactions that only read or delete, must succeed.
+//! 4. The operator applies the remedy. During a change, the client goes on putting and reading. In a third of the
+//!    seeds, a node loses its power meanwhile.
+//! 5. Puts to all replicas must work again without a restart, no value may be lost, and no deleted key may return.
+
+mod model;
+mod reads;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,6 +18,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::model::KeyModel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
@@ -32,6 +38,8 @@ const FOUNDERS: u16 = 3;
 const SPARE: u16 = FOUNDERS + 1;
 /// On a smaller disk, the log and the manifest of the hints would take all the space that a fourth member frees.
 const SMALL_DISK_BYTES_PER_SHARD: u64 = 10 << 20;
+/// Small disks differ by this much, so that they fill up one after the other and a key can have three versions.
+const DISK_STEP_BYTES: u64 = 256 << 10;
 const LARGE_DISK_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 40_000;
 /// The disks count as full after this many refused puts.
@@ -71,11 +79,16 @@ pub(in crate::sim) fn run(plan: &Plan) -> Result<Report, Violation> {
     let cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, host, &recorder);
     cluster.world.widen_sockets();
     let rt = cluster.world.boot(client_host(0), 1).remove(0);
+    let mut small_disks: Vec<u16> = (1..=FOUNDERS).collect();
+    rng.shuffle(&mut small_disks);
+    small_disks.truncate([1, 2, 2, 3, 3][rng.usize(..5)]);
     let mut scenario = Scenario {
-        small_disks: if rng.u8(..3) == 0 { vec![rng.u16(1..=FOUNDERS)] } else { (1..=FOUNDERS).collect() },
+        small_disks,
         members: (1..=FOUNDERS).collect(),
         connection: Some(Connection::new(&rt)),
         keys: BTreeMap::new(),
+        late_keys: Vec::new(),
+        filling_since: cluster.world.now(),
         power_loss: None,
         has_lost_power: false,
         plan: Rc::clone(&plan),
@@ -128,8 +141,11 @@ struct Scenario {
     /// The nodes whose disks fill up.
     small_disks: Vec<u16>,
     members: Vec<u16>,
-    /// The values that each key may have, by their numbers. `None` stands for an absent key.
-    keys: BTreeMap<String, Vec<Option<u64>>>,
+    keys: BTreeMap<String, KeyModel>,
+    /// The keys that were put with W = 1 once the disks were full.
+    late_keys: Vec<String>,
+    /// No value that expires is older.
+    filling_since: Instant,
     /// When a node loses its power, and which.
     power_loss: Option<(Instant, u16)>,
     has_lost_power: bool,
@@ -148,7 +164,10 @@ impl Scenario {
         }
         cas_client::start(&self.cluster, &self.plan, &self.recorder);
         transaction_client::start(&self.cluster, &self.plan, &self.recorder, 2);
-        self.fill()?;
+        let last_number = self.fill()?;
+        self.put_to_few_replicas(last_number)?;
+        self.check_reads()?;
+        self.check_conditions()?;
         if self.rng.u8(..3) == 0 {
             let at = self.cluster.world.now() + Duration::from_millis(self.rng.u64(..2_000));
             self.power_loss = Some((at, self.rng.u16(1..=self.plan.nodes)));
@@ -163,24 +182,29 @@ impl Scenario {
     }
 
     /// Writes until the small disks are full. If there is only one, a put notices that only if it needs all replicas.
-    fn fill(&mut self) -> Result<(), Violation> {
+    /// Returns the number of the last key.
+    fn fill(&mut self) -> Result<u32, Violation> {
+        self.filling_since = self.cluster.world.now();
         let mut refusals = 0;
-        for number in 0.. {
+        let mut number = 0;
+        while refusals < REFUSALS {
+            number += 1;
+            let key = format!("key-{number}");
             let needs_all = self.small_disks.len() == 1 && number % 2 == 0;
-            if !self.put(&format!("key-{number}"), if needs_all { "all" } else { "quorum" })? {
+            if !self.put(&key, if needs_all { "all" } else { "quorum" })? {
                 refusals += 1;
                 self.wait(RETRY_PAUSE)?;
+                self.check_quorum_read(&key)?;
             }
             let earlier = format!("key-{}", self.rng.u32(..=number));
             match self.rng.u8(..10) {
-                _ if refusals == REFUSALS => break,
                 0 => self.delete(&earlier)?,
                 1 => self.put(&earlier, "quorum")?,
                 _ => continue,
             };
         }
         self.cluster.step("the disks are full");
-        Ok(())
+        Ok(number)
     }
 
     fn apply_remedy(&mut self) -> Result<(), Violation> {
@@ -190,10 +214,7 @@ impl Scenario {
                     self.until("a key is deleted", |scenario| scenario.delete(&key))?;
                 }
             }
-            Remedy::AwaitExpiry => {
-                self.wait(TTL)?;
-                self.keys.values_mut().for_each(|values| values.push(None));
-            }
+            Remedy::AwaitExpiry => self.wait(TTL)?,
             Remedy::Enlarge => self.small_disks.clear(),
             Remedy::Add => self.add(SPARE)?,
             Remedy::Replace => {
@@ -231,6 +252,7 @@ impl Scenario {
             let (_, body) = scenario.request(Method::Get, "/cluster", None)?;
             let status: Value = serde_json::from_slice(&body).unwrap_or_default();
             if !status["change"].is_null() {
+                scenario.use_during_change()?;
                 return Ok(false);
             }
             if is_done(&status) {
@@ -242,22 +264,33 @@ impl Scenario {
             if answer.contains("-lost") && !scenario.has_lost_power {
                 return Err(Violation(format!("all members are up, but the answer is {answer}")));
             }
+            scenario.use_during_change()?;
             Ok(false)
         })
     }
 
+    /// Puts a key and reads others, unless the disks have yet to be filled.
+    fn use_during_change(&mut self) -> Result<(), Violation> {
+        if self.late_keys.is_empty() {
+            return Ok(());
+        }
+        self.put("during-change", "quorum")?;
+        // With history, a joining member also gets the rows of staying ones, so the two configurations can disagree.
+        if self.cluster.variation().history.is_some() { Ok(()) } else { self.check_reads() }
+    }
+
     fn check_keys(&mut self) -> Result<(), Violation> {
-        for (key, allowed) in self.keys.clone() {
+        for key in self.keys.keys().cloned().collect::<Vec<_>>() {
+            // A put with W = 1 may still be on one replica only.
+            let consistency = if self.late_keys.contains(&key) { "all" } else { "quorum" };
+            let target = format!("/kv/{key}?consistency={consistency}");
             let mut found = None;
             self.until("a key is read", |scenario| {
-                let (status, body) = scenario.request(Method::Get, &format!("/kv/{key}?consistency=quorum"), None)?;
+                let (status, body) = scenario.request(Method::Get, &target, None)?;
                 found = (status == 200).then_some(body);
                 Ok(matches!(status, 200 | 404))
             })?;
-            if !allowed.iter().any(|number| number.map(value_of) == found) {
-                let length = found.map(|value| value.len());
-                return Err(Violation(format!("{key} has a value of length {length:?}, and none of {allowed:?}")));
-            }
+            self.record_read(&key, consistency, found)?;
         }
         Ok(())
     }
@@ -284,22 +317,17 @@ impl Scenario {
         let target = format!("/kv/{key}?consistency={consistency}{ttl}");
         let (status, _) = self.request(Method::Put, &target, Some(&value_of(number)))?;
         self.recorder.count(|counts| counts.full += u64::from(status == 507));
-        Ok(self.record_write(key, Some(number), status))
+        Ok(self.record_write(key, Some(number), consistency, status))
     }
 
     /// Returns true if the deletion was acknowledged.
     fn delete(&mut self, key: &str) -> Result<bool, Violation> {
         let (status, _) = self.request(Method::Delete, &format!("/kv/{key}?consistency=all"), None)?;
-        Ok(self.record_write(key, None, status))
+        Ok(self.record_write(key, None, "all", status))
     }
 
-    fn record_write(&mut self, key: &str, value: Option<u64>, status: u16) -> bool {
-        let allowed = self.keys.entry(key.to_owned()).or_insert_with(|| vec![None]);
-        match status {
-            200 => *allowed = vec![value],
-            507 => {}
-            _ => allowed.push(value),
-        }
+    fn record_write(&mut self, key: &str, value: Option<u64>, consistency: &str, status: u16) -> bool {
+        self.keys.entry(key.to_owned()).or_default().on_write(value, consistency, status);
         status == 200
     }
 
@@ -367,7 +395,9 @@ impl Scenario {
         while self.cluster.world.now() < until {
             // The sizes are set again and again, because a restart may remove them.
             for node in self.cluster.node_ids() {
-                let bytes = if self.small_disks.contains(&node) { small_bytes } else { LARGE_DISK_BYTES };
+                let is_small = self.small_disks.contains(&node);
+                let bytes =
+                    if is_small { small_bytes + DISK_STEP_BYTES * u64::from(node - 1) } else { LARGE_DISK_BYTES };
                 self.cluster.disk(node).set_capacity(bytes);
             }
             self.cluster.world.run_for(TICK);

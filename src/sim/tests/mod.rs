@@ -336,6 +336,18 @@ fn full_clusters_accept_writes_again() {
 
 #[test]
 #[ignore = "long run"]
+fn bugs_of_reads_on_full_disks_are_caught() {
+    for bug in [Bug::ReadNeedsSpace, Bug::OldestRowRead] {
+        bugs::inject(Some(bug));
+        let caught = first_failing_seed(0.., |seed| full_cluster::run(&sim::plan::Plan::draw(seed, NODES_MAX)));
+        bugs::inject(None);
+        let (_, caught) = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
+        eprintln!("{bug:?} is caught {}", caught.lines().next().unwrap_or_default());
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn a_merge_that_does_not_fit_lets_deleted_values_be_reclaimed() {
     full_cluster::run(&sim::plan::Plan::draw(2412, NODES_MAX)).unwrap();
 }

@@ -54,6 +54,16 @@ impl Acceptor {
         self.promises().open_ballot_above(key, newest)
     }
 
+    /// Makes later promises for `key` fail if their ballot is below `fence`.
+    pub(crate) fn raise_fence(&self, key: &[u8], fence: Version) {
+        self.promises().raise_fence(key, fence);
+    }
+
+    /// Returns the ballot fence of `key`, if that is above `ballot`.
+    pub(crate) fn fence_above(&self, key: &[u8], ballot: Version) -> Option<Version> {
+        self.promises.borrow().fence_above(key, ballot)
+    }
+
     /// Returns true if this shard may ever have made a promise.
     pub(crate) fn has_promised(&self) -> bool {
         self.highest_ballot() > Version::ZERO

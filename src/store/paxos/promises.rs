@@ -23,6 +23,8 @@ use crate::store::format::edit::OpenPromises;
 
 /// The maximum number of abandoned promises that one sweep returns.
 const ABANDONED_MAX: usize = 64;
+/// The number of ballot fences that the keys of a shard share. The fence of another key can cost a round one retry.
+const FENCES: usize = 32;
 
 /// The acceptor state of all keys of a shard.
 #[derive(Debug, Default)]
@@ -36,6 +38,9 @@ pub(crate) struct Promises {
     floor: Version,
     /// An upper bound on the ballots of all promises.
     highest: Version,
+    /// The ballot fences that reads have raised, by key hash. They concern only prepare messages that are already under
+    /// way, which no later process receives, so they need not be durable.
+    fences: [Version; FENCES],
     tunables: Tunables,
 }
 
@@ -50,6 +55,10 @@ struct OpenPromise {
 
 fn key_token(key: &[u8]) -> u64 {
     KeyHash::of(key).fingerprint()
+}
+
+fn fence_index(key: &[u8]) -> usize {
+    (key_token(key) % FENCES as u64) as usize
 }
 
 impl Promises {
@@ -88,6 +97,16 @@ impl Promises {
             self.highest = self.highest.max(ballot);
             debug_assert!(max_promised <= self.highest, "`highest` bounds all promises");
         }
+    }
+
+    pub(crate) fn raise_fence(&mut self, key: &[u8], fence: Version) {
+        let current = &mut self.fences[fence_index(key)];
+        *current = fence.max(*current);
+    }
+
+    pub(crate) fn fence_above(&self, key: &[u8], ballot: Version) -> Option<Version> {
+        let fence = self.fences[fence_index(key)];
+        (fence > ballot && !bugs::is_active(Bug::BallotFenceIgnored)).then_some(fence)
     }
 
     /// Returns an upper bound on the ballots that were ever promised for `key`.

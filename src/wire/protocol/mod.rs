@@ -10,7 +10,7 @@
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
 //! 0a to 0c                                    8b, 8c: see `history`
-//! 10 to 14, 2c                                90 to 92, ac, ad: see `paxos`
+//! 10 to 15, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
 //!
@@ -56,7 +56,7 @@ use crate::wire::codec::{
     ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key, read_rows,
     read_slices, read_version,
 };
-use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
+use crate::wire::hello::{PROTOCOL_VERSION_FULL_DISKS, PROTOCOL_VERSION_HISTORY};
 use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
 use crate::wire::protocol::history::HistoryMessage;
@@ -231,6 +231,7 @@ impl<'a> Message<'a> {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
                 cas::Upgrade::needed_for(proposal).is_some_and(|upgrade| version < upgrade.protocol_version)
             }
+            Message::Paxos(PaxosMessage::FencedRead { .. }) => version < PROTOCOL_VERSION_FULL_DISKS,
             _ if version >= PROTOCOL_VERSION_HISTORY => false,
             Message::Scan(scan) => scan.options.is_some_and(|options| options.past.is_some()),
             _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,

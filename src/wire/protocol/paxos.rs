@@ -6,6 +6,7 @@
 //! 11 Accept        rows                                   Written, or 91 Preempted  version
 //! 12 Read          flags u8, key                          Got or Digest, or Preempted
 //! 13 Prepare       flags u8, ballot version, key          Got, or Preempted
+//! 15 FencedRead    fence version, key                     Got, or Preempted
 //!
 //! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE
 //! ```
@@ -33,6 +34,8 @@ pub(crate) enum PaxosMessage<'a> {
     /// A read that respects promises. It is like a plain read, but the reply is `Preempted` if a ballot above the
     /// replica's row is promised.
     Read { key: &'a [u8], digest_only: bool },
+    /// Like `Read` for the whole row, and the replica promises no ballot below `fence` for the key afterwards.
+    FencedRead { key: &'a [u8], fence: Version },
     /// Paxos prepare: the replica promises the ballot durably, and returns its row. `only_adds_data` says that a
     /// value will be proposed, so a replica with a full disk refuses.
     Prepare { key: &'a [u8], ballot: Version, only_adds_data: bool },
@@ -52,6 +55,7 @@ const VERSION_QUERY: u8 = 0x10;
 const ACCEPT: u8 = 0x11;
 const READ: u8 = 0x12;
 const PREPARE: u8 = 0x13;
+const FENCED_READ: u8 = 0x15;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
 
@@ -61,6 +65,7 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::VersionQuery { .. } => VERSION_QUERY,
             PaxosMessage::Accept { .. } => ACCEPT,
             PaxosMessage::Read { .. } => READ,
+            PaxosMessage::FencedRead { .. } => FENCED_READ,
             PaxosMessage::Prepare { .. } => PREPARE,
             PaxosMessage::Cas { proposal, .. } => cas::proposal_kind(proposal),
             PaxosMessage::VersionBound { .. } => VERSION_BOUND,
@@ -80,6 +85,10 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::Accept { rows } => put_rows(out, rows),
             PaxosMessage::Read { key, digest_only } => {
                 out.push(u8::from(*digest_only));
+                put_prefixed(out, key);
+            }
+            PaxosMessage::FencedRead { key, fence } => {
+                put_version(out, *fence);
                 put_prefixed(out, key);
             }
             PaxosMessage::Prepare { key, ballot, only_adds_data } => {
@@ -118,6 +127,11 @@ impl<'a> PaxosMessage<'a> {
                 let digest_only = flag(cursor)?;
                 let key = read_key(cursor)?;
                 Message::Paxos(Self::Read { key, digest_only }).ending_at(cursor)
+            }
+            FENCED_READ => {
+                let fence = read_version(cursor)?;
+                let key = read_key(cursor)?;
+                Message::Paxos(Self::FencedRead { key, fence }).ending_at(cursor)
             }
             PREPARE => Message::Paxos(Self::Prepare {
                 only_adds_data: flag(cursor)?,

@@ -254,6 +254,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
                 needed: Needed::AtLeast(2),
             },
         }),
+        Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::Watch(WatchMessage::SizesRequest(Box::new(Slices::ALL))),
         Message::Watch(WatchMessage::TopRequest),
         Message::Watch(WatchMessage::Top { json: b"{}" }),

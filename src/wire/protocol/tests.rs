@@ -75,6 +75,13 @@ fn the_messages_of_routine_passes_have_stable_bytes() {
 }
 
 #[test]
+fn the_messages_for_full_disks_have_stable_bytes() {
+    let read = Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: Version { hlc: 5, origin: 7 } });
+    assert_encoding(&read, 0x15, &[&5u64.to_le_bytes()[..], &[7, 0, 0, 0, 1, b'k']].concat());
+    assert!(read.is_too_new_for(PROTOCOL_VERSION_FULL_DISKS - 1));
+}
+
+#[test]
 fn the_messages_of_a_catch_up_have_stable_bytes() {
     let [request, page, refusal] = samples::catch_up_messages();
     let feed = [9u64.to_le_bytes(), 258u64.to_le_bytes()].concat();

@@ -93,6 +93,20 @@ fn a_request_of_an_old_epoch_is_eventually_fenced() {
 }
 
 #[test]
+fn a_prepare_that_a_read_of_the_median_row_has_overtaken_is_preempted() {
+    assert_broken_only_by(Bug::BallotFenceIgnored, |seed| {
+        let cluster = two_members(seed, 2);
+        let mut link = Link::open(&cluster, false);
+        let [ballot, fence] = [0, 1].map(|later| Version::at_ms(cluster.client.wall_ms() + later).with_meta(true));
+        let key = b"k";
+        let is_absent = |response: Message<'_>| response == Message::Got { entry: None };
+        assert!(link.request(&Message::Paxos(PaxosMessage::FencedRead { key, fence }), is_absent));
+        let prepare = Message::Paxos(PaxosMessage::Prepare { key, ballot, only_adds_data: false });
+        link.request(&prepare, |response| response == Message::Paxos(PaxosMessage::Preempted { by: fence }))
+    });
+}
+
+#[test]
 fn writes_that_a_leaving_replica_accepts_before_the_fence_are_streamed() {
     assert_broken_only_by(Bug::StreamsBeforeFence, |seed| {
         let cluster = two_members(seed, 2);

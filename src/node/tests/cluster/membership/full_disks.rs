@@ -1,4 +1,4 @@
-//! Tests of membership changes that concern disk space. `sim::scenarios::full_cluster` tries whole procedures.
+//! Tests of requests and membership changes on full disks. `sim::scenarios::full_cluster` tries whole procedures.
 
 use std::time::Duration;
 
@@ -30,6 +30,46 @@ impl TestCluster {
         self.leave_free(node, 256 << 10);
         self.wait_for_health(node, "disk_full");
     }
+}
+
+/// Starts three members whose replicas of `k` are all different. A has the oldest, and only C has room.
+fn with_three_versions() -> TestCluster {
+    let mut cluster = three_members(0);
+    cluster.slow_down_streaming(A, 1);
+    cluster.restart_with_reserves();
+    assert_eq!(cluster.request(A, &put_with("w=3", "k", "old")), "200 OK");
+    cluster.make_full(A);
+    assert_eq!(cluster.request(A, &put("k", "middle")), "200 OK");
+    cluster.make_full(B);
+    assert_eq!(cluster.request(C, &put_with("w=1", "k", "new")), "200 OK");
+    cluster
+}
+
+#[test]
+fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
+    let cluster = with_three_versions();
+    for node in [A, B, C].repeat(3) {
+        assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
+        assert!(cluster.request(node, &get("/mget?key=k")).contains("middle"));
+        assert!(cluster.request(node, &post("/txn", r#"{"items":[{"key":"k"}]}"#)).contains("middle"));
+    }
+    assert!(cluster.request(C, &get("/kv/k?r=3")).starts_with("503 "));
+    assert_eq!(cluster.request(A, &get("/kv/k?r=1")), "200 old", "nothing was written into the reserve");
+    cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
+    cluster.wait_for_health(B, "\"status\":\"ok\"");
+    assert_eq!(cluster.request(C, &get("/kv/k")), "200 new");
+}
+
+#[test]
+fn quorum_reads_work_while_a_full_member_is_replaced() {
+    let cluster = with_three_versions();
+    cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
+    cluster.world.run_for(Duration::from_secs(1));
+    for node in [A, B, C, D].repeat(3) {
+        assert!(cluster.request(node, &get("/kv/k?r=1")).starts_with("200 "));
+        assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
+    }
+    assert_eq!(cluster.metric(C, "epoch"), 1, "the change is under way");
 }
 
 #[test]

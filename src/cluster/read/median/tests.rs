@@ -1,0 +1,153 @@
+//! Tests of majority reads on replicas of which some refuse every write-back.
+
+use std::collections::VecDeque;
+
+use super::*;
+use crate::base::test_size::seeds;
+use crate::cluster::quorum::{QuorumGroup, RequiredAcks};
+use crate::cluster::read::ReadPlan;
+use crate::cluster::read::tests::{digest, entry};
+use crate::cluster::{PeerState, Target};
+
+/// The replicas of one key.
+struct Replicas {
+    /// The version of each replica's row, or 0 if it has none.
+    versions: Vec<u64>,
+    full: ReplicaMask,
+    quorum: Quorum,
+    rng: fastrand::Rng,
+}
+
+impl Replicas {
+    fn stable(versions: &[u64], full: ReplicaMask, seed: u64) -> Replicas {
+        let quorum = Quorum::stable(versions.len(), RequiredAcks::majority(versions.len() as u16));
+        Replicas { versions: versions.to_vec(), full, quorum, rng: fastrand::Rng::with_seed(seed) }
+    }
+
+    /// The fourth replica replaces the third.
+    fn joint(versions: &[u64; 4], full: ReplicaMask, seed: u64) -> Replicas {
+        let groups = [0b0111, 0b1011].map(|places| QuorumGroup { places, copies: 3 });
+        Replicas { quorum: Quorum::new(groups, RequiredAcks::majority(3)), ..Replicas::stable(versions, full, seed) }
+    }
+
+    fn row(&self, node: NodeId) -> Option<OwnedEntry> {
+        let version = self.versions[node.index()];
+        (version > 0).then(|| entry(version, Some("v")))
+    }
+
+    fn store(&mut self, node: NodeId, version: u64) -> Event {
+        if self.full >> node.index() & 1 == 1 {
+            return Event::RepairFailed(node);
+        }
+        self.versions[node.index()] = self.versions[node.index()].max(version);
+        Event::Repaired(node)
+    }
+
+    /// Carries out the requests among the actions, and queues their replies in a random order. Returns any outcome.
+    fn serve(&mut self, actions: &mut Vec<Action>, repair: u64, replies: &mut VecDeque<Event>) -> Option<Outcome> {
+        let mut outcome = None;
+        for action in actions.drain(..) {
+            let reply = match action {
+                Action::Full(node) => Event::Full(node, self.row(node)),
+                Action::Digest(node) => Event::Digest(node, digest(self.row(node).as_ref())),
+                Action::Repair(node) => self.store(node, repair),
+                Action::Answer(answer) => {
+                    outcome = Some(answer);
+                    continue;
+                }
+                Action::Finished => continue,
+            };
+            replies.insert(self.rng.usize(..=replies.len()), reply);
+        }
+        outcome
+    }
+
+    /// Returns the version that a read answers with, or `None` if it fails.
+    fn read(&mut self) -> Option<u64> {
+        let nodes = (0..self.versions.len() as u16).map(NodeId);
+        let suspect = NodeId(self.rng.u16(..8));
+        let state = |node| if node == suspect { PeerState::Suspect } else { PeerState::Up };
+        let targets: Vec<Target> = nodes.map(|node| Target { node, state: state(node) }).collect();
+        let plan = ReadPlan {
+            targets: &targets,
+            needed: 2,
+            copies: 3,
+            after: Version::ZERO,
+            own: None,
+            partial: false,
+            check_all: self.rng.bool(),
+        };
+        let mut actions = Vec::new();
+        let mut replies = VecDeque::new();
+        let mut read = Read::with_quorum(&plan, self.quorum, &mut actions);
+        loop {
+            let newest = version(read.newest()).hlc;
+            match self.serve(&mut actions, newest, &mut replies) {
+                None => read.on(replies.pop_front().expect("a request is in flight"), &mut actions),
+                Some(Outcome::Found) => return Some(newest),
+                Some(_) => return self.read_median(&read),
+            }
+        }
+    }
+
+    fn read_median(&mut self, failed: &Read) -> Option<u64> {
+        let mut actions = Vec::new();
+        let mut replies = VecDeque::new();
+        let mut read = MedianRead::start(failed, &mut actions)?;
+        loop {
+            match self.serve(&mut actions, version(read.row()).hlc, &mut replies) {
+                None => read.on(replies.pop_front().expect("a request is in flight"), &mut actions),
+                Some(Outcome::Found) => return Some(version(read.take_answer().as_ref()).hlc),
+                Some(_) => return None,
+            }
+        }
+    }
+}
+
+#[test]
+fn the_middle_one_of_three_rows_is_the_answer_and_nothing_is_written() {
+    for (versions, expected) in [([3, 1, 1], 1), ([3, 0, 0], 0), ([3, 1, 2], 2), ([2, 3, 0], 2), ([1, 3, 3], 3)] {
+        for seed in 0..20 {
+            let mut replicas = Replicas::stable(&versions, 0b111, seed);
+            assert_eq!(replicas.read(), Some(expected), "{versions:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_joining_replica_gets_the_median_row_and_not_one_that_the_old_replicas_refuse() {
+    for seed in 0..20 {
+        let mut replicas = Replicas::joint(&[1, 3, 2, 0], 0b0111, seed);
+        assert_eq!((replicas.read(), replicas.versions), (Some(2), vec![1, 3, 2, 2]), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_read_above_a_majority_or_of_two_configurations_that_disagree_fails() {
+    let mut all = Replicas::stable(&[3, 1, 1], 0b110, 0);
+    all.quorum = all.quorum.with(|n| n);
+    assert_eq!(all.read(), None);
+    // Reads of the old epoch answer with version 1, and those of the new epoch with version 3.
+    assert_eq!(Replicas::joint(&[1, 3, 1, 3], 0b0101, 0).read(), None);
+}
+
+#[test]
+fn reads_succeed_and_never_go_back_whichever_disks_are_full() {
+    for seed in seeds(2_000) {
+        let mut replicas = Replicas::stable(&vec![0; 1 + seed as usize % 7], 0, seed);
+        let mut floor = 0;
+        for version in 1..8 {
+            replicas.full = replicas.rng.u8(..) | replicas.rng.u8(..);
+            for node in (0..replicas.versions.len() as u16).map(NodeId) {
+                replicas.store(node, version);
+            }
+            if replicas.quorum.is_met(!replicas.full) {
+                floor = version;
+            }
+            replicas.full |= replicas.rng.u8(..);
+            let found = replicas.read();
+            assert!(found >= Some(floor), "seed {seed}: {found:?} after {floor} from {:?}", replicas.versions);
+            floor = found.unwrap();
+        }
+    }
+}
