@@ -12,6 +12,7 @@ mod latency;
 mod limit;
 mod order;
 mod probe;
+mod space_demand;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use self::latency::Observations;
 pub(crate) use self::latency::Saturation;
 use self::order::{Limit, Priority};
 use self::probe::Turn;
+use self::space_demand::SpaceDemand;
 use self::state::{DiskState, REPORT_INTERVAL};
 use super::semaphore::Semaphore;
 use super::{Rt, either};
@@ -159,13 +161,9 @@ impl DiskScheduler {
         self.state().saturation(now)
     }
 
-    /// Tells all cores that writes are refused for lack of space, which holds until the given time.
-    pub(crate) fn want_space_until(&self, until: Instant) {
-        self.state().space_wanted_until = until;
-    }
-
-    pub(crate) fn is_space_wanted(&self, now: Instant) -> bool {
-        now < self.state().space_wanted_until
+    /// Gives access to the demand for free space, which all cores share.
+    pub(crate) fn with_space_demand<R>(&self, access: impl FnOnce(&mut SpaceDemand) -> R) -> R {
+        access(&mut self.state().space_demand)
     }
 
     /// Returns true if the disk has a limit or is remote, so that writing less is worth CPU time.

@@ -6,6 +6,7 @@ use super::latency::{DiskLatency, Observations, Saturation, Window};
 use super::limit::{Estimator, RATE_MAX};
 use super::order::{DiskOrder, Limit, Priority, Ticket, UNIT_BYTES, units};
 use super::probe::{Probe, Turn};
+use super::space_demand::SpaceDemand;
 use super::{DiskSettings, IoClass};
 use crate::base::time::Instant;
 
@@ -23,8 +24,7 @@ pub(super) struct DiskState {
     probe: Probe,
     /// True if an estimated limit has held transfers back in the last window, so that a queue may begin at any time.
     has_held: bool,
-    /// Until this time, all shards free as much space as they can.
-    pub(super) space_wanted_until: Instant,
+    pub(super) space_demand: SpaceDemand,
 }
 
 impl DiskState {

@@ -112,12 +112,36 @@ impl Admission {
         self.space_state.get() == DiskSpace::Full || self.is_space_wanted.get()
     }
 
-    /// Asks all shards on the disk to free space. Each hears of it by its next round of maintenance, and goes on for at
-    /// least another round.
+    /// Asks all shards on the disk to free space for a batch that this one has refused, unless that has lately gained
+    /// less than the size of a table.
     pub(crate) fn ask_for_space(&self) {
-        if self.shared.divides_disk() {
-            self.rt.disk().want_space_until(self.rt.now() + 2 * self.shared.tunables.maintenance_interval);
+        if self.shared.divides_disk()
+            && let Some(free) = self.free_bytes()
+        {
+            let gain = disk_space::table_bytes(&self.options).div_ceil(self.shared.shards_on_disk());
+            let goal = free - self.reserve.held() + gain;
+            self.rt
+                .disk()
+                .with_space_demand(|demand| demand.on_batch_refused(self.rt.now(), self.reclaim_span(), goal));
         }
+    }
+
+    /// Tells the other shards on the disk what a check has found, and returns true if any shard lacks space.
+    fn share_space_state(&self, free: u64, space_state: DiskSpace) -> bool {
+        let now = self.rt.now();
+        self.rt.disk().with_space_demand(|demand| {
+            demand.on_free_space(free - self.reserve.held());
+            if space_state == DiskSpace::Full {
+                demand.on_shard_full(now, self.reclaim_span());
+            }
+            demand.is_wanted(now)
+        })
+    }
+
+    /// Returns how long a demand for space lasts. Each shard hears of it by its next round of maintenance, and goes on
+    /// for at least another round.
+    fn reclaim_span(&self) -> Duration {
+        2 * self.shared.tunables.maintenance_interval
     }
 
     /// Returns true if a rejected put should trigger another check of the free space.
@@ -147,10 +171,8 @@ impl Admission {
             Some(free) => self.space_state.get().next_state(free, &needs),
             None => DiskSpace::Ample,
         };
-        if space_state == DiskSpace::Full {
-            self.ask_for_space();
-        }
-        let is_space_wanted = self.shared.divides_disk() && self.rt.disk().is_space_wanted(self.rt.now());
+        let is_space_wanted =
+            self.shared.divides_disk() && free.is_some_and(|free| self.share_space_state(free, space_state));
         let was_space_wanted = self.is_space_wanted.replace(is_space_wanted);
         if space_state > self.space_state.replace(space_state) || is_space_wanted && !was_space_wanted {
             // With less free space, more compactions become worthwhile.

@@ -137,6 +137,25 @@ fn a_shard_frees_its_garbage_for_a_batch_that_another_has_refused() {
 }
 
 #[test]
+fn a_batch_that_is_retried_does_not_keep_a_disk_reclaiming_in_vain() {
+    let world = world(32);
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
+    disk.set_capacity(2 * DISK);
+    world.run(&rt, async {
+        let mut shard = open_one_of_two(&rt, &disk, 0).await;
+        let mut seconds_reclaiming = 0;
+        for n in 0..120 {
+            assert_eq!(shard.put_pipelined("large", DISK as usize / 2).await, Err(WriteRejected::Full));
+            shard.write(&[(&key(n), Some("value"))]).await;
+            seconds_reclaiming += u32::from(shard.store.must_reclaim());
+            rt.sleep(Duration::from_secs(1)).await;
+        }
+        assert!((1..=42).contains(&seconds_reclaiming), "{seconds_reclaiming}");
+    });
+}
+
+#[test]
 fn a_shard_that_frees_space_for_another_is_not_surveyed_after_each_write() {
     let world = world(32);
     let rt = world.boot(1, 1).remove(0);
