@@ -22,7 +22,7 @@ VOLUME /data
 ENV KVSTORE_DIR=/data/node NET_LISTEN=0.0.0.0
 EXPOSE 8081
 # -ready: a peer that is down must not make this one unhealthy.
-# A large node reads its indexes for minutes before it serves. The start period ends at the first success.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=1h CMD ["/kvstore", "status", "-q", "-ready"]
+# A large node reads its indexes for minutes before it serves. podman ignores failures for the whole start period.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["/kvstore", "status", "-q", "-ready"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/kvstore"]
