@@ -57,8 +57,8 @@ impl Identities {
             Some(known) => {
                 return Err(format!(
                     "{name} has a new or another data directory, {node:032x}; {me} knows it with {known:032x}; \
-                     mend its -dir, or to take it in with what it has start {me} once with -accept-member {name}; \
-                     an empty one needs no restart: kvstore cluster replace {name}"
+                     mend its -dir or, if it is empty, run kvstore cluster replace {name}; to take it in with \
+                     what it has, start {me} once with -accept-member {name}"
                 ));
             }
             None => {}

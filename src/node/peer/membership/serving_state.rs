@@ -276,9 +276,9 @@ impl Membership {
                 "not_accepted",
                 format!(
                     "{} knows this node with another data directory, so data may be missing here; nothing was done; \
-                     correct its -dir or, to keep this directory, start each member that refuses it once with \
-                     -accept-member {me}; after any change by kvstore cluster, use kvstore cluster replace {me} \
-                     instead",
+                     correct its -dir or, if the old directory is lost, run kvstore cluster replace {me}; to keep \
+                     restored data, start each member that refuses it once with -accept-member {me} or, after any \
+                     change by kvstore cluster, add -force to that command",
                     member_table.name(node),
                     me = self.config.own_name()
                 ),

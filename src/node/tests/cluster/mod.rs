@@ -58,7 +58,8 @@ fn assert_not_accepted(cluster: &TestCluster, node: u16) {
         let refused = cluster.request(node, &request);
         assert!(refused.starts_with("503 "), "{refused}");
         let remedy = "start each member that refuses it once with -accept-member b:1";
-        assert!(refused.contains(remedy), "{refused}");
+        let (first_advice, _) = refused.split_once(remedy).expect(&refused);
+        assert!(first_advice.contains("run kvstore cluster replace b:1"), "{refused}");
         let json = request.replacen("\r\n", "\r\nAccept: application/json\r\n", 1);
         let refused = cluster.request(node, &json);
         assert!(refused.contains("\"error\":\"not_accepted\""), "{refused}");
