@@ -51,6 +51,8 @@ pub(crate) enum Bug {
     OldestRowRead,
     /// A replica promises a ballot below the fence of a read, so that round can skip the row that the read returned.
     BallotFenceIgnored,
+    /// A put is sent although too few replicas have room, so it fails but takes space on the others.
+    PutSentWithoutRoom,
     /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.
     OldCopyOverlooked,
     /// An unreadable table block is skipped without being reported.
@@ -227,6 +229,8 @@ pub(crate) enum Bug {
     CachedRowOutlivesExpiry,
     /// A step of a merge leaves out the tables that reach beyond its end, so newer rows move below older ones.
     StepPassesOlderRows,
+    /// Every plan of the compaction picker fails its check, which the shard must survive.
+    EveryPlanRefused,
     /// The copy of the rest of a table purges tombstones as if the step's other inputs lost their later rows too.
     RemainderPurgesEarly,
     /// The start of a cleanup leaves the shard's cached rows.

@@ -105,6 +105,16 @@ impl Store {
         self.wal.is_rejecting_puts()
     }
 
+    /// Whether every put would be refused at once, so that none need be sent. As a refused put would, this makes a full
+    /// shard check the free space again.
+    #[inline]
+    pub(crate) fn lacks_room(&self) -> bool {
+        if self.wal.stall().rejects_puts() && self.admission.is_last_check_old() {
+            self.update_admission();
+        }
+        self.wal.stall().rejects_puts()
+    }
+
     /// Returns true if the WAL queue is more than half full. The other half is meant for the clients of this node.
     #[must_use]
     pub fn is_queue_half_full(&self) -> bool {

@@ -229,6 +229,14 @@ impl Coordinator {
         let Some(mut replies) = QueryReplies::new(self.replicas(), hash, needed) else {
             return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
         };
+        // A promise of the replicas with room would stay open, and the round that closes it rewrites the value.
+        let shard = hash.shard(self.shards.owners.shards());
+        let added = only_adds_data.then_some(hash).into_iter();
+        if let Err(failure) =
+            self.replicas().check_room(self.shards.local(shard), replies.quorum, replies.targets(), added)
+        {
+            return self.reply(reply_to, Reply::Got(Err(self.add_failure_detail(failure, shard))));
+        }
         let ticket = self.queries.pending.reserve();
         let prepare = PaxosMessage::Prepare { key, ballot, only_adds_data };
         replies.send(&mut self.context(), ticket, &Message::Paxos(prepare), true);

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::STANDALONE_TIMEOUT;
@@ -14,7 +15,8 @@ use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mesh::{Failure, PromiseCheck};
+use crate::node::shared::mesh::{Failure, FreeSpace, PromiseCheck};
+use crate::store::Store;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::small_list::SmallList;
@@ -160,6 +162,38 @@ impl Replicas<'_> {
             .quorum_through(members.config.me, slice, targets, needed)
             .ok_or_else(|| members.missing_local_replica())?;
         check_alive(quorum, targets)
+    }
+
+    /// Fails with `Failure::Full` if enough of the targets are reachable for their quorum, but too few of those have
+    /// room. `added` yields the hashes of the keys that get new values, and `store` is their local shard. A replica
+    /// counts as having room unless it is known to have none.
+    #[inline]
+    pub(super) fn check_room(
+        self,
+        store: Option<&Rc<Store>>,
+        quorum: Quorum,
+        targets: &[Target],
+        added: impl Iterator<Item = PlacementHash> + Clone,
+    ) -> Result<(), Failure> {
+        let Some(members) = self.members else {
+            return Ok(());
+        };
+        let full = mask_of(targets, |target| {
+            if target.node == members.config.me {
+                store.is_some_and(|store| store.lacks_room()) && added.clone().next().is_some()
+            } else {
+                members.peers.lacks_room(target.node, added.clone())
+            }
+        });
+        if full == 0 || bugs::is_active(Bug::PutSentWithoutRoom) {
+            return Ok(());
+        }
+        let alive = mask_of(targets, |target| target.state != PeerState::Down);
+        if quorum.is_met(alive) && !quorum.is_met(alive & !full) {
+            Err(Failure::Full(FreeSpace::Unknown))
+        } else {
+            Ok(())
+        }
     }
 
     /// True if a write with this quorum gets its version only after other replicas have reported their newest one.

@@ -11,7 +11,7 @@
 //! 4. On a standalone node, `WriteRequest::write_standalone` appends the rows to the write-ahead log, and the write
 //!    ends there.
 //! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
-//!    proposals enter here.
+//!    proposals enter here. A put is refused instead if the replicas with room cannot acknowledge it.
 //! 6. `Coordinator::run_write_actions` executes the state machine's actions, at first and after each event: it sends
 //!    the rows, stores hints and answers the client.
 //!
@@ -272,6 +272,12 @@ impl Coordinator {
             let failure = self.replicas().missing_local_replica();
             return self.reply(request.client, Reply::Written(Err(failure)));
         };
+        let added = request.rows.iter().filter(|row| !row.entry.as_entry().adds_no_data());
+        let added = added.map(|row| self.shards.partitioner().hash(&row.key));
+        if let Err(failure) = self.replicas().check_room(self.shards.local(request.shard), quorum, targets, added) {
+            let failure = self.add_failure_detail(failure, request.shard);
+            return self.reply(request.client, Reply::Written(Err(failure)));
+        }
         let mut steps = self.write_steps.take();
         let mut state_machine = Write::with_quorum(targets, quorum, None, &mut steps.actions);
         for node in client_nodes {

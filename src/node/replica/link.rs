@@ -20,7 +20,7 @@ use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
 use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
-use crate::wire::hello::PROTOCOL_VERSION_RENEWED_PROOFS;
+use crate::wire::hello::{PROTOCOL_VERSION_FULL_DISKS, PROTOCOL_VERSION_RENEWED_PROOFS};
 use crate::wire::proof::Mac;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
@@ -99,6 +99,8 @@ pub(crate) struct InboundLink {
     pub last_frame_at: Instant,
     /// The number of pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
     pongs: u8,
+    /// The shards that were last reported to the peer as full.
+    full_shards: Vec<u16>,
     pub watermark: Watermark,
 }
 
@@ -177,6 +179,7 @@ impl InboundLink {
             uncounted_bytes: 0,
             last_frame_at: now,
             pongs: 0,
+            full_shards: Vec::new(),
             watermark: Watermark::default(),
         }
     }
@@ -350,9 +353,22 @@ impl InboundLink {
             return Err(LinkClosed::ProtocolError("it sent a response instead of a request".to_owned()));
         }
         if let Err(why) = self.execute(context, id, message) {
+            if why == RefusalReason::Full {
+                self.report_full_shards(context.shards);
+            }
             self.reply(id, &Message::Refused { why });
         }
         Ok(())
+    }
+
+    /// Tells the peer which shards of this core refuse puts, if that has changed.
+    fn report_full_shards(&mut self, shards: &Shards) {
+        let own = shards.owners.shards_of(shards.rt.core());
+        let full: Vec<u16> = own.filter(|shard| shards.local(*shard).is_some_and(|store| store.lacks_room())).collect();
+        if full != self.full_shards && self.peer.protocol_version >= PROTOCOL_VERSION_FULL_DISKS {
+            self.reply(frame::UNSOLICITED_ID, &Message::FullShards(full.clone()));
+            self.full_shards = full;
+        }
     }
 
     fn pong(&mut self, context: &LinkContext<'_>, id: u64) {
@@ -360,6 +376,7 @@ impl InboundLink {
         if let Some(generation) = members.rollback_guard.state.generation {
             self.reply(frame::UNSOLICITED_ID, &Message::Epoch(EpochMessage::Generation(generation)));
         }
+        self.report_full_shards(context.shards);
         self.reply(id, &members.pong(&self.peer.name));
         self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
     }

@@ -10,6 +10,7 @@
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
 //! 0a to 0c                                    8b, 8c: see `history`
+//!                                             8d FullShards  count varint, shard u16*
 //! 10 to 15, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -42,9 +43,9 @@ use self::epochs::EpochMessage;
 use self::paxos::PaxosMessage;
 use self::scan::{SCAN, SCAN_WITH_OPTIONS, Scan};
 use self::watch::WatchMessage;
-use crate::base::codec::{Cursor, put_prefixed, put_version};
+use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX, SHARDS_MAX,
 };
 use crate::base::member::timeline::Timeline;
 use crate::base::record::{Entry, Row};
@@ -115,6 +116,10 @@ pub(crate) enum Message<'a> {
     KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
     /// The reply to `TimelineRequest`.
     Timeline(Timeline),
+
+    /// The shards of the responder's core that refuse puts for lack of space. It is sent under an id of no request
+    /// whenever they change, and holds for as long as the link is open.
+    FullShards(Vec<u16>),
 
     /// A message that moves history, or refuses a read of the past.
     History(HistoryMessage),
@@ -190,6 +195,7 @@ const SAME: u8 = REPLY_BIT | 0x07;
 const KEY_VERSIONS: u8 = REPLY_BIT | 0x08;
 const LIVE_PAGE: u8 = REPLY_BIT | 0x09;
 const TIMELINE: u8 = REPLY_BIT | 0x0a;
+const FULL_SHARDS: u8 = REPLY_BIT | 0x0d;
 
 /// The only flag of `Read` and of `Page`.
 const SET: u8 = 1;
@@ -280,6 +286,7 @@ impl<'a> Message<'a> {
             Message::Compare { .. } => COMPARE_SINCE,
             Message::TimelineRequest { .. } => TIMELINE_REQUEST,
             Message::Timeline(_) => TIMELINE,
+            Message::FullShards(_) => FULL_SHARDS,
             Message::Same => SAME,
             Message::KeyVersions { .. } => KEY_VERSIONS,
             Message::History(history) => history.kind(),
@@ -321,6 +328,10 @@ impl<'a> Message<'a> {
             }
             Message::TimelineRequest { shard } => out.extend_from_slice(&shard.to_le_bytes()),
             Message::Timeline(timeline) => anti_entropy::put_timeline(out, timeline),
+            Message::FullShards(shards) => {
+                put_varint(out, shards.len() as u64);
+                out.extend(shards.iter().flat_map(|shard| shard.to_le_bytes()));
+            }
             Message::KeyVersions { key_versions, resume } => anti_entropy::put_key_versions(out, key_versions, *resume),
             Message::Refused { why } => out.push(*why as u8),
             Message::Got { entry: None } => out.push(ABSENT),
@@ -362,6 +373,7 @@ impl<'a> Message<'a> {
             COMPARE | COMPARE_SINCE => read_compare(kind, cursor)?.ending_at(cursor),
             TIMELINE_REQUEST => Message::TimelineRequest { shard: cursor.u16()? }.ending_at(cursor),
             TIMELINE => Message::Timeline(anti_entropy::read_timeline(cursor)?).ending_at(cursor),
+            FULL_SHARDS => read_full_shards(cursor)?.ending_at(cursor),
             SAME => Message::Same.ending_at(cursor),
             KEY_VERSIONS => {
                 let (key_versions, resume) = anti_entropy::read_key_versions(cursor)?;
@@ -434,6 +446,15 @@ fn read_compare<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Message<'a>, Ma
         return Err(Malformed);
     }
     Ok(Message::Compare { compare: Compare::read(cursor)?, since })
+}
+
+fn read_full_shards(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
+    let count = cursor.varint()?;
+    if count > u64::from(SHARDS_MAX) {
+        return Err(Malformed);
+    }
+    let shards: Result<Vec<u16>, _> = (0..count).map(|_| cursor.u16()).collect();
+    Ok(Message::FullShards(shards?))
 }
 
 fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {

@@ -255,6 +255,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             },
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
+        Message::FullShards(vec![3, 258]),
         Message::Watch(WatchMessage::SizesRequest(Box::new(Slices::ALL))),
         Message::Watch(WatchMessage::TopRequest),
         Message::Watch(WatchMessage::Top { json: b"{}" }),

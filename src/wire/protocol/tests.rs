@@ -1,7 +1,6 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
-use crate::base::codec::put_varint;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
 use crate::base::record::State;
@@ -79,6 +78,7 @@ fn the_messages_for_full_disks_have_stable_bytes() {
     let read = Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: Version { hlc: 5, origin: 7 } });
     assert_encoding(&read, 0x15, &[&5u64.to_le_bytes()[..], &[7, 0, 0, 0, 1, b'k']].concat());
     assert!(read.is_too_new_for(PROTOCOL_VERSION_FULL_DISKS - 1));
+    assert_encoding(&Message::FullShards(vec![3, 258]), 0x8d, &[2, 3, 0, 2, 1]);
 }
 
 #[test]

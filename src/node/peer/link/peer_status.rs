@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::peers::Peers;
 use super::state::{Link, LinkState};
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -56,6 +57,14 @@ impl Peers {
     /// Returns the number of shards of a peer, or 0 before the first handshake.
     pub(crate) fn shards(&self, node: NodeId) -> u16 {
         self.peers[node.index()].shards
+    }
+
+    /// True if a peer has reported that the shard of any of these keys refuses puts. Usually no hash is computed.
+    #[inline]
+    pub(crate) fn lacks_room(&self, node: NodeId, mut hashes: impl Iterator<Item = PlacementHash>) -> bool {
+        let peer = &self.peers[node.index()];
+        let is_full = |hash: PlacementHash| peer.full_shards.iter().any(|(_, shard)| *shard == hash.shard(peer.shards));
+        !peer.full_shards.is_empty() && hashes.any(is_full)
     }
 
     /// Returns the protocol version that the member is known to have at least. A member that has not reported a version

@@ -556,8 +556,10 @@ impl Peers {
         // A response is accepted only on the connection on which its request was sent.
         let token = link.state.token();
         let Some(&request) = self.requests.get(id).filter(|request| Some(request.token) == token) else {
-            if let (Message::Proof { mac }, Some(proofs)) = (message, &mut link.proofs) {
-                proofs.received = Some(*mac);
+            match (message, &mut link.proofs, token) {
+                (Message::Proof { mac }, Some(proofs), _) => proofs.received = Some(*mac),
+                (Message::FullShards(shards), _, Some(token)) => peer.set_full_shards(token, shards),
+                _ => {}
             }
             return;
         };
@@ -609,6 +611,7 @@ impl Peers {
     pub(super) fn close_connection(&mut self, net: &mut Net, node: NodeId, token: Token) {
         self.by_token.remove(&token);
         net.close(token);
+        self.peers[node.index()].set_full_shards(token, &[]);
         let received_goaway = self.peers[node.index()].received_goaway_on(token);
         let responses = &mut self.responses;
         let in_flight_bytes = &mut self.peers[node.index()].in_flight_bytes;

@@ -26,6 +26,9 @@ use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::secrets::LinkProofs;
 
+/// How much of a peer's reason for refusing a handshake is logged. The longest advice names a member five times.
+const REFUSAL_CHARS_MAX: usize = 600;
+
 /// Identifies an outbound link by the peer and the peer's core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node::peer) struct LinkId {
@@ -62,6 +65,8 @@ pub(in crate::node::peer) struct Peer {
     /// The slices for which the peer is still bootstrapping, as it last reported. Reads of these slices are not sent to
     /// it.
     pub missing_slices: Option<Box<Slices>>,
+    /// The peer's shards that refuse puts, each with the connection on which the peer has reported that.
+    pub full_shards: Vec<(Token, u16)>,
     /// Until this time, scans prefer other replicas, because this one has corrupt data somewhere. The field is also
     /// used in this node's own entry.
     pub avoid_scans_until: Instant,
@@ -251,6 +256,7 @@ impl Peer {
             has_failed_handshake: false,
             rejects_our_identity: false,
             missing_slices: None,
+            full_shards: Vec::new(),
             avoid_scans_until: Instant::default(),
             in_flight_bytes: 0,
             generation: None,
@@ -262,6 +268,12 @@ impl Peer {
         self.links.iter().any(
             |link| matches!(link.state, LinkState::Open { token, received_goaway: true, .. } if token == connection),
         )
+    }
+
+    /// Replaces the full shards that were reported on a connection.
+    pub(super) fn set_full_shards(&mut self, connection: Token, shards: &[u16]) {
+        self.full_shards.retain(|(token, _)| *token != connection);
+        self.full_shards.extend(shards.iter().map(|shard| (connection, *shard)));
     }
 
     /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
@@ -351,6 +363,6 @@ impl PeerResponse {
 pub(crate) fn describe_refusal(status: u16, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let line = text.lines().next().unwrap_or_default();
-    let line: String = line.chars().filter(|c| !c.is_control()).take(300).collect();
+    let line: String = line.chars().filter(|c| !c.is_control()).take(REFUSAL_CHARS_MAX).collect();
     format!("it refuses us with {status}: {line}")
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::{A, ADD_C, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
-use crate::node::tests::client::{get, post, put};
+use crate::base::bugs::Bug;
+use crate::node::tests::client::{get, post, put, put_all};
+use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
 use crate::node::tests::cluster::fixture::put_with;
 use crate::store::format::compress::Compression;
 
@@ -70,6 +72,75 @@ fn quorum_reads_work_while_a_full_member_is_replaced() {
         assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
     }
     assert_eq!(cluster.metric(C, "epoch"), 1, "the change is under way");
+}
+
+/// Starts three members of which these are full, and waits until every core knows that.
+fn with_full_members(seed: u64, full: &[u16]) -> TestCluster {
+    let mut cluster = three_members(seed);
+    cluster.slow_down_streaming(A, 1);
+    cluster.restart_with_reserves();
+    for node in A..=C {
+        assert!(cluster.request(node, &put_all("?w=3", keys("old"))).starts_with("200 "));
+    }
+    full.iter().for_each(|node| cluster.make_full(*node));
+    cluster.world.run_for(Duration::from_secs(1));
+    cluster
+}
+
+/// Returns enough keys for every shard.
+fn keys(prefix: &str) -> impl Iterator<Item = String> {
+    (0..12).map(move |number| format!("{prefix}{number}"))
+}
+
+/// True if all kinds of put through these nodes get `507`, and no replica has any of them.
+fn refuses_puts(cluster: &TestCluster, nodes: &[u16], query: &str) -> bool {
+    let mut puts = vec![put_all(&format!("?{query}"), keys("new"))];
+    puts.extend(keys("new").map(|key| put_with(query, &key, "v")));
+    puts.push(put_with("if=absent", "new0", "v"));
+    puts.push(post("/txn", r#"{"items":[{"key":"new0","value":"v"}]}"#));
+    let is_refused = |node, put: &String| {
+        let answer = cluster.request(node, &put.replacen("\r\n", "\r\nAccept: application/json\r\n", 1));
+        answer.starts_with("507 ") && answer.contains(r#""outcome":"not_applied""#)
+    };
+    nodes.iter().all(|node| puts.iter().all(|put| is_refused(*node, put)))
+        && !cluster.request(A, &get("/scan?consistency=all")).contains("new")
+}
+
+#[test]
+fn a_put_without_a_quorum_that_has_room_is_stored_nowhere() {
+    assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
+        refuses_puts(&with_full_members(seed, &[A, B]), &[A, B, C], "w=2")
+    });
+}
+
+#[test]
+fn puts_that_the_old_replicas_refuse_do_not_reach_a_joining_member() {
+    assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
+        let cluster = with_full_members(seed, &[A, B, C]);
+        cluster.request_change(A, ADD_D);
+        cluster.world.run_for(Duration::from_secs(1));
+        refuses_puts(&cluster, &[A, B, C], "w=1")
+    });
+}
+
+#[test]
+fn full_members_still_delete_and_puts_resume_within_seconds() {
+    let cluster = with_full_members(0, &[A, B]);
+    for (node, request) in [
+        (A, put_with("w=1", "weak", "v")),
+        (A, post("/delete?key=old0&w=3", "")),
+        (B, post("/delete?key=old1&if=present", "")),
+        (C, post("/txn", r#"{"items":[{"key":"old2","delete":true},{"key":"weak"}]}"#)),
+    ] {
+        let answer = cluster.request(node, &request);
+        assert!(answer.starts_with("200 "), "{request}: {answer}");
+    }
+    cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
+    cluster.world.run_for(Duration::from_secs(2));
+    for node in A..=C {
+        assert!(cluster.request(node, &put_all("", keys("new"))).starts_with("200 "));
+        assert!(cluster.request(node, &put_with("w=3", "all", "v")).starts_with("507 "));
+    }
 }
 
 #[test]
