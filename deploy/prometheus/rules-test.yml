@@ -4,6 +4,18 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - series: kvstore_refused_compaction_plans_total{instance="a:1"}
+        values: "0 0 1x70"
+    alert_rule_test:
+      - alertname: KvstoreCompactionPlanRefused
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 compacts by slower plans because of a bug; please report it with the log" }
+      - alertname: KvstoreCompactionPlanRefused
+        eval_time: 70m
+  - interval: 1m
+    input_series:
       - series: kvstore_peer_up{instance="a:1", peer="b:1"}
         values: "1 0 0 0 1"
       - series: kvstore_clock_ahead_seconds{instance="a:1"}

@@ -81,6 +81,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full or fails"
 
+      - alert: KvstoreCompactionPlanRefused
+        expr: increase(kvstore_refused_compaction_plans_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} compacts by slower plans because of a bug; please report it with the log"
+
       # Every member reports the size in the whole cluster.
       - alert: KvstorePrefixFilling
         expr: max by (job, prefix) (kvstore_prefix_used_bytes / (kvstore_prefix_limit_bytes > 0)) >= 0.9

@@ -176,6 +176,8 @@ struct Counters {
     compactions: Cell<u64>,
     flushed_bytes: Cell<u64>,
     compacted_bytes: Cell<u64>,
+    /// The number of compaction plans that have failed their check.
+    refused_plans: Cell<u64>,
     collections: Cell<u64>,
     unlink_failures: Cell<u64>,
 }

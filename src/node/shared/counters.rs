@@ -271,6 +271,7 @@ impl Snapshot {
     pub(crate) fn add_shard(&mut self, stats: &Stats, blobs: BlobStats, compaction: CompactionStats) {
         self.add(Metric::FlushedBytes, compaction.flushed_bytes);
         self.add(Metric::CompactedBytes, compaction.compacted_bytes);
+        self.add(Metric::RefusedPlans, compaction.refused_plans);
         self.add(Metric::CompactionBacklog, compaction.backlog);
         self.add(Metric::SortedRuns, compaction.runs);
         self.add(Metric::ShardsThrottled, u64::from(compaction.is_throttled));

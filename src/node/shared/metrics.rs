@@ -186,6 +186,9 @@ metrics! {
         FlushedBytes = 103, "flushed_bytes", work = "flush";
         CompactedBytes = 104, "compacted_bytes", work = "compaction";
     }
+    "kvstore_refused_compaction_plans_total": "Compaction plans that have failed their check, which is a bug." {
+        RefusedPlans = 121, "refused_compaction_plans";
+    }
     "kvstore_compaction_backlog": "Tables of level 0 of all shards, and the equivalent of the merges that lag." {
         CompactionBacklog = 105, "compaction_backlog";
     }

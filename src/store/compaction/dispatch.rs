@@ -10,7 +10,7 @@ use super::gc::Collector;
 use super::job::{Job, JobError, Work};
 use super::numbering::renumber;
 use super::pace::Pace;
-use super::picker::{Compaction, Goal};
+use super::picker::{BadPlan, Compaction, Goal, fallback};
 use super::run::{Compactor, Superseded};
 use super::scheduler::picker_policy;
 use crate::base::bugs::{self, Bug};
@@ -76,6 +76,11 @@ pub(crate) async fn run_job(store: &Rc<Store>, work: &Work, pace: &Pace) -> Resu
 
 async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
     let store = job.store;
+    if let Work::Merge(plan) | Work::Compact(_, plan) | Work::Manual { plan, .. } = work
+        && let Err(why) = check_plan(store, plan)
+    {
+        return replace_refused_plan(job, why).await;
+    }
     match work {
         Work::Flush => flush_oldest(job).await,
         Work::ReleaseLog(seq) => store.release_log(*seq).await,
@@ -143,21 +148,39 @@ async fn compact_for(job: &Job<'_>, goal: Goal, plan: &Compaction) -> Result<(),
     Ok(())
 }
 
-/// Checks a plan and runs it. Returns the tables of its last edit.
+/// Runs a plan that has been checked. Returns the tables of its last edit.
 async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<Vec<TableMeta>, JobError> {
-    check_plan(job.store, plan)?;
     let done = Compactor::new(job, plan, superseded).run().await;
     job.store.admission.compaction_pending_bytes.set(0);
     done
 }
 
-/// Refuses an invalid plan. Tests stop at once, while a node logs the failure and goes on serving its intact tree.
-fn check_plan(store: &Store, plan: &Compaction) -> Result<(), JobError> {
+/// Refuses an invalid plan. Tests stop at once, while a node goes on with a simple plan.
+fn check_plan(store: &Store, plan: &Compaction) -> Result<(), BadPlan> {
     if bugs::is_active(Bug::StepPassesOlderRows) {
         return Ok(());
+    }
+    if bugs::is_active(Bug::EveryPlanRefused) {
+        return Err(BadPlan::NotAdjacent);
     }
     let state = store.state.borrow();
     let checked = plan.check(&state.levels.metas(), &picker_policy(store, &state));
     debug_assert_eq!(checked, Ok(()), "{plan:?}");
-    checked.map_err(|why| JobError::Damaged(format!("a plan was refused, because {why}; please report this bug")))
+    checked
+}
+
+/// Counts a refused plan, and runs a simple one that changes the tree, so that the picker can choose another.
+async fn replace_refused_plan(job: &Job<'_>, why: BadPlan) -> Result<(), JobError> {
+    let store = job.store;
+    let text = format!("a compaction plan was refused, because {why}; please report this bug");
+    if store.counters.refused_plans.replace(store.counters.refused_plans.get() + 1) == 0 {
+        store.shared.log()(&format!("shard {}: {text}; simple plans replace such plans", store.options.shard));
+    }
+    let levels = store.levels();
+    let policy = picker_policy(store, &store.state.borrow());
+    let plan = fallback::pick(&levels.metas(), &policy)
+        .filter(|plan| matches!(plan.check(&levels.metas(), &policy), Ok(()) | Err(BadPlan::TooLarge { .. })));
+    // Tables that are still referred to could not be removed during the compaction.
+    drop(levels);
+    compact(job, &plan.ok_or(JobError::Damaged(text))?, Superseded::Keep).await.map(drop)
 }

@@ -4,8 +4,10 @@
 //! key order, of which there is at least one. Newer runs lie above older ones.
 //!
 //! `tiers` decides which runs are merged, and `step` divides such a merge into compactions. `garbage` chooses the
-//! compactions that only free space. `plan` describes and checks the result. This file has what they share.
+//! compactions that only free space. `plan` describes and checks the result, and `fallback` replaces a plan that fails
+//! that check. This file has what they share.
 
+pub(crate) mod fallback;
 pub(crate) mod garbage;
 mod plan;
 pub(crate) mod step;
@@ -15,7 +17,7 @@ pub(crate) mod tiers;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::plan::Compaction;
+pub(crate) use self::plan::{BadPlan, Compaction};
 use self::step::Runs;
 use crate::base::version::Version;
 use crate::store::format::edit::TableMeta;

@@ -11,6 +11,7 @@ pub(crate) struct CompactionStats {
     pub flushed_bytes: u64,
     /// The length of the tables that all other jobs have written.
     pub compacted_bytes: u64,
+    pub refused_plans: u64,
     /// How far compaction is behind, in tables of level 0.
     pub backlog: u64,
     pub runs: u64,
@@ -25,6 +26,7 @@ impl CompactionStats {
         CompactionStats {
             flushed_bytes: store.counters.flushed_bytes.get(),
             compacted_bytes: store.counters.compacted_bytes.get(),
+            refused_plans: store.counters.refused_plans.get(),
             backlog: store.admission.backlog(&levels) as u64,
             runs: levels.depth() as u64 - 1,
             is_throttled: throttle.is_active(),

@@ -212,6 +212,31 @@ fn a_planted_stale_read_and_a_planted_early_purge_are_caught() {
 }
 
 #[test]
+fn a_shard_goes_on_merging_although_every_plan_is_refused() {
+    bugs::inject(Some(Bug::EveryPlanRefused));
+    let world = world(3);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options(), 0).await;
+        let key = |n: u32| format!("{:03}", n * 37 % 200);
+        for n in 0..1_000 {
+            shard.write(&[(&key(n), Some(&format!("{n:0100}")))]).await;
+            if n % 20 == 0 {
+                shard.store.flush().await;
+            }
+        }
+        rt.sleep(LONG_WAIT).await;
+        let stats = CompactionStats::of(&shard.store);
+        assert!(stats.refused_plans > 0 && stats.runs <= 4 && !shard.store.is_compaction_behind(), "{stats:?}");
+        assert!(shard.store.levels().level(0).len() < options().l0_files_max);
+        for n in 800..1_000 {
+            assert_eq!(shard.get(&key(n)).await, Some(format!("{n:0100}")));
+        }
+    });
+    bugs::inject(None);
+}
+
+#[test]
 fn a_merge_survives_writes_disk_errors_backups_and_a_cleanup_between_its_steps() {
     let dropped: Slices = Slice::all().filter(|slice| slice.index() % 8 == 0).collect();
     for seed in seeds(30) {
