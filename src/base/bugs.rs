@@ -51,6 +51,8 @@ pub(crate) enum Bug {
     OldestRowRead,
     /// A replica promises a ballot below the fence of a read, so that round can skip the row that the read returned.
     BallotFenceIgnored,
+    /// A read of the median row goes by the old replicas although some node may be in the next epoch.
+    EpochUnchecked,
     /// A put is sent although too few replicas have room, so it fails but takes space on the others.
     PutSentWithoutRoom,
     /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.

@@ -203,11 +203,6 @@ impl Quorum {
         Quorum([self.0[0]; 2])
     }
 
-    /// Returns the replicas that count only in the new configuration.
-    pub(super) fn joining(self) -> ReplicaMask {
-        self.0[1].0.places & !self.0[0].0.places
-    }
-
     /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
     pub(super) fn unless_injected(self, bug: Bug) -> Quorum {

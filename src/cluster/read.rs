@@ -6,7 +6,8 @@
 //! 1. **Gather.** R replicas are asked, one for the row and the others for a digest. A replica that fails is replaced.
 //! 2. **Fetch.** If a digest shows a newer version than the row received, that row is requested.
 //! 3. **Check `after`.** If the client has already seen a newer version, all other live replicas are asked too.
-//! 4. **Write back.** If R is a majority, the answer waits until enough replicas hold the newest version.
+//! 4. **Write back.** If R is a majority, the answer waits until enough replicas hold the newest version. If full
+//!    disks prevent that, this read fails, and the driver continues with a `median` read.
 //! 5. **Answer and repair.** The client is answered, and every replica that replied with an older version is sent the
 //!    newest one.
 //!
@@ -29,8 +30,6 @@
 //!   still asked, and asked first, because a recent write through this node may not be anywhere else. Its row is
 //!   compared with the others, but an absence there proves nothing. With R = 1 and no other replica to ask, its row is
 //!   the answer, but its absence is not.
-//! - In a joint epoch, a joining replica is sent a row only once half of the old replicas hold it. If full disks refuse
-//!   the row, both configurations then still agree on the [median row](median), which answers the read instead.
 //!
 //! The state machine has no timer: the driver reports when to hedge and when the deadline has passed.
 //!
@@ -444,13 +443,10 @@ impl Read {
 
     /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
     fn write_back(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let mut half = self.quorum.half().unless_injected(Bug::OldQuorumHolds);
+        let half = self.quorum.half().unless_injected(Bug::OldQuorumHolds);
         let current = self.digests.current();
         if half.is_met(current) {
             return Some(Outcome::Found);
-        }
-        if !self.is_on_half_of_old_replicas() {
-            half = half.of_old_configuration();
         }
         self.repair_stale(out);
         while !half.is_met(current | self.repairing()) {
@@ -467,10 +463,6 @@ impl Read {
             }
         }
         None
-    }
-
-    fn is_on_half_of_old_replicas(&self) -> bool {
-        self.quorum.half().of_old_configuration().is_met(self.digests.current())
     }
 
     /// Sends the newest row to all replicas that replied with an older one or with none. If no replica has a row,
@@ -492,10 +484,7 @@ impl Read {
     /// Sends a repair to the most preferred replica in `among` for which none is in flight or has failed. Returns false
     /// if there is no such replica.
     fn repair(&mut self, among: ReplicaMask, out: &mut Vec<Action>) -> bool {
-        let mut idle = among & !(self.repairing() | self.repair_failed);
-        if !self.is_on_half_of_old_replicas() {
-            idle &= !self.quorum.joining();
-        }
+        let idle = among & !(self.repairing() | self.repair_failed);
         let Some((replica, node)) = self.targets.preferred(idle) else {
             return false;
         };

@@ -14,6 +14,10 @@
 //! below which the replicas promise nothing afterwards. Every majority of promises includes one of the R replicas,
 //! which has either reported its promise to this read, or refuses to make it. The fence is the newest version seen so
 //! far. If the answer depends on a still newer row, the replicas are asked again with a higher fence.
+//!
+//! In a joint epoch, a row may be on half of the new replicas although the old ones refuse it. Only a request of the
+//! next epoch can have relied on that row. So the driver checks that no node has left the joint epoch, and the median
+//! of the old replicas is then the answer.
 
 use std::cmp::Ordering;
 
@@ -30,6 +34,9 @@ use crate::cluster::quorum::{Quorum, ReplicaMask};
 pub(crate) struct MedianRead {
     targets: Targets,
     quorum: Quorum,
+    /// The replicas that must not exceed the answer. After the check of the epoch, only the old ones count.
+    not_newer: Quorum,
+    has_checked_epoch: bool,
     /// The newest version that was seen before the replicas were asked.
     fence: Version,
     /// The replicas that had that row and no promise above it. They show no older row to a round above the fence.
@@ -58,6 +65,8 @@ impl MedianRead {
         Some(MedianRead {
             targets,
             quorum: failed.quorum,
+            not_newer: failed.quorum,
+            has_checked_epoch: false,
             fence: failed.digests.newest().version,
             had_fence_row: failed.digests.current(),
             reading,
@@ -101,6 +110,29 @@ impl MedianRead {
                 return self.finish(Outcome::TimedOut { answered, needed }, out);
             }
         }
+        self.proceed(out);
+    }
+
+    /// Resumes a read that has failed, and returns true, if a check of the epoch may help. The driver must then call
+    /// [`MedianRead::end_epoch_check`], unless the deadline passes first.
+    pub(crate) fn begin_epoch_check(&mut self) -> bool {
+        let may_help = self.quorum.is_joint() && !self.has_checked_epoch && self.reading | self.repairing == 0;
+        if may_help {
+            self.has_checked_epoch = true;
+            self.finished = false;
+        }
+        may_help
+    }
+
+    /// Continues after the check, which has shown whether all nodes are still in the epoch of this read.
+    pub(crate) fn end_epoch_check(&mut self, is_current: bool, out: &mut Vec<Action>) {
+        if is_current {
+            self.not_newer = self.quorum.of_old_configuration();
+        }
+        self.proceed(out);
+    }
+
+    fn proceed(&mut self, out: &mut Vec<Action>) {
         if let Some(outcome) = self.outcome(out) {
             self.finish(outcome, out);
         }
@@ -172,7 +204,7 @@ impl MedianRead {
         let mut not_newer = 0;
         for (at, (replica, _)) in self.rows.iter().enumerate() {
             not_newer |= replica;
-            if self.quorum.is_met(not_newer) {
+            if self.not_newer.is_met(not_newer) {
                 return Some(if bugs::is_active(Bug::OldestRowRead) { 0 } else { at });
             }
         }

@@ -9,7 +9,7 @@
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
-//! - `read_machine` holds the state machine of a read, which full disks can make it replace.
+//! - `median_read` continues a read whose repair full disks have refused. `read_machine` holds either state machine.
 //! - `waiting_reads` limits the reads that wait, and paces those of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order. `readers` says which replicas it asks.
 //! - `past` reads keys as they were at an earlier time, and keeps the history of the local shards complete.
@@ -35,6 +35,7 @@ mod cas;
 mod context;
 pub(super) mod expiry;
 mod local_read;
+mod median_read;
 pub(super) mod outcome;
 pub(super) mod past;
 mod quorum_query;

@@ -3,7 +3,7 @@
 //! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
 //! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which
 //! requests rows and digests from the replicas and repairs the stale ones. If full disks refuse a repair that the answer
-//! needs, a [`MedianRead`] takes over.
+//! needs, `median_read` takes over.
 //!
 //! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
 //! through this node. If the local read hits a corrupt block, all other replicas are asked instead
@@ -19,7 +19,6 @@ use super::replicas::Replicas;
 use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
-use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::member::NodeId;
@@ -29,7 +28,6 @@ use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
 use crate::cluster::read::Read;
-use crate::cluster::read::median::MedianRead;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
@@ -48,9 +46,9 @@ const CHECK_ONE_IN: u32 = 16;
 
 /// A read over replicas that is in flight.
 pub(super) struct PendingRead {
-    state_machine: ReadMachine,
+    pub state_machine: ReadMachine,
     /// Holds the epoch watermark of the links back while the read is in flight.
-    _placement: Rc<Placement>,
+    pub placement: Rc<Placement>,
     client: ReplyTo,
     purpose: Purpose,
     key: SmallKey,
@@ -72,7 +70,7 @@ pub(super) struct PendingRead {
     /// True if a replica has refused a repair for lack of disk space.
     saw_full_disk: bool,
     /// The number of times that the read has been restarted.
-    repeats: usize,
+    pub repeats: usize,
     started_at: Instant,
     pub is_answered: bool,
 }
@@ -397,7 +395,7 @@ impl Coordinator {
         self.context().set_hedged_deadline(Timer::Request(ticket), now, asked);
         let pending = Pending::Read(PendingRead {
             state_machine,
-            _placement: placement,
+            placement,
             client,
             purpose: read.purpose,
             key: key.into(),
@@ -430,7 +428,7 @@ impl Coordinator {
         self.on_read_event(ticket, event_of(node, kind, response));
     }
 
-    fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
+    pub(super) fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
         let PendingRead { purpose, options, local_unreadable, .. } = *pending;
         let read_request = ReadRequest { purpose, options, local_unreadable, repeats };
         self.start_read(pending.client, &pending.key, pending.hash, read_request);
@@ -453,7 +451,12 @@ impl Coordinator {
     }
 
     /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
-    fn run_read_actions(&mut self, ticket: u64, steps: &mut Steps<read::Action, read::Event>, now: Option<Instant>) {
+    pub(super) fn run_read_actions(
+        &mut self,
+        ticket: u64,
+        steps: &mut Steps<read::Action, read::Event>,
+        now: Option<Instant>,
+    ) {
         while let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) {
             let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             let action = steps.next(|event, out| pending.apply(core.replicas(), event, out));
@@ -483,7 +486,7 @@ impl Coordinator {
                     return;
                 }
                 read::Action::Answer(outcome) => {
-                    if pending.saw_full_disk && outcome != read::Outcome::Found && self.start_median_read(ticket) {
+                    if pending.saw_full_disk && outcome != read::Outcome::Found && self.continue_without_space(ticket) {
                         return;
                     }
                     self.answer_read(ticket, outcome);
@@ -495,31 +498,6 @@ impl Coordinator {
                 steps.events.push(event);
             }
         }
-    }
-
-    /// Replaces a failed read by one of the median row. Returns false if there can be none, or if that has failed too.
-    #[cold]
-    fn start_median_read(&mut self, ticket: u64) -> bool {
-        let Some(Pending::Read(PendingRead { state_machine, .. })) = self.pending.get_mut(ticket) else {
-            return false;
-        };
-        let mut steps = self.read_steps.take();
-        let median = match state_machine {
-            ReadMachine::Newest(_) if bugs::is_active(Bug::ReadNeedsSpace) => None,
-            ReadMachine::Newest(failed) => MedianRead::start(failed, &mut steps.actions),
-            ReadMachine::Median(_) => None,
-        };
-        let has_started = median.is_some();
-        if let Some(median) = median {
-            *state_machine = ReadMachine::Median(Box::new(median));
-            // The new ticket keeps late replies to the failed read away.
-            let pending = self.pending.remove(ticket).expect("the read is pending");
-            let ticket = self.pending.insert(pending);
-            self.context().set_deadline(Timer::Request(ticket));
-            self.run_read_actions(ticket, &mut steps, None);
-        }
-        self.read_steps.put_back(steps);
-        has_started
     }
 
     /// Passes the outcome of a read to its client. The read may continue afterwards, for read repair.

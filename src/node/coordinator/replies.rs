@@ -47,6 +47,7 @@ impl Coordinator {
             }
             CoreRequest::ClusterStatus => self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to)),
             CoreRequest::Change(change) => self.with_admin(|_, core| change_membership(core, reply_to, change)),
+            CoreRequest::CheckEpoch(number) => self.check_epoch(reply_to, number),
             CoreRequest::Top => self.with_admin(|admin, core| admin.top.answer_core(core, reply_to)),
             CoreRequest::Sizes(slices) => self.with_admin(|admin, core| admin.sizes.answer(core, reply_to, slices)),
             CoreRequest::Snapshot => {
@@ -256,6 +257,7 @@ impl Coordinator {
         match (self.pending.get_mut(ticket), reply) {
             (Some(Pending::LocalRead(_)), Reply::Got(got)) => self.on_local_read(ticket, got),
             (Some(Pending::Read(_)), Reply::Got(got)) => self.on_local_row(ticket, got),
+            (Some(Pending::Read(_)), Reply::Applied(checked)) => self.on_epoch_checked(ticket, checked.is_ok()),
             (Some(Pending::Write(_)), Reply::Applied(outcome)) => {
                 self.on_local_write(ticket, outcome);
             }

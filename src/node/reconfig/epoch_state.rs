@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Reconfig;
+use super::epoch_check::EpochChecks;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -74,6 +75,7 @@ pub(super) struct EpochState {
     /// Otherwise the next start, however much later, could complete a vote that everybody has considered failed.
     last_write_failed: Cell<bool>,
     pub peer_summary: RefCell<PeerSummary>,
+    pub epoch_checks: RefCell<EpochChecks>,
     core_progress: RefCell<CoreProgress>,
     /// The names of the running background tasks, so that none is started twice.
     running_tasks: RefCell<BTreeSet<String>>,
@@ -148,6 +150,7 @@ impl EpochState {
             is_writing: Cell::new(false),
             last_write_failed: Cell::new(false),
             peer_summary: RefCell::default(),
+            epoch_checks: RefCell::default(),
             core_progress: RefCell::new(core_progress),
             running_tasks: RefCell::default(),
         })

@@ -18,6 +18,7 @@
 //! in `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::placement` and `cluster::quorum`, and
 //! `node::replica` enforces the fence.
 
+mod epoch_check;
 mod epoch_state;
 mod joiner_wait;
 mod proposer;
@@ -40,7 +41,7 @@ use super::shared::counters::{Metric, Snapshot};
 use super::shared::epoch_msg::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
-use super::shared::task::{Calls, TaskOwner};
+use super::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -336,6 +337,11 @@ impl Reconfig {
             shards
                 .reply_later(reply_to, async move { Reply::EpochRpc(epoch_state.answer_rpc(theirs, &request).await) });
         }
+    }
+
+    /// Asks all nodes for their epoch; see [`EpochState::common_epoch`]. Returns `None` on any core but 0.
+    pub(crate) fn common_epoch(&self) -> Option<Oneshot<Option<u64>>> {
+        Some(self.epoch_state.as_ref()?.common_epoch())
     }
 
     /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in

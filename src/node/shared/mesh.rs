@@ -125,6 +125,8 @@ pub(crate) enum CoreRequest {
     ClusterStatus,
     /// To core 0: start a membership change or, with `None`, cancel the one in progress.
     Change(Option<Box<change::ChangeRequest>>),
+    /// To core 0: check that all nodes are still in the epoch with this number.
+    CheckEpoch(u64),
     /// Execute a backup operation.
     Backup(Box<BackupRequest>),
 }

@@ -269,14 +269,15 @@ impl Scenario {
         })
     }
 
-    /// Puts a key and reads others, unless the disks have yet to be filled.
+    /// Puts and reads keys, unless the disks have yet to be filled.
     fn use_during_change(&mut self) -> Result<(), Violation> {
         if self.late_keys.is_empty() {
             return Ok(());
         }
         self.put("during-change", "quorum")?;
-        // With history, a joining member also gets the rows of staying ones, so the two configurations can disagree.
-        if self.cluster.variation().history.is_some() { Ok(()) } else { self.check_reads() }
+        let key = self.late_keys[self.rng.usize(..self.late_keys.len())].clone();
+        self.put(&key, "one")?;
+        self.check_reads()
     }
 
     fn check_keys(&mut self) -> Result<(), Violation> {

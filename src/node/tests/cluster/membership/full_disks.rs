@@ -74,6 +74,19 @@ fn quorum_reads_work_while_a_full_member_is_replaced() {
     assert_eq!(cluster.metric(C, "epoch"), 1, "the change is under way");
 }
 
+#[test]
+fn the_old_replicas_do_not_decide_a_read_while_the_epoch_of_a_member_is_unknown() {
+    assert_broken_only_by(Bug::EpochUnchecked, |_| {
+        let cluster = with_three_versions();
+        cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
+        cluster.world.run_for(Duration::from_secs(1));
+        assert_eq!(cluster.request(A, &get("/kv/k")), "200 middle");
+        // D now has the newest row too, and may have answered with it in the next epoch.
+        cluster.world.kill(ip_of(D));
+        cluster.request(A, &get("/kv/k")).starts_with("503 ")
+    });
+}
+
 /// Starts three members of which these are full, and waits until every core knows that.
 fn with_full_members(seed: u64, full: &[u16]) -> TestCluster {
     let mut cluster = three_members(seed);
