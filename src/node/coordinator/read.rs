@@ -2,8 +2,8 @@
 //!
 //! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
 //! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which
-//! requests rows and digests from the replicas and repairs the stale ones. If full disks refuse a repair that the answer
-//! needs, `median_read` takes over.
+//! requests rows and digests from the replicas and repairs the stale ones. If full disks refuse a repair that the
+//! answer needs, `median_read` takes over.
 //!
 //! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
 //! through this node. If the local read hits a corrupt block, all other replicas are asked instead
@@ -389,7 +389,6 @@ impl Coordinator {
             check_all,
         };
         let state_machine = ReadMachine::Newest(Read::with_quorum(&plan, quorum, &mut steps.actions));
-
         let ticket = self.pending.reserve();
         let asked = steps.actions.iter().filter_map(replica_read_by);
         self.context().set_hedged_deadline(Timer::Request(ticket), now, asked);

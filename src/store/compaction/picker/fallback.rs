@@ -5,7 +5,8 @@ use super::{Compaction, KeyRange, PickerPolicy, ids};
 use crate::store::format::edit::TableMeta;
 
 /// Returns a compaction that is correct in any tree, but may read more than a planned one. It makes a run of the oldest
-/// tables of level 0, or else merges one table of the newest run into the next. Returns `None` if there is only one run.
+/// tables of level 0, or else merges one table of the newest run into the next. Returns `None` if neither is
+/// possible.
 pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
     let level_0 = &levels[0];
     let runs = levels.len() - 1;
