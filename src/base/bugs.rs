@@ -45,6 +45,16 @@ pub(crate) enum Bug {
     ReadsWhileBootstrapping,
     /// Puts use the disk space that is reserved for deletions, so a full disk cannot be freed.
     ReserveSpent,
+    /// A majority read fails if full disks refuse its write-back.
+    ReadNeedsSpace,
+    /// A read whose write-back was refused for space answers with the oldest row instead of the median one.
+    OldestRowRead,
+    /// A replica promises a ballot below the fence of a read, so that round can skip the row that the read returned.
+    BallotFenceIgnored,
+    /// A read of the median row goes by the old replicas although some node may be in the next epoch.
+    EpochUnchecked,
+    /// A put is sent although too few replicas have room, so it fails but takes space on the others.
+    PutSentWithoutRoom,
     /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.
     OldCopyOverlooked,
     /// An unreadable table block is skipped without being reported.
@@ -221,6 +231,8 @@ pub(crate) enum Bug {
     CachedRowOutlivesExpiry,
     /// A step of a merge leaves out the tables that reach beyond its end, so newer rows move below older ones.
     StepPassesOlderRows,
+    /// Every plan of the compaction picker fails its check, which the shard must survive.
+    EveryPlanRefused,
     /// The copy of the rest of a table purges tombstones as if the step's other inputs lost their later rows too.
     RemainderPurgesEarly,
     /// The start of a cleanup leaves the shard's cached rows.

@@ -6,7 +6,8 @@
 //! 1. **Gather.** R replicas are asked, one for the row and the others for a digest. A replica that fails is replaced.
 //! 2. **Fetch.** If a digest shows a newer version than the row received, that row is requested.
 //! 3. **Check `after`.** If the client has already seen a newer version, all other live replicas are asked too.
-//! 4. **Write back.** If R is a majority, the answer waits until enough replicas hold the newest version.
+//! 4. **Write back.** If R is a majority, the answer waits until enough replicas hold the newest version. If full
+//!    disks prevent that, this read fails, and the driver continues with a `median` read.
 //! 5. **Answer and repair.** The client is answered, and every replica that replied with an older version is sent the
 //!    newest one.
 //!
@@ -39,6 +40,7 @@
 //! again, fail, and repeat the repair.
 
 mod digests;
+pub(crate) mod median;
 
 use self::digests::Digests;
 pub use super::digest::Digest;
@@ -441,7 +443,7 @@ impl Read {
 
     /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
     fn write_back(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let half = self.quorum.with(|n| n.div_ceil(2)).unless_injected(Bug::OldQuorumHolds);
+        let half = self.quorum.half().unless_injected(Bug::OldQuorumHolds);
         let current = self.digests.current();
         if half.is_met(current) {
             return Some(Outcome::Found);

@@ -125,6 +125,8 @@ pub(crate) enum CoreRequest {
     ClusterStatus,
     /// To core 0: start a membership change or, with `None`, cancel the one in progress.
     Change(Option<Box<change::ChangeRequest>>),
+    /// To core 0: check that all nodes are still in the epoch with this number.
+    CheckEpoch(u64),
     /// Execute a backup operation.
     Backup(Box<BackupRequest>),
 }
@@ -192,6 +194,8 @@ pub(crate) enum PromiseCheck {
     Ignore,
     /// Report any promise above the row.
     Enforce,
+    /// Like `Enforce`, and promise no ballot below this version for the key from now on (`cluster::read::median`).
+    Fence(Version),
     /// Succeed only if the open promise is this ballot, which is the requester's own.
     OwnBallot(Version),
 }
@@ -205,7 +209,14 @@ impl PromiseCheck {
                 return Ok(());
             }
             PromiseCheck::Enforce => None,
-            PromiseCheck::OwnBallot(ballot) => Some(ballot),
+            PromiseCheck::Fence(fence) => {
+                store.acceptor.raise_fence(key, fence);
+                None
+            }
+            PromiseCheck::OwnBallot(ballot) => match store.acceptor.fence_above(key, ballot) {
+                Some(fence) => return Err(Failure::Preempted(fence)),
+                None => Some(ballot),
+            },
         };
         let newest = newest.unwrap_or_default();
         match store.acceptor.promised_above(key, newest) {

@@ -254,6 +254,8 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
                 needed: Needed::AtLeast(2),
             },
         }),
+        Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
+        Message::FullShards(vec![3, 258]),
         Message::Watch(WatchMessage::SizesRequest(Box::new(Slices::ALL))),
         Message::Watch(WatchMessage::TopRequest),
         Message::Watch(WatchMessage::Top { json: b"{}" }),

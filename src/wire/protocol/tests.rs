@@ -1,7 +1,6 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
-use crate::base::codec::put_varint;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
 use crate::base::record::State;
@@ -72,6 +71,14 @@ fn the_messages_of_routine_passes_have_stable_bytes() {
     assert_encoding(&Message::TimelineRequest { shard: 258 }, 0x09, &[2, 1]);
     let timeline = Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }]));
     assert_encoding(&timeline, 0x8a, &[&[1][..], &3u64.to_le_bytes(), &4u64.to_le_bytes()].concat());
+}
+
+#[test]
+fn the_messages_for_full_disks_have_stable_bytes() {
+    let read = Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: Version { hlc: 5, origin: 7 } });
+    assert_encoding(&read, 0x15, &[&5u64.to_le_bytes()[..], &[7, 0, 0, 0, 1, b'k']].concat());
+    assert!(read.is_too_new_for(PROTOCOL_VERSION_FULL_DISKS - 1));
+    assert_encoding(&Message::FullShards(vec![3, 258]), 0x8d, &[2, 3, 0, 2, 1]);
 }
 
 #[test]

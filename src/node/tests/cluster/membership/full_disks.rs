@@ -1,9 +1,11 @@
-//! Tests of membership changes that concern disk space. `sim::scenarios::full_cluster` tries whole procedures.
+//! Tests of requests and membership changes on full disks. `sim::scenarios::full_cluster` tries whole procedures.
 
 use std::time::Duration;
 
 use super::{A, ADD_C, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
-use crate::node::tests::client::{get, post, put};
+use crate::base::bugs::Bug;
+use crate::node::tests::client::{get, post, put, put_all};
+use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
 use crate::node::tests::cluster::fixture::put_with;
 use crate::store::format::compress::Compression;
 
@@ -29,6 +31,128 @@ impl TestCluster {
     fn make_full(&self, node: u16) {
         self.leave_free(node, 256 << 10);
         self.wait_for_health(node, "disk_full");
+    }
+}
+
+/// Starts three members whose replicas of `k` are all different. A has the oldest, and only C has room.
+fn with_three_versions() -> TestCluster {
+    let mut cluster = three_members(0);
+    cluster.slow_down_streaming(A, 1);
+    cluster.restart_with_reserves();
+    assert_eq!(cluster.request(A, &put_with("w=3", "k", "old")), "200 OK");
+    cluster.make_full(A);
+    assert_eq!(cluster.request(A, &put("k", "middle")), "200 OK");
+    cluster.make_full(B);
+    assert_eq!(cluster.request(C, &put_with("w=1", "k", "new")), "200 OK");
+    cluster
+}
+
+#[test]
+fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
+    let cluster = with_three_versions();
+    for node in [A, B, C].repeat(3) {
+        assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
+        assert!(cluster.request(node, &get("/mget?key=k")).contains("middle"));
+        assert!(cluster.request(node, &post("/txn", r#"{"items":[{"key":"k"}]}"#)).contains("middle"));
+    }
+    assert!(cluster.request(C, &get("/kv/k?r=3")).starts_with("503 "));
+    assert_eq!(cluster.request(A, &get("/kv/k?r=1")), "200 old", "nothing was written into the reserve");
+    cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
+    cluster.wait_for_health(B, "\"status\":\"ok\"");
+    assert_eq!(cluster.request(C, &get("/kv/k")), "200 new");
+}
+
+#[test]
+fn quorum_reads_work_while_a_full_member_is_replaced() {
+    let cluster = with_three_versions();
+    cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
+    cluster.world.run_for(Duration::from_secs(1));
+    for node in [A, B, C, D].repeat(3) {
+        assert!(cluster.request(node, &get("/kv/k?r=1")).starts_with("200 "));
+        assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
+    }
+    assert_eq!(cluster.metric(C, "epoch"), 1, "the change is under way");
+}
+
+#[test]
+fn the_old_replicas_do_not_decide_a_read_while_the_epoch_of_a_member_is_unknown() {
+    assert_broken_only_by(Bug::EpochUnchecked, |_| {
+        let cluster = with_three_versions();
+        cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
+        cluster.world.run_for(Duration::from_secs(1));
+        assert_eq!(cluster.request(A, &get("/kv/k")), "200 middle");
+        // D now has the newest row too, and may have answered with it in the next epoch.
+        cluster.world.kill(ip_of(D));
+        cluster.request(A, &get("/kv/k")).starts_with("503 ")
+    });
+}
+
+/// Starts three members of which these are full, and waits until every core knows that.
+fn with_full_members(seed: u64, full: &[u16]) -> TestCluster {
+    let mut cluster = three_members(seed);
+    cluster.slow_down_streaming(A, 1);
+    cluster.restart_with_reserves();
+    for node in A..=C {
+        assert!(cluster.request(node, &put_all("?w=3", keys("old"))).starts_with("200 "));
+    }
+    full.iter().for_each(|node| cluster.make_full(*node));
+    cluster.world.run_for(Duration::from_secs(1));
+    cluster
+}
+
+/// Returns enough keys for every shard.
+fn keys(prefix: &str) -> impl Iterator<Item = String> {
+    (0..12).map(move |number| format!("{prefix}{number}"))
+}
+
+/// True if all kinds of put through these nodes get `507`, and no replica has any of them.
+fn refuses_puts(cluster: &TestCluster, nodes: &[u16], query: &str) -> bool {
+    let mut puts = vec![put_all(&format!("?{query}"), keys("new"))];
+    puts.extend(keys("new").map(|key| put_with(query, &key, "v")));
+    puts.push(put_with("if=absent", "new0", "v"));
+    puts.push(post("/txn", r#"{"items":[{"key":"new0","value":"v"}]}"#));
+    let is_refused = |node, put: &String| {
+        let answer = cluster.request(node, &put.replacen("\r\n", "\r\nAccept: application/json\r\n", 1));
+        answer.starts_with("507 ") && answer.contains(r#""outcome":"not_applied""#)
+    };
+    nodes.iter().all(|node| puts.iter().all(|put| is_refused(*node, put)))
+        && !cluster.request(A, &get("/scan?consistency=all")).contains("new")
+}
+
+#[test]
+fn a_put_without_a_quorum_that_has_room_is_stored_nowhere() {
+    assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
+        refuses_puts(&with_full_members(seed, &[A, B]), &[A, B, C], "w=2")
+    });
+}
+
+#[test]
+fn puts_that_the_old_replicas_refuse_do_not_reach_a_joining_member() {
+    assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
+        let cluster = with_full_members(seed, &[A, B, C]);
+        cluster.request_change(A, ADD_D);
+        cluster.world.run_for(Duration::from_secs(1));
+        refuses_puts(&cluster, &[A, B, C], "w=1")
+    });
+}
+
+#[test]
+fn full_members_still_delete_and_puts_resume_within_seconds() {
+    let cluster = with_full_members(0, &[A, B]);
+    for (node, request) in [
+        (A, put_with("w=1", "weak", "v")),
+        (A, post("/delete?key=old0&w=3", "")),
+        (B, post("/delete?key=old1&if=present", "")),
+        (C, post("/txn", r#"{"items":[{"key":"old2","delete":true},{"key":"weak"}]}"#)),
+    ] {
+        let answer = cluster.request(node, &request);
+        assert!(answer.starts_with("200 "), "{request}: {answer}");
+    }
+    cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
+    cluster.world.run_for(Duration::from_secs(2));
+    for node in A..=C {
+        assert!(cluster.request(node, &put_all("", keys("new"))).starts_with("200 "));
+        assert!(cluster.request(node, &put_with("w=3", "all", "v")).starts_with("507 "));
     }
 }
 
