@@ -229,7 +229,7 @@ impl Responder {
         if awaited_outcomes > 0 {
             context.overload.add_orphan(self.token, waiter, awaited_outcomes);
         } else {
-            let ending = Ending { has_failed: false, has_client_left: true };
+            let ending = Ending { has_failed: true, has_client_left: true };
             context.overload.end(context.now, self.token, waiter, ending);
         }
     }

@@ -25,7 +25,7 @@ use crate::rt::net::Token;
 /// The positions that every limit admits, so that there is always a wait to measure.
 const POSITIONS_MIN: u32 = 2;
 /// The factor by which a limit may rise in one review. A queue that looks short may only have had no turn yet.
-const RISE_MAX: u32 = 2;
+const RISE_MAX: u32 = 4;
 /// A limit is forgotten when nothing has called for it for this long, in addition to the timeout.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
@@ -50,6 +50,7 @@ struct Observation {
     /// The distance at the last review.
     distance: Duration,
     samples: Samples,
+    served_before: u32,
     /// The requests that were in progress at the last review, if it has found them queued beyond their budget.
     late_backlog: Option<u32>,
     ends_at: Instant,
@@ -60,8 +61,8 @@ struct Observation {
 #[derive(Default)]
 struct Samples {
     count: u32,
+    served: u32,
     weights: f64,
-    timed_out_weights: f64,
     positions: f64,
     seconds: f64,
 }
@@ -78,8 +79,8 @@ pub(super) struct Wait {
     pub length: Duration,
     pub position: u32,
     pub distance: Duration,
-    /// True if the request has failed because members did not answer in time.
-    pub has_timed_out: bool,
+    /// False if the request has failed, was cancelled, or is still in progress.
+    pub was_served: bool,
 }
 
 /// The state of the core at a review.
@@ -118,14 +119,15 @@ impl Samples {
         let waited = wait.length.saturating_sub(wait.distance.saturating_sub(distance));
         let weight = waited.saturating_sub(distance).as_secs_f64();
         self.count += 1;
+        self.served += u32::from(wait.was_served);
         self.weights += weight;
-        self.timed_out_weights += if wait.has_timed_out { weight } else { 0.0 };
         self.positions += weight * f64::from(wait.position);
         self.seconds += weight * waited.as_secs_f64();
     }
 
-    /// Returns `None` if there is no sample.
-    fn queue(&self, timeout: Duration, distance: Duration) -> Option<Queue> {
+    /// Returns `None` if there is no sample. `served_before` is the count of the review before, which helps because
+    /// writes end in large groups.
+    fn queue(&self, timeout: Duration, distance: Duration, served_before: u32) -> Option<Queue> {
         if self.weights == 0.0 {
             return (self.count > 0).then_some(Queue::EMPTY);
         }
@@ -134,15 +136,20 @@ impl Samples {
         let distance = distance.as_secs_f64();
         let typical_wait = self.seconds / self.weights;
         let typical_position = self.positions / self.weights;
-        // The members still work on the requests that have timed out, so those leave no room for others.
-        let ended_share = 1.0 - self.timed_out_weights / self.weights;
-        let affordable_position = (ended_share * typical_position * (distance + budget) / typical_wait).ceil() as u32;
-        Some(Queue { fullness: (typical_wait - distance) / budget, typical_position, affordable_position })
+        let fullness = (typical_wait - distance) / budget;
+        let mut per_second = typical_position / typical_wait;
+        if fullness > 1.0 {
+            // A long queue also advances when its requests leave or fail, but its capacity is only what it serves.
+            let served = f64::from(self.served.max(served_before));
+            per_second = per_second.min(served / OVERLOAD_REVIEW_INTERVAL.as_secs_f64());
+        }
+        let affordable_position = (per_second * (distance + budget)).ceil() as u32;
+        Some(Queue { fullness, typical_position, affordable_position })
     }
 }
 
 impl Queue {
-    const EMPTY: Queue = Queue { fullness: 0.0, typical_position: 0.0, affordable_position: u32::MAX };
+    const EMPTY: Queue = Queue { fullness: 0.0, typical_position: 0.0, affordable_position: 0 };
 
     fn is_beyond_budget(&self) -> bool {
         self.fullness > 1.0
@@ -150,6 +157,17 @@ impl Queue {
 
     fn is_short(&self) -> bool {
         self.fullness < 0.5
+    }
+
+    /// Returns the limit that follows `limit`. Low demand never lowers it.
+    fn next_limit(&self, limit: u32) -> u32 {
+        if self.is_beyond_budget() {
+            return self.affordable_position;
+        }
+        let tried = if self.typical_position == 0.0 { limit } else { self.typical_position as u32 };
+        // Between distant members, the budget is only a small part of the wait, and so affords only a small step.
+        let least = if self.is_short() { tried.saturating_mul(2) } else { 0 };
+        self.affordable_position.max(least).clamp(limit, limit.saturating_mul(RISE_MAX))
     }
 }
 
@@ -221,6 +239,7 @@ impl Limit {
             patience: Patience::default(),
             distance: Duration::ZERO,
             samples: Samples::default(),
+            served_before: 0,
             late_backlog: None,
             ends_at: now,
         });
@@ -263,12 +282,14 @@ impl Limit {
         let Some(observation) = &mut self.observation else { return };
         observation.distance = distance;
         let samples = std::mem::take(&mut observation.samples);
+        let served_before = std::mem::replace(&mut observation.served_before, samples.served);
         let known_timeout = self.limiting.as_ref().map(|limiting| limiting.timeout);
         let Some(timeout) = observation.patience.timeout().or(known_timeout) else {
             observation.late_backlog = None;
             return;
         };
-        let measured = samples.queue(timeout.wait.min(self.bounds.timeout_max), distance).filter(|_| !is_stalled);
+        let measured =
+            samples.queue(timeout.wait.min(self.bounds.timeout_max), distance, served_before).filter(|_| !is_stalled);
         let Some(queue) = measured.or((in_progress == 0).then_some(Queue::EMPTY)) else {
             // Requests still wait, so this was no quiet time.
             observation.ends_at = observation.ends_at + OVERLOAD_REVIEW_INTERVAL;
@@ -279,20 +300,11 @@ impl Limit {
             review.begun = Some(timeout.wait);
         }
         let Some(limiting) = &mut self.limiting else { return };
-        let mut positions = queue.affordable_position;
-        if queue.is_beyond_budget() {
-            review.doubts_distance = queue.typical_position.round() <= f64::from(POSITIONS_MIN);
-        } else {
-            if queue.is_short() {
-                // Between distant members, the budget is only a small part of the wait.
-                positions = positions.max(queue.typical_position as u32 * RISE_MAX);
-            }
-            // Low demand never lowers the limit.
-            positions = positions.clamp(limiting.positions, limiting.positions.saturating_mul(RISE_MAX));
-        }
-        limiting.positions = positions.clamp(POSITIONS_MIN, self.bounds.positions_max);
+        review.doubts_distance = queue.is_beyond_budget() && queue.typical_position.round() <= f64::from(POSITIONS_MIN);
+        limiting.positions = queue.next_limit(limiting.positions).clamp(POSITIONS_MIN, self.bounds.positions_max);
         limiting.timeout = timeout;
-        if !queue.is_short() {
+        // At its upper bound, a limit keeps the queue short although it is still needed.
+        if !queue.is_short() || 2.0 * queue.typical_position > f64::from(self.bounds.positions_max) {
             observation.ends_at = now + timeout.wait + QUIET_PERIOD;
         }
     }

@@ -96,6 +96,7 @@ pub(crate) struct Waiter {
 /// How a request has ended.
 #[derive(Clone, Copy)]
 pub(crate) struct Ending {
+    /// Also true if it was cancelled.
     pub has_failed: bool,
     pub has_client_left: bool,
 }
@@ -122,7 +123,7 @@ fn saturated(number: impl TryInto<u16>) -> u16 {
 impl Waiter {
     fn wait_until(self, now: Instant) -> Wait {
         let distance = Duration::from_millis(self.distance_ms.into());
-        Wait { length: now.since(self.since), position: self.position.into(), distance, has_timed_out: false }
+        Wait { length: now.since(self.since), position: self.position.into(), distance, was_served: false }
     }
 }
 
@@ -245,7 +246,9 @@ impl Overload {
         if !self.keys.is_empty() {
             self.release_keys(connection);
         }
-        let has_timed_out = ending.has_failed && self.on_failed(now, waiter, ending);
+        if ending.has_failed && !ending.has_client_left {
+            self.on_failed(now, waiter);
+        }
         let queue = self.queue_mut(waiter.queue);
         queue.total -= 1;
         queue.holders -= u32::from(waiter.is_of_holder);
@@ -253,7 +256,7 @@ impl Overload {
         if !queue.limit.is_observing() {
             return None;
         }
-        let wait = Wait { has_timed_out, ..waiter.wait_until(now) };
+        let wait = Wait { was_served: !ending.has_failed, ..waiter.wait_until(now) };
         queue.limit.measure(wait);
         if ending.has_failed || ending.has_client_left {
             return None;
@@ -262,17 +265,16 @@ impl Overload {
         Some(wait.length)
     }
 
-    /// Returns true if a failed request has timed out between the members. The node has then given it up, which counts
-    /// like a client that leaves. Reads of keys that time out are held back by `WaitingReads` instead.
+    /// Counts a request that has timed out between the members as given up. Reads of keys that do so are held back by
+    /// `WaitingReads` instead.
     #[cold]
-    fn on_failed(&mut self, now: Instant, waiter: Waiter, ending: Ending) -> bool {
+    fn on_failed(&mut self, now: Instant, waiter: Waiter) {
         let wait = now.since(waiter.since);
-        let has_timed_out = self.cluster.is_some_and(|cluster| wait >= cluster.network_timeout);
-        let learns = matches!(waiter.queue.kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan);
-        if has_timed_out && learns && !ending.has_client_left {
+        if matches!(waiter.queue.kind, RequestKind::Write | RequestKind::Batch | RequestKind::Scan)
+            && self.cluster.is_some_and(|cluster| wait >= cluster.network_timeout)
+        {
             self.learn_timeout(now, waiter.queue, Timeout { wait, is_own: true });
         }
-        has_timed_out
     }
 
     fn release_keys(&mut self, connection: Token) {

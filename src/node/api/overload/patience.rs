@@ -34,7 +34,8 @@ impl Patience {
     }
 
     pub(super) fn on_answered(&mut self, waited: Duration) {
-        self.patient += u32::from(waited * self.given_up > self.waited);
+        // A queue that clients leave settles at their timeout, so many answers just cross a departure.
+        self.patient += u32::from(waited * self.given_up > self.waited + self.waited / 8);
     }
 
     /// Returns the timeout that nearly all clients have, if there is one. Each time that there are enough requests to

@@ -149,7 +149,7 @@ fn reads_from_memory_are_served_while_others_overload_the_disk() {
 #[ignore = "long run"]
 fn a_rush_of_counts_gets_no_other_scan_refused() {
     let node = slow_node(1);
-    let counts = overload(&node, 250, 4 * SECOND, |_| get("/scan?prefix=cold000&count=true"));
+    let counts = overload(&node, 500, 4 * SECOND, |_| get("/scan?prefix=cold000&count=true"));
     let others = clients(&node);
     let began = node.world.now();
     for target in ["/scan?prefix=warm", "/scan?prefix=warm&limit=5"] {

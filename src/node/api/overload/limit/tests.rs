@@ -7,7 +7,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECTION: Token = Token(7);
 
 fn wait(position: u32, length: Duration) -> Wait {
-    Wait { length, position, distance: Duration::ZERO, has_timed_out: false }
+    Wait { length, position, distance: Duration::ZERO, was_served: true }
 }
 
 /// A limit, and the situation at its next review.
@@ -39,9 +39,11 @@ impl Story {
         self.limit.review(self.situation)
     }
 
-    /// Lets a request end that has found this position, and returns the limit after the next review.
+    /// Lets 25 requests end that have found this position, and returns the limit after the next review.
     fn serve(&mut self, position: u32, waited_ms: u64) -> Option<u32> {
-        self.limit.measure(wait(position, Duration::from_millis(waited_ms)));
+        for _ in 0..25 {
+            self.limit.measure(wait(position, Duration::from_millis(waited_ms)));
+        }
         self.review();
         self.limit.positions()
     }
@@ -60,6 +62,15 @@ fn a_limit_needs_a_timeout_that_nearly_all_clients_have() {
         }
         assert_eq!(story.begins_limit(1000), begins, "{given_up}, {patient}");
     }
+}
+
+#[test]
+fn an_answer_that_crosses_its_clients_departure_shows_no_patience() {
+    let mut story = Story::after(100);
+    for _ in 0..100 {
+        story.limit.on_answered(TIMEOUT + Duration::from_millis(10));
+    }
+    assert!(story.begins_limit(1000));
 }
 
 #[test]
@@ -105,16 +116,27 @@ fn answers_from_memory_hardly_change_the_limit() {
 }
 
 #[test]
-fn requests_that_time_out_between_the_members_leave_no_room() {
+fn a_long_queue_affords_no_more_than_it_serves() {
     let mut story = Story::limited();
-    story.limit.measure(Wait { has_timed_out: true, ..wait(50, TIMEOUT) });
-    assert_eq!(story.serve(50, 1000), Some(13));
+    for limit in [50, 20] {
+        for request in 0..100 {
+            story.limit.measure(Wait { was_served: request < 10, ..wait(500, TIMEOUT) });
+        }
+        story.review();
+        assert_eq!(story.limit.positions(), Some(limit));
+    }
+}
+
+#[test]
+fn a_limit_at_its_upper_bound_lasts_although_its_queue_is_short() {
+    let mut story = Story::limited();
+    assert!((0..20).all(|_| story.serve(1000, 100).is_some()));
 }
 
 #[test]
 fn a_short_queue_raises_the_limit_and_low_demand_does_not_lower_it() {
     let mut story = Story::limited();
-    assert_eq!([story.serve(1, 200), story.serve(50, 400), story.serve(50, 1)], [Some(50), Some(63), Some(126)]);
+    assert_eq!([story.serve(1, 200), story.serve(50, 400), story.serve(50, 1)], [Some(50), Some(63), Some(252)]);
 }
 
 #[test]
