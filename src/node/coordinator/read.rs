@@ -539,8 +539,8 @@ impl Coordinator {
         }
     }
 
-    /// Moves the limit on waiting reads towards the number that end well before they would be hedged. Only their time in
-    /// queues counts, because a distant or silent member makes reads slow however few they are.
+    /// Moves the limit on waiting reads towards the number that end well before they would be hedged. Only their time
+    /// in queues counts, because a distant or silent member makes reads slow however few they are.
     #[cold]
     fn adapt_waiting_reads(&mut self, started_at: Instant, needed: Required) {
         let members = &self.cluster.as_ref().expect("only a cluster reads from replicas").members;
