@@ -2,8 +2,8 @@
 //! value of the maximum length. Connections whose reads have found no room queue here for their turn.
 //!
 //! On slow disks, that many reads can take longer than `NETWORK_TIMEOUT`, and would then all fail. So a read that no
-//! replica has answered lowers the limit. It then falls with each read that was queued for long and rises with each
-//! other one, until it is back at its maximum.
+//! replica has answered lowers the limit. It then falls with each slow read and rises with each quick one, until it is
+//! back at its maximum. If most reads stay slow at the minimum, the queue is not the cause, and the limit is restored.
 
 use std::collections::VecDeque;
 
@@ -14,10 +14,15 @@ use crate::rt::net::Token;
 
 /// The limit never falls below this, which keeps a slow disk busy.
 const LIMIT_MIN: usize = 32;
+/// The limit is restored once the slow reads at its minimum outnumber the quick ones by this many. That is 16 rounds of
+/// reads, in which the queues of other cores and members have shortened too.
+const SLOW_AT_MINIMUM_MAX: usize = 16 * LIMIT_MIN;
 
 pub(crate) struct WaitingReads {
     count: usize,
     limit: usize,
+    /// The slow reads since the limit reached its minimum, less the quick ones.
+    slow_at_minimum: usize,
     /// In order of arrival. A connection that closes stays until its turn.
     held: VecDeque<HeldRead>,
 }
@@ -32,7 +37,7 @@ pub(crate) struct HeldRead {
 
 impl WaitingReads {
     pub(super) fn new() -> WaitingReads {
-        WaitingReads { count: 0, limit: READS_WAITING_MAX, held: VecDeque::new() }
+        WaitingReads { count: 0, limit: READS_WAITING_MAX, slow_at_minimum: 0, held: VecDeque::new() }
     }
 
     #[inline]
@@ -41,11 +46,22 @@ impl WaitingReads {
     }
 
     pub(super) fn on_slow_read(&mut self) {
-        self.limit = self.limit.min(self.count).saturating_sub(1).max(LIMIT_MIN);
+        if self.limit > LIMIT_MIN {
+            self.limit = self.limit.min(self.count).saturating_sub(1).max(LIMIT_MIN);
+        } else if self.slow_at_minimum < SLOW_AT_MINIMUM_MAX {
+            self.slow_at_minimum += 1;
+        } else {
+            self.limit = READS_WAITING_MAX;
+            self.slow_at_minimum = 0;
+        }
     }
 
     pub(super) fn on_quick_read(&mut self) {
-        self.limit = READS_WAITING_MAX.min(self.limit + 1);
+        if self.slow_at_minimum > 0 {
+            self.slow_at_minimum -= 1;
+        } else {
+            self.limit = READS_WAITING_MAX.min(self.limit + 1);
+        }
     }
 
     pub(super) fn admit(&mut self) -> Result<(), Failure> {
@@ -134,5 +150,14 @@ mod tests {
         let limits = limits(|number, _| number > READS_WAITING_MAX);
         assert!(limits.contains(&LIMIT_MIN));
         assert_eq!(limits.last(), Some(&READS_WAITING_MAX));
+    }
+
+    #[test]
+    fn the_limit_returns_if_most_reads_are_slow_without_a_queue() {
+        for quick_of_three in [0, 1] {
+            let limits = limits(|number, _| number % 3 < quick_of_three);
+            assert!(limits.contains(&LIMIT_MIN));
+            assert_eq!(limits.last(), Some(&READS_WAITING_MAX));
+        }
     }
 }
