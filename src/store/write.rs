@@ -335,11 +335,16 @@ impl Store {
                 || scheduler::has_short_compaction(self, &state)
         };
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
-        self.wal.set_stall(if is_writable {
+        let stall = if is_writable {
             admission.write_stall(&state, &needs, &self.scheduler, reclaimable, has_compaction, may_free_blobs)
         } else {
             WriteStall::RejectAll
-        });
+        };
+        if stall.waits() && !self.wal.stall().waits() {
+            // The passing of time can make a compaction due, and nothing else would start it before the writers time out.
+            self.shared.wake();
+        }
+        self.wal.set_stall(stall);
         admission.throttle_writes(&state, &self.scheduler);
     }
 

@@ -375,7 +375,9 @@ impl Coordinator {
         let latencies = &mut members.peers.latencies;
         let (_, replies) = quorum.progress(0);
         let may_check = quorum.is_one() || latencies.has_slow(targets);
-        let check_all = quorum.is_one() && is_sampled
+        // A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
+        let check_all = read.repeats > 0
+            || quorum.is_one() && is_sampled
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
         let mut steps = self.read_steps.take();

@@ -354,6 +354,14 @@ fn a_merge_that_does_not_fit_lets_deleted_values_be_reclaimed() {
 
 #[test]
 #[ignore = "long run"]
+fn deletions_on_a_full_disk_wait_only_for_a_compaction_that_runs() {
+    for seed in [399, 616] {
+        full_cluster::run(&sim::plan::Plan::draw(seed, NODES_MAX)).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn transactions_that_were_admitted_without_a_limit_are_answered() {
     sim::scenarios::overload::run(&sim::plan::Plan::draw(4_773_521, NODES_MAX)).unwrap();
 }

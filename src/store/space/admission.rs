@@ -295,8 +295,10 @@ impl Admission {
             return WriteStall::Off;
         }
         let flushes = !stuck && !state.frozen.is_empty();
-        // A compaction that failed for lack of space may succeed at its next attempt.
-        let may_compact = !scheduler.backoff(Lane::Compact).borrow().is_exhausted();
+        // A compaction that failed for lack of space may succeed at its next attempt. On a full disk nobody waits for
+        // that, because the deletions that would make room would time out behind the puts.
+        let may_compact =
+            scheduler.is_compaction_working() || !is_full && !scheduler.backoff(Lane::Compact).borrow().is_exhausted();
         if flushes || may_compact && (has_compaction() || may_free_blobs()) {
             return wait;
         }

@@ -49,7 +49,7 @@ impl Scenario {
     }
 
     /// Reads two of the keys that were written last in a transaction, and deletes them by a transaction and by a
-    /// condition. Like any deletion, those can time out while a full shard waits for a compaction, and are repeated.
+    /// condition.
     pub(super) fn check_conditions(&mut self) -> Result<(), Violation> {
         let [one, other] = [(); 2].map(|()| self.late_keys.pop().expect("keys were written"));
         if one != other {
@@ -57,15 +57,9 @@ impl Scenario {
             self.require(Method::Post, "/txn", Some(&read.to_string()), &[200])?;
         }
         let delete = json!({"items": [{"key": one, "delete": true}]}).to_string();
-        self.until("a transaction deletes a key", |scenario| {
-            Ok(scenario.request(Method::Post, "/txn", Some(delete.as_bytes()))?.0 == 200)
-        })?;
+        self.require(Method::Post, "/txn", Some(&delete), &[200])?;
         self.record_write(&one, None, "quorum", 200);
-        let mut status = 0;
-        self.until("a conditional deletion is decided", |scenario| {
-            (status, _) = scenario.request(Method::Delete, &format!("/kv/{other}?if=present"), None)?;
-            Ok(matches!(status, 200 | 412))
-        })?;
+        let (status, _) = self.require(Method::Delete, &format!("/kv/{other}?if=present"), None, &[200, 412])?;
         if !self.record_write(&other, None, "quorum", status) {
             // The round that has found the key absent may have undone a put with W = 1.
             self.until("a key is deleted", |scenario| scenario.delete(&other))?;

@@ -63,6 +63,25 @@ fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
 }
 
 #[test]
+fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
+    let cluster = three_members(0);
+    cluster.restart_with_reserves();
+    cluster.make_full(A);
+    assert_eq!(cluster.request(B, &put("k", "new")), "200 OK");
+    assert!(cluster.request(B, &put_all("", keys("later"))).starts_with("200 "));
+    // After a restart, a replica must assume that it has promised every ballot up to its newest row.
+    for node in [B, C] {
+        cluster.boot(node);
+    }
+    cluster.world.run_for(SETTLE_TIME);
+    let syncs = || cluster.metric(B, "wal_syncs") + cluster.metric(C, "wal_syncs");
+    let before = syncs();
+    assert_eq!(cluster.request(A, &get("/kv/k")), "200 new");
+    let synced = syncs() - before;
+    assert!(synced < 4, "{synced} syncs are more than one repair needs");
+}
+
+#[test]
 fn quorum_reads_work_while_a_full_member_is_replaced() {
     let cluster = with_three_versions();
     cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
