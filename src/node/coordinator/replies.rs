@@ -205,6 +205,7 @@ impl Coordinator {
         match (reply_to, reply, &mut self.cluster) {
             (ReplyTo::Cas(ticket), reply, _) => self.with_cas(|cas, core| cas.on_step(core, ticket, reply)),
             (ReplyTo::BlockedCas(ticket), ..) => self.with_cas(|cas, core| cas.check_blocked(core, ticket)),
+            (ReplyTo::Sweep, reply, _) => self.on_promise_swept(&reply),
             (ReplyTo::Task(ticket), reply, _) => self.shards.task_requests.finish(ticket, reply),
             (ReplyTo::Transaction(ticket), reply, _) => self.transactions.on_reply(ticket, reply),
             (ReplyTo::PreemptedWrite(ticket), reply, _) => {

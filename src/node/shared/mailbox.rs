@@ -41,6 +41,8 @@ pub(crate) enum ReplyTo {
     PreemptedWrite(u64),
     /// A conditional write that accepts several versions, for its current attempt.
     AnyOf(u64),
+    /// A round that closes an abandoned promise.
+    Sweep,
     /// One part of a write that was split because its rows no longer share their replicas.
     Split(u64),
     /// Work that the node started itself. The reply is dropped.

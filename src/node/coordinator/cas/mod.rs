@@ -4,6 +4,7 @@
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
 //! - `reachable_records` finds the intents for which waiting is futile.
+//! - `sweep` closes abandoned promises.
 //!
 //! Paxos uses the coordinator's reads, quorum queries and writes. A method of [`Cas`] that needs one of them returns a
 //! [`Step`], which `Coordinator::with_cas` starts.
@@ -14,6 +15,7 @@ mod forward;
 mod preempted;
 mod reachable_records;
 mod rounds;
+mod sweep;
 mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,13 +25,13 @@ use self::forward::ForwardedCas;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
+use self::sweep::Sweep;
 use super::Coordinator;
 use super::context::{Purpose, RequestContext};
 use super::write::WriteRequest;
 use crate::base::condition::proposal::Command;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
-use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::Successors;
 use crate::node::shared::mailbox::ReplyTo;
@@ -47,8 +49,7 @@ pub(super) struct Cas {
     held: VecDeque<WriteRequest>,
     successors: Successors,
     pub records: ReachableRecords,
-    /// The time of the last check for abandoned promises.
-    last_sweep: Instant,
+    sweep: Sweep,
     /// The replies that the coordinator has yet to deliver.
     replies: VecDeque<(ReplyTo, Reply)>,
     /// A key with an intent that the coordinator has yet to resolve.
@@ -66,7 +67,7 @@ impl Cas {
             held: VecDeque::new(),
             successors: Successors::default(),
             records: ReachableRecords::default(),
-            last_sweep: Instant::default(),
+            sweep: Sweep::default(),
             replies: VecDeque::new(),
             overdue_intent: None,
         }
@@ -154,17 +155,6 @@ impl Coordinator {
         let ticket = self.cas.preempted.insert(PreemptedWrite::new(request));
         for _ in 0..concurrent {
             self.with_cas(|cas, core| cas.resolve_next_row(core, ticket));
-        }
-    }
-
-    /// Runs a round for each abandoned promise. This settles the write of a proposer that has died, and lets streaming
-    /// begin.
-    pub(crate) fn sweep_promises(&mut self) {
-        let Some(cluster) = &self.cluster else {
-            return;
-        };
-        for request in self.cas.sweep(&self.shards, &cluster.members) {
-            self.start_cas(ReplyTo::Discard, request);
         }
     }
 }

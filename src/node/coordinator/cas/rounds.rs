@@ -20,14 +20,9 @@ use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
 use crate::cluster::cas::queue::CasResult;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::write::WriteRequest;
-use crate::node::peer::membership::Membership;
 use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, Failure, PromiseCheck, Reply};
-
-/// The interval between checks for abandoned promises. If no row has fulfilled a promise after one or two intervals,
-/// the node that made it runs a round to close it.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A key with its proposer.
 pub(super) struct Round {
@@ -253,7 +248,7 @@ impl Cas {
             let reply = reply_of(result, waiter.is_read);
             match reply_to {
                 // These recipients start another request, so a direct reply would recurse for each of their requests.
-                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => shards.reply_soon(reply_to, reply),
+                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) | ReplyTo::Sweep => shards.reply_soon(reply_to, reply),
                 _ => self.replies.push_back((reply_to, reply)),
             }
         }
@@ -293,26 +288,6 @@ impl Cas {
                 self.answer(request.client, Reply::Written(Err(failure)));
             }
         }
-    }
-
-    /// Returns the requests that close the abandoned promises of the local replica, if a check is due.
-    #[inline]
-    pub(super) fn sweep(&mut self, shards: &Shards, members: &Membership) -> Vec<CasRequest> {
-        let now = shards.rt.now();
-        let me = members.config.me;
-        if now < self.last_sweep + SWEEP_INTERVAL || shards.rt.stop().is_raised() || !members.may_propose() {
-            return Vec::new();
-        }
-        self.last_sweep = now;
-        let keys = shards.open().flat_map(|(_, store)| store.acceptor.sweep_promises());
-        let slice_of = |key: &[u8]| shards.partitioner().hash(key).slice();
-        keys.filter(|key| members.placement.is_replica(slice_of(key), me))
-            .map(|key| CasRequest {
-                // This node must propose, because another member's majority read might not include this replica.
-                forwarded_by: Some(me),
-                ..CasRequest::read(key, members.replication_factor())
-            })
-            .collect()
     }
 }
 
