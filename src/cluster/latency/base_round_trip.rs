@@ -13,11 +13,13 @@ use crate::cluster::failure_detector::PING_INTERVAL;
 const STEP_MIN: Duration = Duration::from_millis(25);
 /// The round trip is steady once this many pings in a row have not differed from the last.
 const REPEATS_OF_STEADY: u8 = 2;
+/// After a queue, a longer round trip counts as the path only after this many, because a queue can stay level briefly.
+const REPEATS_AFTER_QUEUE: u8 = 6;
 /// This many changes since it was last steady show a queue. A change of the path can explain two, because one ping may
 /// meet it in only one direction.
 const CHANGES_OF_QUEUE: u8 = 3;
 /// Pings count again after they have shown no queue for this long.
-const QUEUE_MEMORY: Duration = Duration::from_secs(10);
+const QUEUE_MEMORY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BaseRoundTrip {
@@ -70,10 +72,11 @@ impl BaseRoundTrip {
         }
     }
 
-    /// Takes the round trip for the length of the path again, if it has stopped changing.
+    /// Takes the present round trip for the length of the path, if it has stopped changing. A queue that begins later is
+    /// still recognised at once.
     pub(super) fn forget_queue(&mut self) {
-        if self.is_steady() {
-            self.queued_at = None;
+        if self.repeats >= REPEATS_AFTER_QUEUE {
+            self.steady = self.took;
         }
     }
 
@@ -117,10 +120,10 @@ mod tests {
         let mut estimate = BaseRoundTrip::default();
         assert_eq!(estimates(&mut estimate, &[2, 2, 100, 200, 200, 300, 1, 300]), [2, 2, 100, 200, 200, 2, 1, 1]);
         estimate.forget_queue();
-        assert_eq!(estimates(&mut estimate, &[300, 300]), [1, 1], "it was still changing");
+        assert_eq!(estimates(&mut estimate, &[300; 6]), [1; 6], "it was still changing");
         estimate.forget_queue();
-        assert_eq!(estimates(&mut estimate, &[300, 1, 100, 200]), [300, 1, 100, 1]);
-        estimates(&mut estimate, &[1; 25]);
+        assert_eq!(estimates(&mut estimate, &[300, 1, 100, 200]), [300, 1, 1, 1]);
+        estimates(&mut estimate, &[1; 65]);
         assert_eq!(estimates(&mut estimate, &[400]), [400]);
     }
 

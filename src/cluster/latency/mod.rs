@@ -282,6 +282,11 @@ impl Latencies {
         Duration::from_nanos(self.budget.admit(delay_ns))
     }
 
+    /// While reads are overloaded, [`Latencies::start_request`] returns a delay that never passes.
+    pub(crate) fn set_reads_overloaded(&mut self, is_overloaded: bool) {
+        self.budget.is_suspended = is_overloaded;
+    }
+
     /// Counts a hedged request that has been sent.
     pub(crate) fn on_hedge(&mut self) {
         self.budget.spend();

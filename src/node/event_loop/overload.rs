@@ -17,7 +17,7 @@ pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
     Overload::new(coordinator.controls_overload, times)
 }
 
-/// Returns the time of a round trip to the replicas that the requests of a class need.
+/// Returns the time of a round trip to the members that the requests of a class need.
 fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
     let admission = coordinator.admission();
     let needed = match class.kind {
@@ -27,7 +27,11 @@ fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
         _ => admission.write_quorum(ConsistencyLevel::Quorum),
     };
     // A request that is denied asks nobody.
-    needed.map_or(Duration::ZERO, |needed| coordinator.replicas().base_round_trip(needed))
+    let to_replicas = needed.map_or(Duration::ZERO, |needed| coordinator.replicas().base_round_trip(needed));
+    match &coordinator.cluster {
+        Some(cluster) if class.has_proposer() => to_replicas.max(cluster.members.peers.base_round_trip_to_proposer()),
+        _ => to_replicas,
+    }
 }
 
 impl EventLoop<'_> {
@@ -47,10 +51,13 @@ impl EventLoop<'_> {
             self.clients.overload.review(self.now, is_stalled, |class| round_trip_of(class, self.coordinator));
         self.counters.limits.set(self.clients.overload.reports());
         self.coordinator.writable.extend(changes.probed);
-        if changes.doubts_distance
-            && let Some(cluster) = &mut self.coordinator.cluster
-        {
-            cluster.members.peers.latencies.forget_queues();
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            let latencies = &mut cluster.members.peers.latencies;
+            let overload = &self.clients.overload;
+            latencies.set_reads_overloaded(overload.limits_gets() || overload.limits(RequestKind::MultiGet));
+            if changes.doubts_distance {
+                latencies.forget_queues();
+            }
         }
         for (kind, timeout) in &changes.begun {
             let line = format!(

@@ -66,6 +66,12 @@ impl Class {
         Class { kind, level, size }
     }
 
+    /// True if the requests are forwarded to the proposers of their keys.
+    pub(crate) fn has_proposer(self) -> bool {
+        use RequestKind::{Conditional, ContendedConditional, ContendedTransaction, Transaction};
+        matches!(self.kind, Conditional | ContendedConditional | Transaction | ContendedTransaction)
+    }
+
     /// Returns the most round trips between members that a request of this class usually makes, one after the other.
     pub(crate) fn round_trips(self) -> u32 {
         match self.kind {

@@ -19,6 +19,7 @@ use super::probe::{PATIENT_FACTOR, Probes};
 use crate::base::bugs::{self, Bug};
 use crate::base::limits::OVERLOAD_REVIEW_INTERVAL;
 use crate::base::time::Instant;
+use crate::cluster::failure_detector::PING_INTERVAL;
 use crate::node::shared::request_kind::LimitReport;
 use crate::rt::net::Token;
 
@@ -53,6 +54,8 @@ struct Observation {
     served_before: u32,
     /// The requests that were in progress at the last review, if it has found them queued beyond their budget.
     late_backlog: Option<u32>,
+    /// The requests that were in progress when the first client gave up, until the first review.
+    first_backlog: Option<u32>,
     ends_at: Instant,
 }
 
@@ -111,6 +114,8 @@ struct Queue {
     typical_position: f64,
     /// The position at which a request would use up its budget.
     affordable_position: u32,
+    /// The number of waits from which all this is known.
+    samples: u32,
 }
 
 impl Samples {
@@ -143,13 +148,16 @@ impl Samples {
             let served = f64::from(self.served.max(served_before));
             per_second = per_second.min(served / OVERLOAD_REVIEW_INTERVAL.as_secs_f64());
         }
-        let affordable_position = (per_second * (distance + budget)).ceil() as u32;
-        Some(Queue { fullness, typical_position, affordable_position })
+        let position = per_second * (distance + budget);
+        // Cores that share a queue measure the same wait, so scaling alone would keep any unequal shares. A margin that
+        // grows more slowly than the limit favours the small ones, until all are equal.
+        let affordable_position = (position + position.sqrt() - 1.0) as u32;
+        Some(Queue { fullness, typical_position, affordable_position, samples: self.count })
     }
 }
 
 impl Queue {
-    const EMPTY: Queue = Queue { fullness: 0.0, typical_position: 0.0, affordable_position: 0 };
+    const EMPTY: Queue = Queue { fullness: 0.0, typical_position: 0.0, affordable_position: 0, samples: u32::MAX };
 
     fn is_beyond_budget(&self) -> bool {
         self.fullness > 1.0
@@ -167,15 +175,17 @@ impl Queue {
         let tried = if self.typical_position == 0.0 { limit } else { self.typical_position as u32 };
         // Between distant members, the budget is only a small part of the wait, and so affords only a small step.
         let least = if self.is_short() { tried.saturating_mul(2) } else { 0 };
-        self.affordable_position.max(least).clamp(limit, limit.saturating_mul(RISE_MAX))
+        // A few waits may be short by chance, so each allows only one more position.
+        let most = limit.saturating_mul(RISE_MAX).min(limit.saturating_add(self.samples));
+        self.affordable_position.max(least).clamp(limit, most)
     }
 }
 
 impl Observation {
-    /// True if the queue is beyond its budget for the second review in a row, and has not shrunk.
+    /// True if the queue has stayed beyond its budget since the last review or the first departure, and has not shrunk.
     fn is_standing(&mut self, queue: &Queue, in_progress: u32) -> bool {
         let backlog = queue.is_beyond_budget().then_some(in_progress);
-        let earlier = std::mem::replace(&mut self.late_backlog, backlog);
+        let earlier = std::mem::replace(&mut self.late_backlog, backlog).or(self.first_backlog.take());
         earlier.is_some() && backlog >= earlier
     }
 }
@@ -234,13 +244,15 @@ impl Limit {
     }
 
     /// Notes that an admitted request has been given up, by its client or by the node.
-    pub(super) fn on_given_up(&mut self, now: Instant, timeout: Timeout) {
+    pub(super) fn on_given_up(&mut self, now: Instant, timeout: Timeout, in_progress: u32) {
         let observation = self.observation.get_or_insert_with(|| Observation {
             patience: Patience::default(),
             distance: Duration::ZERO,
             samples: Samples::default(),
             served_before: 0,
             late_backlog: None,
+            // During a shorter wait, perhaps no ping has been sent that would show a new distance.
+            first_backlog: (timeout.wait >= PING_INTERVAL).then_some(in_progress),
             ends_at: now,
         });
         observation.patience.on_given_up(timeout);
@@ -286,6 +298,7 @@ impl Limit {
         let known_timeout = self.limiting.as_ref().map(|limiting| limiting.timeout);
         let Some(timeout) = observation.patience.timeout().or(known_timeout) else {
             observation.late_backlog = None;
+            observation.first_backlog = None;
             return;
         };
         let measured =

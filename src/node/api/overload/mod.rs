@@ -192,6 +192,11 @@ impl Overload {
         self.limits_gets
     }
 
+    /// True if some class of this kind has a limit.
+    pub(crate) fn limits(&self, kind: RequestKind) -> bool {
+        self.queues[kind as usize].iter().any(|queue| queue.limit.positions().is_some())
+    }
+
     pub(crate) fn is_limited(&self, id: QueueId) -> bool {
         self.queue(id).limit.positions().is_some()
     }
@@ -314,7 +319,8 @@ impl Overload {
 
     fn learn_timeout(&mut self, now: Instant, id: QueueId, timeout: Timeout) {
         if self.is_on {
-            self.queue_mut(id).limit.on_given_up(now, timeout);
+            let queue = self.queue_mut(id);
+            queue.limit.on_given_up(now, timeout, queue.total);
             self.review_at.get_or_insert(now + OVERLOAD_REVIEW_INTERVAL);
         }
     }
@@ -352,7 +358,7 @@ impl Overload {
                 self.review_at = Some(now + OVERLOAD_REVIEW_INTERVAL);
             }
         }
-        self.limits_gets = self.queues[RequestKind::Get as usize].iter().any(|queue| queue.limit.positions().is_some());
+        self.limits_gets = self.limits(RequestKind::Get);
         changes
     }
 

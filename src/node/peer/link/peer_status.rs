@@ -46,6 +46,18 @@ impl Peers {
         round_trips.into_iter().rfind(|round_trip| *round_trip <= 2 * needed).unwrap_or_default()
     }
 
+    /// Returns the round trip, without any queue, to the furthest member that is asked to propose.
+    pub(crate) fn base_round_trip_to_proposer(&self) -> Duration {
+        let may_propose =
+            |node: &NodeId| self.state(*node) == PeerState::Up && !self.latencies.is_persistently_slow(*node);
+        let now = self.rt.now();
+        self.others()
+            .filter(may_propose)
+            .map(|node| self.latencies.base_round_trip(now, node))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
     pub(crate) fn is_mismatched(&self, node: NodeId) -> bool {
         self.peers[node.index()].mismatch

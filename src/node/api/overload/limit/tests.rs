@@ -19,9 +19,14 @@ struct Story {
 impl Story {
     /// Begins after this many clients have given up.
     fn after(given_up: u32) -> Story {
+        Story::after_backlog(given_up, TIMEOUT, u32::MAX)
+    }
+
+    /// Begins after clients have given up with this many requests in progress.
+    fn after_backlog(given_up: u32, wait: Duration, in_progress: u32) -> Story {
         let mut limit = Limit::new(Bounds { positions_max: 1000, timeout_max: Duration::MAX });
         for _ in 0..given_up {
-            limit.on_given_up(Instant(0), Timeout { wait: TIMEOUT, is_own: false });
+            limit.on_given_up(Instant(0), Timeout { wait, is_own: false }, in_progress);
         }
         let situation = Situation { now: Instant(0), in_progress: 200, distance: Duration::ZERO, is_stalled: false };
         Story { limit, situation }
@@ -30,7 +35,7 @@ impl Story {
     /// Begins with the limit of a queue that serves 100 requests a second.
     fn limited() -> Story {
         let mut story = Story::after(GIVEN_UP_MIN);
-        assert_eq!([story.serve(100, 1000), story.serve(100, 1000)], [None, Some(50)]);
+        assert_eq!([story.serve(100, 1000), story.serve(100, 1000)], [None, Some(56)]);
         story
     }
 
@@ -89,7 +94,7 @@ fn a_request_that_began_at_a_longer_distance_was_not_queued_for_that() {
     let mut story = Story::limited();
     story.limit.measure(Wait { distance: 3 * TIMEOUT, ..wait(50, 3 * TIMEOUT) });
     story.review();
-    assert_eq!(story.limit.positions(), Some(100));
+    assert_eq!(story.limit.positions(), Some(112));
 }
 
 #[test]
@@ -107,18 +112,26 @@ fn a_stall_and_a_backlog_that_drains_begin_no_limit() {
 }
 
 #[test]
+fn a_backlog_that_has_grown_since_the_first_departure_begins_a_limit_if_pings_have_had_time() {
+    for (timeout_ms, backlog, begins) in [(1000, 200, true), (1000, 201, false), (499, 200, false)] {
+        let mut story = Story::after_backlog(GIVEN_UP_MIN, Duration::from_millis(timeout_ms), backlog);
+        assert_eq!(story.serve(100, 1000).is_some(), begins, "{timeout_ms}, {backlog}");
+    }
+}
+
+#[test]
 fn answers_from_memory_hardly_change_the_limit() {
     let mut story = Story::limited();
     for _ in 0..10_000 {
         story.limit.measure(wait(60, Duration::from_micros(1)));
     }
-    assert_eq!(story.serve(60, 750), Some(41));
+    assert_eq!(story.serve(60, 750), Some(45));
 }
 
 #[test]
 fn a_long_queue_affords_no_more_than_it_serves() {
     let mut story = Story::limited();
-    for limit in [50, 20] {
+    for limit in [56, 23] {
         for request in 0..100 {
             story.limit.measure(Wait { was_served: request < 10, ..wait(500, TIMEOUT) });
         }
@@ -136,7 +149,11 @@ fn a_limit_at_its_upper_bound_lasts_although_its_queue_is_short() {
 #[test]
 fn a_short_queue_raises_the_limit_and_low_demand_does_not_lower_it() {
     let mut story = Story::limited();
-    assert_eq!([story.serve(1, 200), story.serve(50, 400), story.serve(50, 1)], [Some(50), Some(63), Some(252)]);
+    assert_eq!([story.serve(1, 200), story.serve(50, 400), story.serve(50, 1)], [Some(56), Some(69), Some(94)]);
+    for _ in 0..1000 {
+        story.limit.measure(wait(50, Duration::from_millis(1)));
+    }
+    assert_eq!(story.serve(50, 1), Some(4 * 94), "many quick answers allow a fourfold rise");
 }
 
 #[test]
@@ -178,5 +195,5 @@ fn a_limit_ends_when_the_clients_of_two_probes_in_a_row_stay() {
 #[test]
 fn a_connection_that_has_been_patient_is_admitted_beyond_the_limit() {
     let limit = Story::limited().limit;
-    assert!(limit.admits(50, Duration::ZERO) && !limit.admits(51, TIMEOUT) && limit.admits(51, 2 * TIMEOUT));
+    assert!(limit.admits(56, Duration::ZERO) && !limit.admits(57, TIMEOUT) && limit.admits(57, 2 * TIMEOUT));
 }

@@ -5,6 +5,8 @@
 mod properties;
 mod testbed;
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 
 use self::properties::{Group, Load, Spell, Verdict, it_works, no_harm, no_needless_refusal};
@@ -134,17 +136,17 @@ fn run_seed(seed: u64) -> Result<Verdict, String> {
 #[ignore = "long run"]
 fn overload_control_helps_and_does_no_harm() {
     let mut failed = Vec::new();
-    let mut excluded = 0;
+    let mut verdicts = BTreeMap::<Verdict, u32>::new();
     for seed in seeds(30) {
         match run_seed(seed) {
-            Ok(verdict) => excluded += u32::from(verdict == Verdict::Excluded),
+            Ok(verdict) => *verdicts.entry(verdict).or_default() += 1,
             Err(why) => {
                 eprintln!("SEED={seed}: {why}");
                 failed.push(seed);
             }
         }
     }
-    eprintln!("seeds whose load is excluded: {excluded}");
+    eprintln!("seeds by verdict: {verdicts:?}");
     assert!(failed.is_empty(), "SEED=n cargo long --lib -- --ignored overload_control repeats one of {failed:?}");
 }
 
@@ -182,6 +184,14 @@ fn a_slow_member_does_not_get_the_requests_refused_that_do_not_need_it() {
             assert_eq!(no_needless_refusal(Machines { flaw, ..THREE_MEMBERS }, &groups, None), Ok(Verdict::Holds));
         }
     }
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_promises_that_a_rush_leaves_open_do_not_keep_the_disks_overloaded() {
+    let work = Work { kind: Kind::Conditional, level: "all", is_cached: false };
+    let groups = [Group { work, ..puts("all", Load::Share(2.0), 2 * SECOND) }];
+    assert_eq!(it_works(Machines { cores: 2, disk_operations: 117, ..THREE_MEMBERS }, &groups), Ok(Verdict::Holds));
 }
 
 #[test]

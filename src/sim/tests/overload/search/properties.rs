@@ -11,12 +11,17 @@ const SPELL_SPAN: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_secs(2);
 /// The time for which a property is observed after the cluster has settled.
 const OBSERVATION: Duration = Duration::from_secs(6);
+/// The time over which a rush is judged if that observation falls short. A few seconds can hold the creation of a log
+/// segment, or too few answers of slow requests for a ratio.
+const LONG_OBSERVATION: Duration = Duration::from_secs(30);
 /// With fewer answers than this, chance decides their ratio.
 const ANSWERS_MIN: usize = 200;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Holds,
+    /// The property holds only over `LONG_OBSERVATION`.
+    HoldsOnAverage,
     /// The manual does not promise the property for this load.
     Excluded,
 }
@@ -61,9 +66,13 @@ struct Offer {
     lone_wait: Duration,
 }
 
+fn start(machines: Machines, groups: &[Group], controls_overload: bool) -> Testbed {
+    Testbed::start(machines, controls_overload, groups.iter().any(|group| group.work.kind <= Kind::Scan))
+}
+
 /// Measures the capacities with the control off, and turns the loads into rates.
 fn plan(machines: Machines, groups: &[Group]) -> Vec<Offer> {
-    let testbed = Testbed::start(machines, false);
+    let testbed = start(machines, groups, false);
     testbed.world().run_for(SECOND);
     let bursting = groups.iter().filter(|group| matches!(group.load, Load::Bursts(_))).count();
     let mut offers = Vec::new();
@@ -126,7 +135,7 @@ pub(super) fn no_needless_refusal(
     spell: Option<Spell>,
 ) -> Result<Verdict, String> {
     let offers = plan(machines, groups);
-    let testbed = Testbed::start(machines, true);
+    let testbed = start(machines, groups, true);
     let world = testbed.world();
     let mut calm_since = world.now();
     let rushes = begin(&testbed, &offers);
@@ -162,7 +171,7 @@ pub(super) fn no_harm(machines: Machines, groups: &[Group]) -> Result<Verdict, S
     let offers = plan(machines, groups);
     let longest_timeout = groups.iter().map(|group| group.timeout).max().expect("a group");
     let [with, without] = [true, false].map(|controls_overload| {
-        let testbed = Testbed::start(machines, controls_overload);
+        let testbed = start(machines, groups, controls_overload);
         let rushes = begin(&testbed, &offers);
         testbed.world().run_for(10 * longest_timeout);
         rushes.iter().for_each(|rush| rush.stop());
@@ -180,26 +189,39 @@ pub(super) fn no_harm(machines: Machines, groups: &[Group]) -> Result<Verdict, S
 
 /// Checks that the first group, which offers twice the capacity, gets most of that capacity answered in time.
 pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, String> {
-    // The busiest of unequal members falls behind the rounds of the others, and its hints then take its capacity.
-    if machines.members > 3 && groups[0].work.kind >= Kind::Conditional {
-        return Ok(Verdict::Excluded);
-    }
     let mut offers = plan(machines, groups);
     let capacity = offers[0].per_second / 2.0;
-    // Each core admits two requests in any case, and those must fit into half of the timeout.
-    let cores = f64::from(machines.members) * machines.cores as f64;
-    let timeout = groups[0].timeout.max(Duration::from_secs_f64(4.0 * cores / capacity.max(1.0)));
+    // Each core admits two requests in any case, and its next step is three. Those must fit into half of the timeout.
+    let timeout = groups[0].timeout.max(Duration::from_secs_f64(6.0 * machines.all_cores() / capacity.max(1.0)));
     let timeout = timeout.max(2 * offers[0].lone_wait);
     if timeout > NETWORK_TIMEOUT {
         return Ok(Verdict::Excluded);
     }
     offers.iter_mut().for_each(|offer| offer.group.timeout = timeout);
-    let testbed = Testbed::start(machines, true);
+    // On a link that is full in both directions, replies queue behind data and arrive in bunches, so each direction is
+    // idle now and then.
+    let share = if machines.flaw == Flaw::NarrowLinks { 0.65 } else { 0.8 };
+    let is_enough = |found: &Tally, span: Duration| found.answered as f64 >= share * capacity * span.as_secs_f64();
+    if is_enough(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) {
+        return Ok(Verdict::Holds);
+    }
+    let found = rush(machines, groups, &offers, LONG_OBSERVATION);
+    if is_enough(&found, LONG_OBSERVATION) {
+        return Ok(Verdict::HoldsOnAverage);
+    }
+    Err(format!("too few answers in {LONG_OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"))
+}
+
+/// Lets a rush settle, and then counts the requests of its first group for `span`.
+fn rush(machines: Machines, groups: &[Group], offers: &[Offer], span: Duration) -> Tally {
+    let timeout = offers[0].group.timeout;
+    let capacity = offers[0].per_second / 2.0;
+    let testbed = start(machines, groups, true);
     let world = testbed.world();
-    let rushes = begin(&testbed, &offers);
+    let rushes = begin(&testbed, offers);
     // The queue takes two timeouts to outlast the first client, and the work that is then queued takes as long again.
     // A core also needs to see some clients leave.
-    world.run_for(5 * timeout + 4 * SECOND + SECOND.mul_f64(12.0 * cores / capacity));
+    world.run_for(5 * timeout + 4 * SECOND + SECOND.mul_f64(12.0 * machines.all_cores() / capacity));
     if matches!(machines.flaw, Flaw::NarrowLinks | Flaw::BusyCpu) {
         // Pings take seconds to show such a queue, which grows meanwhile.
         world.run_for(8 * SECOND);
@@ -210,11 +232,7 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
         world.run_for(2 * timeout);
     }
     let settled = world.now();
-    world.run_for(OBSERVATION + timeout);
+    world.run_for(span + timeout);
     rushes.iter().for_each(|rush| rush.stop());
-    let found = tally(world, &rushes[0], settled..settled + OBSERVATION);
-    if (found.answered as f64) < 0.8 * capacity * OBSERVATION.as_secs_f64() {
-        return Err(format!("too few answers in {OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"));
-    }
-    Ok(Verdict::Holds)
+    tally(world, &rushes[0], settled..settled + span)
 }

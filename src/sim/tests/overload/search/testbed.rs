@@ -6,7 +6,10 @@ use super::super::*;
 use crate::cluster::ring::Member;
 use crate::node::tests::cluster::fixture::CLIENTS;
 
-const KEYS: u64 = 500;
+/// Reads of one key share their operation of the disk. With fewer keys than this, a long queue would hold most of them,
+/// and answer reads that have just arrived beyond the disk's capacity.
+const COLD_KEYS: u64 = 4999;
+const WARM_KEYS: u64 = 499;
 /// The length of the values that fill a link.
 const LONG_VALUE_BYTES: usize = 1000;
 const LINK: Limits = Limits { operations_per_second: 1 << 30, bytes_per_second: 100_000 };
@@ -67,6 +70,12 @@ pub(super) struct Testbed {
     pub cluster: TestCluster,
 }
 
+impl Machines {
+    pub(super) fn all_cores(self) -> f64 {
+        f64::from(self.members) * self.cores as f64
+    }
+}
+
 impl Kind {
     /// The counters of the refusals of overload control.
     fn metrics(self) -> &'static [&'static str] {
@@ -85,7 +94,8 @@ impl Kind {
 impl Work {
     pub(super) fn request(self, number: u64) -> String {
         let level = self.level;
-        let old = |number: u64| format!("{}{:03}", if self.is_cached { "warm" } else { "cold" }, number * 211 % KEYS);
+        let (prefix, keys) = if self.is_cached { ("warm", WARM_KEYS) } else { ("cold", COLD_KEYS) };
+        let old = |number: u64| format!("{prefix}{:04}", number * 211 % keys);
         let new = format!("new{number}");
         let write = |target: &str, value: &str| {
             post(&format!("{target}consistency={level}"), &format!(r#"{{"key":"{new}","value":"{value}"}}"#))
@@ -108,7 +118,8 @@ impl Work {
 }
 
 impl Testbed {
-    pub(super) fn start(machines: Machines, controls_overload: bool) -> Testbed {
+    /// Starts the machines. Storing the keys takes a while, so most are left out unless some client `reads`.
+    pub(super) fn start(machines: Machines, controls_overload: bool, reads: bool) -> Testbed {
         let member = |index| Member { name: format!("member{index}:1"), zone: String::new() };
         let members = (0..machines.members).map(member).collect();
         let mut cluster = TestCluster::of(machines.seed, members, machines.cores as u16);
@@ -126,20 +137,22 @@ impl Testbed {
             cluster.world.reset_on_close(CLIENTS);
         }
         let testbed = Testbed { machines, cluster: cluster.started() };
-        testbed.store_keys("cold");
+        testbed.store_keys("cold", if reads { COLD_KEYS } else { WARM_KEYS });
         for node in testbed.cluster.nodes() {
             assert!(testbed.cluster.request(node, &post("/compact", "")).starts_with("20"));
         }
         testbed.world().run_for(2 * SECOND);
-        testbed.store_keys("warm");
+        testbed.store_keys("warm", WARM_KEYS);
         testbed.set_lasting_conditions();
         testbed.limit_links();
         testbed
     }
 
-    fn store_keys(&self, prefix: &str) {
-        let keys = (0..KEYS).map(|number| format!("{prefix}{number:03}"));
-        assert!(self.cluster.request(A, &put_all("?consistency=all", keys)).starts_with("200 "));
+    fn store_keys(&self, prefix: &str, count: u64) {
+        let keys: Vec<String> = (0..count).map(|number| format!("{prefix}{number:04}")).collect();
+        for batch in keys.chunks(500) {
+            assert!(self.cluster.request(A, &put_all("?consistency=all", batch.to_vec())).starts_with("200 "));
+        }
     }
 
     pub(super) fn world(&self) -> &World {
