@@ -1,0 +1,313 @@
+#!/usr/bin/env python3
+"""Shows what the clients of three members see during each failure of docs/failures.md, and for how long.
+
+    benches/failures.py target/release/kvstore [CASE..]
+
+Each kind of request is sent ten times a second through the first member and through the third, which is the one that
+fails. After each step, the script prints the answers that were not a prompt 200, with the times at which their requests
+were sent. It runs in its own network and mount namespaces, and needs root, `ip` and `nft`.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+PORTS = {1: 23001, 2: 23002, 3: 23003}
+NAMES = {member: f"localhost:{port}" for member, port in PORTS.items()}
+KEYS = 20_000
+SLOW_S = 0.3
+INTERVAL_S = 0.1
+
+# Each member runs in the Unix group of its number, by which these rules tell its connections from those of clients.
+MARK_LINKS = """
+add table inet failures
+add chain inet failures out { type filter hook output priority 0; }
+add chain inet failures in { type filter hook input priority 0; }
+add rule inet failures out meta skgid 3 tcp dport { 23001, 23002 } ct mark set 1
+add rule inet failures out meta skgid { 1, 2 } tcp dport 23003 ct mark set 1
+"""
+CUT_LINKS = "add rule inet failures in ct mark 1 drop"
+MEND_LINKS = "flush chain inet failures in"
+
+
+def requests() -> dict[str, tuple[str, str]]:
+    """Returns the request line and the body of each kind of request. No two writes share a key."""
+    stored = f"/kv/bench:{random.randrange(KEYS):08}"
+    new = f"new/{random.getrandbits(64):x}"
+    items = [{"key": f"{new}/{name}", "value": "1"} for name in "ab"]
+    return {
+        "ready": ("GET /ready", ""),
+        "get one": (f"GET {stored}?consistency=one", ""),
+        "get quorum": (f"GET {stored}", ""),
+        "put one": (f"PUT /kv/{new}/one?consistency=one", "1"),
+        "put quorum": (f"PUT /kv/{new}/quorum", "1"),
+        "put all": (f"PUT /kv/{new}/all?consistency=all", "1"),
+        "delete": (f"DELETE /kv/{new}/deleted", ""),
+        "conditional": (f"PUT /kv/{new}/if?if=absent", "1"),
+        "transaction": ("POST /txn", json.dumps({"items": items})),
+    }
+
+
+async def send(member: int, line: str, body: str = "") -> tuple[str, str]:
+    """Returns the status and the body of the answer."""
+    # With its own address, a client cannot inherit the mark of a link whose port it reuses.
+    reader, writer = await asyncio.open_connection("127.0.0.1", PORTS[member], local_addr=("127.0.0.2", 0))
+    try:
+        fields = f"Host: localhost\r\nAccept: application/json\r\nConnection: close\r\nContent-Length: {len(body)}"
+        writer.write(f"{line} HTTP/1.1\r\n{fields}\r\n\r\n{body}".encode())
+        head, _, text = (await reader.read()).decode().partition("\r\n\r\n")
+    finally:
+        writer.close()
+    if not head:
+        raise ConnectionResetError
+    return head.split()[1], text
+
+
+class Cluster:
+    def __init__(self, program: str, home: Path) -> None:
+        self.program = program
+        self.home = home
+        self.settings = {"CLUSTER_CONSISTENCY": "quorum", "KVSTORE_CORES": "1", "MEMORY_LIMIT": "256MB"}
+        self.timeout_s = 5.0
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.clients: list[asyncio.Task[None]] = []
+        self.began = time.monotonic()
+        # For each description of an answer, the time at which each request was sent and how long it took.
+        self.answers: dict[str, list[tuple[float, float]]] = defaultdict(list)
+
+    def start(self, member: int, *flags: str) -> None:
+        peers = ",".join(NAMES.values())
+        command = [self.program, "-port", str(PORTS[member]), "-dir", f"{member}/data", "-peers", peers, *flags]
+        with (self.home / f"{member}.log").open("a") as log:
+            self.nodes[member] = subprocess.Popen(
+                command, cwd=self.home, env=self.settings, group=member, stdout=log, stderr=log
+            )
+
+    def kill(self, member: int) -> None:
+        self.nodes[member].kill()
+        self.nodes[member].wait()
+
+    def note(self, text: str) -> None:
+        print(f"  at {time.monotonic() - self.began:.1f} s: {text}", flush=True)
+
+    async def run(self, words: str) -> None:
+        """Runs a command of kvstore, and notes its exit code and its last line."""
+        process = await asyncio.create_subprocess_exec(
+            self.program, *words.split(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+        output, _ = await process.communicate()
+        last = output.decode().strip().rpartition("\n")[2]
+        self.note(f"kvstore {words.split()[0]} exits with {process.returncode}: {last}")
+
+    async def wait_until_well(self) -> None:
+        await self.run(f"status -wait 2m {' '.join(NAMES.values())}")
+
+    async def open(self) -> None:
+        """Starts the members, stores the keys that are read, and starts the clients."""
+        for member in PORTS:
+            self.start(member)
+        await self.wait_until_well()
+        await self.run(f"bench -workload get -load -n 1 -c 1 -keys {KEYS} -value-size 1000 -consistency all {NAMES[1]}")
+        await self.run(f"compact {' '.join(NAMES.values())}")
+        self.clients = [asyncio.create_task(self.send_requests()), asyncio.create_task(self.follow_health())]
+
+    async def probe(self, member: int, kind: str, line: str, body: str) -> None:
+        answers, began, sent = self.answers, self.began, time.monotonic()
+        try:
+            status, text = await asyncio.wait_for(send(member, line, body), self.timeout_s)
+            if status != "200":
+                error = json.loads(text)
+                status = f"{status} {error.get('error', error)} {error.get('outcome', '')}"
+        except TimeoutError:
+            status = "no answer"
+        except OSError as error:
+            status = type(error).__name__
+        took = time.monotonic() - sent
+        if status != "200" or took > SLOW_S:
+            speed = "slow" if took > SLOW_S else "prompt"
+            answers[f"member {member}, {kind}: {speed} {status}"].append((sent - began, took))
+
+    async def send_requests(self) -> None:
+        async with asyncio.TaskGroup() as probes:
+            while True:
+                for member in (1, 3):
+                    for kind, (line, body) in requests().items():
+                        probes.create_task(self.probe(member, kind, line, body))
+                await asyncio.sleep(INTERVAL_S)
+
+    async def follow_health(self) -> None:
+        last = ""
+        while True:
+            try:
+                status, text = await send(1, "GET /health")
+                health = json.loads(text)
+                peers = [peer["state"] for peer in health.get("peers", [])]
+                state = f"member 1 reports {status} {health['status']}, and its peers as {peers}"
+            except OSError:
+                state = "member 1 does not listen"
+            if state != last:
+                self.note(state)
+            last = state
+            await asyncio.sleep(INTERVAL_S)
+
+    def step(self, title: str) -> None:
+        """Prints the answers of the step that ends, and begins the next."""
+        for answer, times in sorted(self.answers.items()):
+            sent, took = zip(*times, strict=True)
+            print(
+                f"  {answer}: {len(times)} sent from {min(sent):.1f} to {max(sent):.1f} s,"
+                f" took {min(took):.2f} to {max(took):.2f} s"
+            )
+        print(title, flush=True)
+        self.answers = defaultdict(list)
+        self.began = time.monotonic()
+
+
+def nft(rules: str) -> None:
+    subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
+
+
+async def killed(cluster: Cluster) -> None:
+    await cluster.open()
+    cluster.step("member 3 is killed")
+    cluster.kill(3)
+    await asyncio.sleep(10)
+    cluster.step("it starts again")
+    cluster.start(3)
+    await cluster.wait_until_well()
+
+
+async def frozen(cluster: Cluster) -> None:
+    await cluster.open()
+    cluster.step("member 3 is frozen")
+    cluster.nodes[3].send_signal(signal.SIGSTOP)
+    await asyncio.sleep(15)
+    cluster.step("it continues")
+    cluster.nodes[3].send_signal(signal.SIGCONT)
+    await cluster.wait_until_well()
+
+
+async def lost_disk(cluster: Cluster) -> None:
+    await cluster.open()
+    cluster.step("member 3 starts on an empty directory")
+    cluster.kill(3)
+    shutil.rmtree(cluster.home / "3")
+    cluster.start(3)
+    await asyncio.sleep(6)
+    cluster.step("it is replaced")
+    await cluster.run(f"cluster replace {NAMES[3]} -at {NAMES[1]}")
+    await cluster.wait_until_well()
+
+
+async def full_disk(cluster: Cluster) -> None:
+    disks = {cluster.home / str(member): size for member, size in {1: "200m", 2: "200m", 3: "120m"}.items()}
+    for disk, size in disks.items():
+        disk.mkdir()
+        await command("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(disk))
+    await cluster.open()
+    for member in (3, 1):
+        cluster.step(f"puts fill the disk of member {member}")
+        while (await send(member, "GET /health"))[0] == "200":
+            await send(1, f"PUT /kv/large/{random.getrandbits(64):x}", os.urandom(50_000).hex())
+        cluster.note("it is full")
+        await asyncio.sleep(8)
+    cluster.step("the disks are enlarged")
+    for disk in disks:
+        await command("mount", "-o", "remount,size=1g", str(disk))
+    await cluster.wait_until_well()
+
+
+async def partition(cluster: Cluster) -> None:
+    await cluster.open()
+    cluster.step("member 3 is cut off from the others")
+    nft(CUT_LINKS)
+    await asyncio.sleep(15)
+    cluster.step("the partition ends")
+    nft(MEND_LINKS)
+    await cluster.wait_until_well()
+
+
+async def lost_majority(cluster: Cluster) -> None:
+    await cluster.open()
+    cluster.step("members 2 and 3 are killed")
+    cluster.kill(2)
+    cluster.kill(3)
+    await asyncio.sleep(6)
+    cluster.step("member 2 starts again")
+    cluster.start(2)
+    await asyncio.sleep(6)
+    cluster.step("member 2 is lost too, and member 1 forms the cluster anew")
+    cluster.kill(2)
+    cluster.nodes[1].terminate()
+    await asyncio.to_thread(cluster.nodes[1].wait)
+    cluster.start(1, "-reform", "-peers", NAMES[1])
+    await asyncio.sleep(6)
+
+
+async def rush(cluster: Cluster) -> None:
+    cluster.settings |= {"CACHE_SIZE": "2MB", "DISK_LIMITS": "300,125MB"}
+    cluster.timeout_s = 1
+    await cluster.open()
+    gets = f"bench -workload get -keys {KEYS} -max-errors 100 -quiet {' '.join(NAMES.values())}"
+    report = cluster.home / "report.json"
+    await cluster.run(f"{gets} -c 64 -z 4s -json {report}")
+    cluster.note(f"the capacity is {json.loads(report.read_text())['totals']['items_per_s']:.0f} gets a second")
+    cluster.step("gets arrive at 1,200 a second, and are given up after 1 s")
+    await cluster.run(f"{gets} -rate 1200 -t 1s -c 1400 -warmup 5s -z 10s -json {report}")
+    cluster.note(f"in the last 10 s: {json.loads(report.read_text())['within_timeout']}")
+    cluster.step("the rush ends")
+
+
+async def command(*words: str) -> None:
+    await asyncio.to_thread(subprocess.run, words, check=True)
+
+
+CASES: dict[str, Callable[[Cluster], Awaitable[None]]] = {
+    case.__name__: case for case in (killed, frozen, lost_disk, full_disk, partition, lost_majority, rush)
+}
+
+
+async def run_case(program: str, name: str) -> None:
+    print(f"== {name}")
+    with tempfile.TemporaryDirectory() as home:
+        cluster = Cluster(program, Path(home))
+        try:
+            await CASES[name](cluster)
+            await asyncio.sleep(3)
+            cluster.step("")
+        finally:
+            for member in cluster.nodes:
+                cluster.kill(member)
+            for disk in filter(Path.is_mount, cluster.home.iterdir()):
+                await command("umount", str(disk))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=os.path.abspath)
+    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{', '.join(CASES)}; by default all")
+    parser.add_argument("-inside", action="store_true", help=argparse.SUPPRESS)
+    flags = parser.parse_args()
+    if unknown := set(flags.cases) - set(CASES):
+        parser.error(f"there is no case {unknown.pop()}")
+    if not flags.inside:
+        os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv, "-inside"])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    nft(MARK_LINKS)
+    for name in flags.cases or CASES:
+        asyncio.run(run_case(flags.program, name))
+
+
+if __name__ == "__main__":
+    main()
