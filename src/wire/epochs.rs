@@ -43,6 +43,7 @@ impl Generation {
 }
 
 const EPOCH: &str = "X-KV-Epoch";
+/// Marks a connection that carries one membership RPC.
 const RPC: &str = "X-KV-Call";
 const SEEN_GENERATION: &str = "X-KV-Heard";
 const PURGED: &str = "X-KV-Purged";

@@ -403,6 +403,7 @@ const SECRET: &str = "X-KV-Secret";
 const FIELDS: &str = "X-KV-Fields";
 const CORES: &str = "X-KV-Cores";
 const SHARDS: &str = "X-KV-Shards";
+/// Names the core that opened the connection.
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
 pub(crate) const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";

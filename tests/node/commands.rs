@@ -307,7 +307,7 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
 fn the_documented_cas_counter_loses_no_increment() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
-    let mut blocks = include_str!("../../docs/commands.md").split("```").filter_map(|text| text.strip_prefix("bash"));
+    let mut blocks = include_str!("../../docs/conditions.md").split("```").filter_map(|text| text.strip_prefix("bash"));
     let add = blocks.find(|block| block.contains("add_one() {")).expect("the loop");
     let script =
         format!("kvstore() {{ \"$0\" \"$@\"; }}; for _ in 1 2 3 4 5 6; do ({add}) & done; wait; kvstore get visits");

@@ -1,5 +1,11 @@
 //! Power cuts on a real file system. Unlike `kill -9`, they discard whatever has not been synced. The same
 //! disks serve to test a stalled device.
+//!
+//! These tests cannot detect two kinds of fault:
+//!
+//! - A missing sync that a later one covers, because ext4 commits all metadata together and a flush empties the whole
+//!   cache. The simulated disk tracks each file and directory separately.
+//! - Torn sectors, and the `O_DSYNC` writes that replace a flush on disks with FUA or without a volatile cache.
 
 mod commands;
 mod device_queue;

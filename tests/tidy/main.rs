@@ -3,6 +3,14 @@
 //! Each rule is a function from sources to complaints of the form `file:line: what`, and the repository must cause
 //! none. Each rule also has a test with a planted mistake, which shows that the rule detects it. The tables of layers
 //! are read from the comments at the top of `src/lib.rs` and `src/node/mod.rs`.
+//!
+//! - A module imports only what those tables allow. Only `rt` does I/O, and a pure file has no `async` code.
+//! - At most 3 files import each other. Imports between a module and its own submodules do not count.
+//! - A function has at most 70 lines, a file 600 lines of code, a comment line 120 columns, the README 100 lines, and a
+//!   page directly in `docs` 3,000 words.
+//! - The tests of a module `x` are inline, in `x/tests.rs`, or in `x/tests/topic.rs`.
+//! - Links, cited tests and Rust paths in backquotes exist. The tables of settings and error codes match the code.
+//! - A disabled lint has a `reason`, and an `unsafe` block has a `SAFETY` comment.
 
 #![expect(clippy::disallowed_methods, reason = "it reads the sources")]
 

@@ -1,5 +1,21 @@
 //! Pure. The request and the result of an operation that the proposer of a key decides. Both pass unchanged between the
 //! HTTP API and the proposer, across cores and members.
+//!
+//! Nothing in between knows the operations. A new one, such as an append, touches these files, apart from a command or
+//! a workload for the checker:
+//!
+//! | File | Change |
+//! |---|---|
+//! | `node/api/request/routes.rs` | path, parameters and right |
+//! | `node/api/request/mod.rs` | method and limit of the body |
+//! | `node/api/request/update_query.rs` | decoding of the query |
+//! | `node/api/endpoints/openapi.json` | description |
+//! | `base/condition/proposal.rs` | its `Effect`, and any new `Rejection` |
+//! | `cluster/cas/current_row.rs` | when it applies, and the new value |
+//! | `cluster/cas/queue.rs` | the row and the result |
+//! | `wire/protocol/cas.rs` | its bytes, and which members can decide it |
+//! | `wire/hello.rs` | the protocol version |
+//! | `node/api/response/error.rs` | status and text of a new rejection |
 
 use std::num::NonZeroU64;
 

@@ -144,33 +144,70 @@ fn a_reader_follows_the_other_pages() {
     run_pages(|path| !SEPARATE.contains(&path));
 }
 
-/// The page itself shows each function with one client only.
+/// Runs `script` on three members, where `example1`, `example2` and so on run the blocks that contain `examples`.
+fn run_with_examples(path: &'static str, examples: &[&str], script: &str) -> Option<String> {
+    let page = Page { path, nodes: 3, recipes: &[] };
+    let mut sandbox = page.start()?;
+    let blocks = blocks::all();
+    let mut functions = String::new();
+    for (number, example) in (1..).zip(examples) {
+        let block = &find(&blocks, path, example).script;
+        functions += &format!("example{number}() {{\n{block}}} >/dev/null 2>&1\n");
+    }
+    let before = page.scrape(&mut sandbox);
+    let output = sandbox.run_ok(&format!("{functions}{script}"));
+    let after = page.scrape(&mut sandbox);
+    promtool::check(&[Workload::without_alerts(path, before, after)]);
+    Some(output)
+}
+
+/// The page itself shows each example with one client only.
 #[test]
 #[ignore = "long run"]
-fn clients_compete_for_the_lock_the_counters_and_the_election_of_the_manual() {
-    let page = Page { path: "docs/conditions.md", nodes: 3, recipes: &[] };
-    let Some(mut sandbox) = page.start() else {
-        return;
-    };
-    let blocks = blocks::all();
-    let functions =
-        ["allow() {", "write() {", "add() {", "stand() {"].map(|start| &*find(&blocks, page.path, start).script);
-    let before = page.scrape(&mut sandbox);
-    let output = sandbox.run_ok(&format!(
-        r#"{{ {} }} >/dev/null
-        fence=$(write "lock?if=absent&ttl=1h" me)
-        write "lock?if=absent&ttl=1h" you || echo "busy $?"
-        B=localhost:1 write "lock?if=absent&ttl=1h" you 2>/dev/null || echo "failed $?"
-        for _ in 1 2 3 4 5; do add || echo "not added" & done; wait
-        curl -fsS "$B/kv/visits?consistency=quorum"; echo
-        curl -fsS -X POST "$B/incr?key=rate/bob&ttl=1h&by=97" >/dev/null
-        for _ in 1 2 3 4 5; do {{ allow bob || echo "limited $?"; }} & done; wait
+fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
+    let script = r#"kvstore put lock you
+        example1 || echo "busy $?"
+        for _ in 1 2 3 4 5; do example2 || echo "not added" & done; wait
+        kvstore get visits; echo
+        example3
         stand ada
-        (term=; stand bob || echo "follows $?")
-        stand ada && curl -fsS "$B/kv/leader?consistency=quorum""#,
-        functions.concat()
-    ));
-    assert_eq!(output, "busy 1\nfailed 2\n7\nlimited 1\nlimited 1\nfollows 1\nada");
-    let after = page.scrape(&mut sandbox);
-    promtool::check(&[Workload::without_alerts("competing clients", before, after)]);
+        stand bob || echo "follows $?"
+        stand ada && kvstore get leader"#;
+    let examples = ["lock?if=absent", "add_one() {", "stand() {"];
+    if let Some(output) = run_with_examples("docs/conditions.md", &examples, script) {
+        assert_eq!(output, "busy 22\n5\nfollows 1\nada");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_leader_of_the_manual_keeps_its_lease_after_a_failed_call_and_a_lost_answer() {
+    // A call in a subshell renews the lease, but the candidate never learns the new version.
+    let script = r#"example1
+        stand ada
+        KVSTORE_URL=localhost:1 stand ada 2>/dev/null || echo "failed $?"
+        stand ada || echo "locked out after a failure"
+        (stand ada) || echo "not renewed"
+        stand ada || echo "locked out after a lost answer"
+        stand bob || echo "follows $?""#;
+    if let Some(output) = run_with_examples("docs/conditions.md", &["stand() {"], script) {
+        assert_eq!(output, "failed 3\nfollows 1\n");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_examples_for_users_of_etcd_and_redis_are_refused_as_their_page_says() {
+    let script = r#"example1
+        example1 || echo "claimed $?"
+        kvstore incr -by 97 -ttl 1h rate/ada >/dev/null
+        for _ in 1 2 3 4 5; do example2 || echo "limited $?" & done; wait
+        kvstore put price/book 12; kvstore put stock/book 5
+        example3
+        example3 || echo "ordered $?"
+        kvstore get stock/book"#;
+    let examples = ["claims/42", "/incr?", "kvstore txn"];
+    if let Some(output) = run_with_examples("docs/from-etcd-and-redis.md", &examples, script) {
+        assert_eq!(output, "claimed 1\nlimited 22\nlimited 22\nordered 1\n4");
+    }
 }

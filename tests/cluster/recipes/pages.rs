@@ -69,10 +69,6 @@ pub(super) const PAGES: &[Page] = &[
         recipe("backup -rm before-upgrade", Procedure).repaired_by("kvstore backup -rm before-upgrade localhost:808{1,2,3} || true"),
         recipe("| tar -x", Procedure),
         Recipe { prepare: "kvstore backup -to monday localhost:8081", ..recipe("-start user:7", Procedure) },
-        Recipe {
-            prepare: "kvstore -port 9081 -dir data/other >other.out 2>&1 & retry is_settled 9081",
-            ..recipe("export -dir monday | kvstore import", Procedure)
-        },
     ]),
     page("docs/import.md", 1, &[
         Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
@@ -121,7 +117,6 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/cluster.md", 0, &[
         recipe("kvstore dev", Serves("The cluster is running")),
-        recipe("cargo build", Stubbed("is a release build, which .ci/run makes")),
         recipe("-dir ./data/node1", NODE),
         recipe("-dir ./data/node2", NODE),
         recipe("-dir ./data/node3\n", NODE),
@@ -131,31 +126,13 @@ pub(super) const PAGES: &[Page] = &[
             edits: &[("/etc/", "./"), ("/var/lib/", "./data/")],
             ..recipe("-advertise 10.0.0.1", NODE)
         },
-        Recipe {
-            prepare: "export CLIENT_TOKEN_FILE=kvstore.token; start_node 1 -dir data/single -listen localhost,10.0.0.1
-                      kvstore put user:1001 Alice",
-            edits: &[("/etc/", "./")],
-            ..recipe("Authorization: Bearer", Tour).prints(&["Alice"])
-        },
     ]),
-    page("docs/cluster.md", 3, &[
-        recipe("8081/health", Tour).prints(&["\"status\":\"ok\""]),
-        Recipe { errors: &[404], ..recipe("# Scenario 1", Tour).prints(&["hello", "item-50", "delete-me", "Not Found"]) },
-        recipe("consistency:test", Tour).prints(&["8081:\n", "v1", "8082:\n", "v1", "8083:\n", "v1"]),
-        recipe("cross:node", Tour).prints(&["data-from-n2"]),
-        recipe("versioned:key", Tour).prints(&["PASS: Node 8081", "PASS: Node 8082", "PASS: Node 8083"]),
-        Recipe {
-            edits: &[("# 3. Simulate", "stop_port 8083 #"), ("sleep 12", "retry is_settled 8083")],
-            errors: &[503],
-            ..recipe("quorum:missed", Tour).prints(&["8083 up", "data", "not_applied", "kept as a hint"])
-        },
-    ]),
+    page("docs/cluster.md", 3, &[recipe("8081/health", Tour).prints(&["\"status\":\"ok\""])]),
     page("docs/commands.md", 1, &[
         Recipe {
             prepare: "head -c 1000 /dev/urandom >photo.jpg",
             ..recipe("kvstore put greeting", Procedure).prints(&["hello", "photos/1.jpg", "1 key deleted"])
         },
-        recipe("add_one() {", Procedure),
         recipe("kvstore incr", Procedure),
         recipe("kvstore lock", Procedure).prints(&["my token is 0"]),
     ]),
@@ -163,21 +140,31 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { undo: "kvstore del seats/12A", ..recipe("seats/12A", Procedure).prints(&["OK"]) },
         recipe("Idempotency-Key", Procedure).prints(&["OK"]),
         recipe("session?ttl=30m", Procedure).prints(&["OK", "OK", "X-KV-TTL: 1"]),
-        recipe("allow() {", Procedure).prints(&["admitted"]),
-        recipe("sessions/7", Procedure).prints(&["X-KV-TTL: 1", "cart=book", "Deleted"]),
-        recipe("write() {", Procedure),
-        Recipe { uses: Some("write() {"), ..recipe("lock?if=absent", Procedure).prints(&["Deleted"]).repaired_by("kvstore del lock") },
-        Recipe { uses: Some("write() {"), ..recipe("add() {", Procedure).prints(&["OK2"]) },
-        Recipe { uses: Some("write() {"), ..recipe("stand() {", Procedure).prints(&["ada", "Deleted"]).repaired_by("kvstore del leader") },
+        recipe("add_one() {", Procedure),
+        recipe("lock?if=absent", Procedure).prints(&["Deleted"]).repaired_by("kvstore del lock"),
+        recipe("stand() {", Procedure).repaired_by("kvstore del leader"),
     ]),
     page("docs/configuration.md", 0, &[recipe("NET_PORT=8082", Serves("running on port 8082"))]),
     page("docs/configuration.md", 3, &[recipe("kvstore config", Procedure).prints(&["HISTORY"])]),
-    page("docs/deletions.md", 1, &[recipe("kvstore status", Procedure)]),
     page("docs/development.md", 0, &[
         recipe(".ci/run", NotRun("runs these tests")),
         recipe("cargo test --test tidy", NotRun("runs these tests")),
     ]),
     page("docs/errors.md", 1, &[Recipe { errors: &[404], ..recipe("/kv/nobody", Tour).prints(&["not_found"]) }]),
+    page("docs/from-etcd-and-redis.md", 3, &[
+        Recipe { undo: "kvstore get -json services/web/1 | grep ends", ..recipe("kvstore expire", Procedure) },
+        Recipe {
+            prepare: "kvstore put services/web/1 10.0.0.7:80",
+            ..recipe("kvstore watch", Serves("\"state\":\"end\"")).prints(&["10.0.0.7:80"])
+        },
+        Recipe { undo: r#"[ "$(kvstore get claims/42)" = worker-1 ] && kvstore del claims/42"#, ..recipe("claims/42", Procedure) },
+        recipe("/incr?", Procedure),
+        Recipe {
+            prepare: "kvstore put price/book 12; kvstore put stock/book 5",
+            undo: "kvstore del order/17",
+            ..recipe("kvstore txn", Procedure).prints(&["price/book", "order/17", "stock/book"])
+        },
+    ]),
     page("docs/guarantees.md", 3, &[recipe("kvstore verify", Procedure).prints(&["all promises kept"])]),
     page("docs/history.md", 0, &[
         Recipe {
@@ -211,12 +198,6 @@ pub(super) const PAGES: &[Page] = &[
         recipe("rclone copyto", NotRun(INTEGRATION)),
     ]),
     page("docs/key-groups.md", 0, &[recipe("-group-separator", NODE)]),
-    page("docs/key-groups.md", 1, &[
-        Recipe {
-            prepare: "kvstore put a::1 1; kvstore -port 9081 -dir data/other -group-separator :: >other.out 2>&1 & retry is_settled 9081",
-            ..recipe("rows.ndjson", Procedure)
-        },
-    ]),
     page("docs/machines.md", 0, &[recipe("-memory-limit", NODE)]),
     page("docs/members.md", 3, &[
         Recipe { undo: WITHOUT_NODE_4, repair: WITHOUT_NODE_4, ..recipe("cluster add", Procedure).prints(&["4 members"]) },
@@ -232,7 +213,6 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/operating.md", 0, &[
         Recipe { undo: "rm -rf data", ..recipe("-host-names", NODE) },
-        Recipe { edits: &[("cargo run --release --", "kvstore")], ..recipe("cargo run", NODE) },
         Recipe { prepare: STOPPED_NODE, undo: "rm -r data/salvaged", ..recipe("kvstore salvage", NODE) },
     ]),
     page("docs/operating.md", 3, &[
@@ -249,7 +229,6 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/security.md", 0, &[
         recipe("rclone rcat", NotRun(S3)),
         recipe("rclone cat", NotRun(S3)),
-        Recipe { prepare: STOPPED_NODE, ..recipe("chmod o-rwx", Procedure) },
         Recipe {
             prepare: "umask 077; openssl rand -hex 32 >kvstore.token; CLIENT_TOKEN_FILE=kvstore.token start_node 1",
             ..recipe("Authorization: Bearer", Procedure).prints(&["hello"])

@@ -1,7 +1,12 @@
 //! The fuzz targets. They call private code, so `cfg(fuzzing)` compiles this folder into the library.
 //!
 //! A target is a list of cases, and the first byte of an input selects one. A case may refuse its input, but must not
-//! panic or allocate out of proportion to it. libFuzzer limits the time.
+//! panic or allocate out of proportion to it. libFuzzer limits the time. The targets also assert this:
+//!
+//! - `http`: neither fast paths nor the split of the bytes change a request.
+//! - `peer`: what is decoded can be encoded and decoded again.
+//! - `stored`: exported keys ascend, and a salvaged shard passes `check`.
+//! - `text`: `-skip` resumes at the right row.
 #![expect(clippy::disallowed_methods, reason = "it writes the corpus and scratch files")]
 
 mod allocator;
