@@ -56,13 +56,13 @@ impl Tail {
 #[derive(Debug)]
 pub(super) struct Budget {
     credit: i32,
-    /// True while reads are overloaded. They are then slow at every replica, so a hedge only takes capacity from others.
-    pub is_suspended: bool,
+    /// True while reads are overloaded. Many are then slow, and hedging them all would take the capacity of others.
+    pub is_strict: bool,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
-        Budget { credit: CREDIT_MAX, is_suspended: false }
+        Budget { credit: CREDIT_MAX, is_strict: false }
     }
 }
 
@@ -70,10 +70,13 @@ impl Budget {
     /// Counts a request. Returns `delay_ns` if the budget allows a hedged request, and otherwise a much longer delay.
     pub(super) fn admit(&mut self, delay_ns: u64) -> u64 {
         self.credit = CREDIT_MAX.min(self.credit + 1);
-        if self.is_suspended {
-            return u64::MAX;
+        if self.credit >= REQUESTS_PER_HEDGE {
+            delay_ns
+        } else if self.is_strict {
+            u64::MAX
+        } else {
+            DELAY_LONG_NS.max(2 * delay_ns)
         }
-        if self.credit >= REQUESTS_PER_HEDGE { delay_ns } else { DELAY_LONG_NS.max(2 * delay_ns) }
     }
 
     pub(super) fn spend(&mut self) {

@@ -282,9 +282,9 @@ impl Latencies {
         Duration::from_nanos(self.budget.admit(delay_ns))
     }
 
-    /// While reads are overloaded, [`Latencies::start_request`] returns a delay that never passes.
+    /// While reads are overloaded, a request beyond the budget gets a delay that never passes.
     pub(crate) fn set_reads_overloaded(&mut self, is_overloaded: bool) {
-        self.budget.is_suspended = is_overloaded;
+        self.budget.is_strict = is_overloaded;
     }
 
     /// Counts a hedged request that has been sent.

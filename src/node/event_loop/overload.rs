@@ -34,6 +34,11 @@ fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
     }
 }
 
+/// True for reads of keys that leave some replica out. A limit on the others may be due to one slow member.
+fn is_hedged(class: Class) -> bool {
+    matches!(class.kind, RequestKind::Get | RequestKind::MultiGet) && class.level != ConsistencyLevel::All
+}
+
 impl EventLoop<'_> {
     #[inline]
     pub(super) fn poll_overload(&mut self) {
@@ -53,8 +58,7 @@ impl EventLoop<'_> {
         self.coordinator.writable.extend(changes.probed);
         if let Some(cluster) = &mut self.coordinator.cluster {
             let latencies = &mut cluster.members.peers.latencies;
-            let overload = &self.clients.overload;
-            latencies.set_reads_overloaded(overload.limits_gets() || overload.limits(RequestKind::MultiGet));
+            latencies.set_reads_overloaded(self.clients.overload.limited_classes().any(is_hedged));
             if changes.doubts_distance {
                 latencies.forget_queues();
             }

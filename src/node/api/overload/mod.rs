@@ -192,9 +192,8 @@ impl Overload {
         self.limits_gets
     }
 
-    /// True if some class of this kind has a limit.
-    pub(crate) fn limits(&self, kind: RequestKind) -> bool {
-        self.queues[kind as usize].iter().any(|queue| queue.limit.positions().is_some())
+    pub(crate) fn limited_classes(&self) -> impl Iterator<Item = Class> {
+        self.queues.iter().flatten().filter(|queue| queue.limit.positions().is_some()).map(|queue| queue.class)
     }
 
     pub(crate) fn is_limited(&self, id: QueueId) -> bool {
@@ -358,7 +357,8 @@ impl Overload {
                 self.review_at = Some(now + OVERLOAD_REVIEW_INTERVAL);
             }
         }
-        self.limits_gets = self.limits(RequestKind::Get);
+        let limits_gets = self.limited_classes().any(|class| class.kind == RequestKind::Get);
+        self.limits_gets = limits_gets;
         changes
     }
 

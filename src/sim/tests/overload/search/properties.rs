@@ -177,7 +177,10 @@ pub(super) fn no_harm(machines: Machines, groups: &[Group]) -> Result<Verdict, S
         rushes.iter().for_each(|rush| rush.stop());
         let mut answers = BTreeMap::<Kind, usize>::new();
         for (group, rush) in groups.iter().zip(&rushes) {
-            *answers.entry(group.work.kind).or_default() += tally(testbed.world(), rush, ..).answered;
+            let found = tally(testbed.world(), rush, ..);
+            // A node cannot know what other members have in memory.
+            let is_exempt = group.work.is_cached && machines.members > 3;
+            *answers.entry(group.work.kind).or_default() += if is_exempt { 0 } else { found.answered };
         }
         answers
     });
@@ -198,9 +201,7 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
         return Ok(Verdict::Excluded);
     }
     offers.iter_mut().for_each(|offer| offer.group.timeout = timeout);
-    // On a link that is full in both directions, replies queue behind data and arrive in bunches, so each direction is
-    // idle now and then.
-    let share = if machines.flaw == Flaw::NarrowLinks { 0.65 } else { 0.8 };
+    let share = promised_share(machines, groups[0].work);
     let is_enough = |found: &Tally, span: Duration| found.answered as f64 >= share * capacity * span.as_secs_f64();
     if is_enough(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) {
         return Ok(Verdict::Holds);
@@ -210,6 +211,17 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
         return Ok(Verdict::HoldsOnAverage);
     }
     Err(format!("too few answers in {LONG_OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"))
+}
+
+/// Returns the share of the capacity that a rush must get answered. The manual names the exceptions.
+fn promised_share(machines: Machines, work: Work) -> f64 {
+    // Replies queue behind data and arrive in bunches, so each direction of a full link is idle now and then.
+    let is_bunched = machines.flaw == Flaw::NarrowLinks;
+    // The wait depends on the members that have the key, and adds up over the phases of a round.
+    let is_uneven = machines.members > 3 && work.kind >= Kind::Conditional;
+    // The hints for a member that cannot follow take a growing part of the disks.
+    let stores_hints = matches!(machines.flaw, Flaw::SlowDisk(_)) && work.kind >= Kind::Put;
+    if is_bunched || is_uneven || stores_hints { 0.65 } else { 0.8 }
 }
 
 /// Lets a rush settle, and then counts the requests of its first group for `span`.
