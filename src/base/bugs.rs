@@ -191,6 +191,22 @@ pub(crate) enum Bug {
     TimeTakenBeforeWait,
     /// A transaction relies on an expiry that slower clocks have not reached.
     ExpiryNotMadeFinal,
+    /// A transaction is rejected on the writes of its group, although that has aborted.
+    GroupRejectsBeforeCommit,
+    /// A transaction is rejected on the writes of its group, although it is unknown whether that has committed.
+    GroupRejectsAfterUnknownCommit,
+    /// All transactions of a group get the same version.
+    GroupSharesVersion,
+    /// A transaction joins a group after its validation.
+    GroupAdmitsLatecomers,
+    /// A group evaluates a transaction although a plain write has replaced the intent on one of its keys.
+    GroupIgnoresLostIntent,
+    /// All writes of a group to an overwritten key are answered with the ballot of the lock.
+    GroupSharesLockBallot,
+    /// They are answered with their commit versions.
+    GroupKeepsOverwrittenVersions,
+    /// The record of a group has only the last write of each key.
+    GroupOmitsReplacedWrites,
     /// Each key of a transaction keeps the ballot of its lock as its version.
     LockBallotAsVersion,
     /// A commit version comes from the clock alone.

@@ -90,6 +90,12 @@ pub(crate) const TRANSACTION_BYTES_IN_FLIGHT_MAX: usize = 16 << 20;
 pub(crate) const TRANSACTION_UNMEASURED_KEYS_MAX: usize = 4;
 /// The maximum total length of the values in the answer to a rejected transaction. Others show only their length.
 pub(crate) const TRANSACTION_REJECTION_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of keys of the transactions that commit together. They are locked in one wave.
+pub(crate) const GROUP_KEYS_MAX: usize = TRANSACTION_KEYS_IN_FLIGHT_MAX;
+/// The maximum number of their items, all of which may be in their record.
+pub(crate) const GROUP_ITEMS_MAX: usize = TRANSACTION_ITEMS_MAX;
+/// A transaction that reads, replaces or writes a longer value commits alone. Those of a group are thus small requests.
+pub(crate) const GROUP_VALUE_BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX / GROUP_KEYS_MAX;
 /// The longest time that a transaction waits for a backup. It then gets 503.
 pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The time for which a standalone node retries a transaction, or holds a read. A member uses `NETWORK_TIMEOUT`.

@@ -11,8 +11,9 @@
 //! ```
 //!
 //! The metadata bit is set if the stored value begins with row metadata (`base::row_meta`). The random bits are zero
-//! unless the version was assigned ahead of the clock by [`Clock::version_above`]. The ahead bit marks a ballot that
-//! was known to lie in the future. Up to version 0.11.0 it was one more random bit.
+//! unless the version was assigned ahead of the clock by [`Clock::version_above`], or is one that only an answer shows
+//! (`Version::just_below`). The ahead bit marks a ballot that was known to lie in the future. Up to version 0.11.0 it
+//! was one more random bit.
 //!
 //! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
 //! does, and it stays within the skew of the wall clocks involved.
@@ -86,6 +87,15 @@ impl Version {
 
     pub(crate) fn marked_ahead(self) -> Version {
         Version { origin: self.origin | ORIGIN_IS_AHEAD, ..self }
+    }
+
+    /// Returns one of the ascending versions that have the timestamp before this one's. Their random bits tell them
+    /// from each other, and from the version that the same clock may have assigned with that timestamp.
+    pub(crate) fn just_below(self, rank: usize) -> Version {
+        let random_mask = ORIGIN_IS_AHEAD - (1 << ORIGIN_ID_BITS);
+        let random = (rank as u32 + 1) << ORIGIN_ID_BITS;
+        assert!(random <= random_mask, "the rank fits the random bits");
+        Version { hlc: self.hlc.saturating_sub(1), origin: self.origin & !random_mask | random }
     }
 
     /// The smallest version of the given millisecond.

@@ -16,6 +16,11 @@ use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::rt::Rt;
 
+/// The number of clients in a crowd.
+pub(super) const CROWD_CLIENTS: u16 = 4;
+/// The time after which a crowd moves to another node.
+const CROWD_PERIOD: Duration = Duration::from_secs(2);
+
 /// A client that sends one request at a time. It counts as busy until [`ConditionalClient::finish`].
 pub(super) struct ConditionalClient {
     /// True if conflicts with transactions can outlast the plan's timeout.
@@ -85,6 +90,14 @@ impl ConditionalClient {
     /// True if the last response has `X-KV-Skipped`.
     pub(super) fn has_skipped_replicas(&self) -> bool {
         self.connection.last_fields.has_skipped_replicas
+    }
+
+    /// Returns the node for the next request of a crowd, whose clients all use the same one for a while. Their
+    /// transactions then commit in groups.
+    pub(super) fn node_of_crowd(&self) -> u16 {
+        let period = self.rt.now().0 / CROWD_PERIOD.as_nanos() as u64;
+        self.recorder
+            .target_node(&self.plan, fastrand::Rng::with_seed(self.plan.seed ^ period).u16(1..=self.plan.nodes))
     }
 
     /// Waits for the next burst. All clients begin their bursts at the same instants, so that their requests conflict

@@ -75,10 +75,12 @@ impl Excuses {
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
     }
 
-    /// Excuses a request that has outlasted the timeout, if it is `contended` and compactions make the replicas slow.
+    /// Excuses a request that has outlasted the timeout, if it is `contended` or names a proposer that has not answered,
+    /// and compactions make the replicas slow.
     pub(super) fn for_slow_replicas(&self, reply: &Reply) -> Option<Excuse> {
         let is_contended = reply.error_code().as_deref() == Some("contended");
-        (is_contended && self.has_slow_replicas.get()).then_some(Excuse::ShortTimeout)
+        let is_unanswered = reply.show().contains("did not answer in time");
+        ((is_contended || is_unanswered) && self.has_slow_replicas.get()).then_some(Excuse::ShortTimeout)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.

@@ -18,6 +18,8 @@ pub struct Report {
     pub undecided: u64,
     /// Transactions that wrote, and were acknowledged.
     pub committed: u64,
+    /// Transactions that have committed in a group, as far as the nodes have counted them since their last start.
+    pub merged: u64,
     /// Transactions that only read, and were answered.
     pub snapshots: u64,
     /// Transactions with a false condition or bound.
@@ -148,6 +150,7 @@ impl Report {
         self.unmet += other.unmet;
         self.undecided += other.undecided;
         self.committed += other.committed;
+        self.merged += other.merged;
         self.snapshots += other.snapshots;
         self.rejected += other.rejected;
         self.in_doubt += other.in_doubt;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::SCRUB_WAIT;
 use super::cluster::SimCluster;
-use super::conditional_client::ConditionalClient;
+use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
@@ -42,12 +42,19 @@ struct TransactionClient {
     client: ConditionalClient,
     workload: Workload,
     keys: Keys,
+    is_in_crowd: bool,
 }
 
+/// Starts `count` clients that use any node, and a crowd that writes one key through one node.
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
     for id in 1..=count {
         let client = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);
         client.client.rt.clone().spawn(client.work(Workload::next));
+    }
+    for id in (count + 1..).take(if count > 0 { CROWD_CLIENTS.into() } else { 0 }) {
+        let client =
+            TransactionClient { is_in_crowd: true, ..TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder) };
+        client.client.rt.clone().spawn(client.work(Workload::next_on_popular_key));
     }
 }
 
@@ -88,6 +95,7 @@ impl TransactionClient {
             client,
             workload: Workload::new(id, plan.seed),
             keys: Keys::Prefixed(KEY_PREFIX.to_owned()),
+            is_in_crowd: false,
         }
     }
 
@@ -108,7 +116,11 @@ impl TransactionClient {
         let must_succeed = plan.faults.are_none();
         self.client.may_time_out = plan.has_short_timeout();
         for _ in 0..plan.bursts {
-            let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
+            let node = if self.is_in_crowd {
+                self.client.node_of_crowd()
+            } else {
+                recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes))
+            };
             if self.workload.rng.u8(..SCAN_ONE_IN) == 0 {
                 self.get(node, &format!("/scan?prefix={KEY_PREFIX}&consistency=quorum"), must_succeed).await;
             }
@@ -147,10 +159,13 @@ impl TransactionClient {
         self.client.finish();
     }
 
-    /// Checks that every node has released all of its records.
+    /// Checks that every node has released all of its records, and counts the transactions that it has merged.
     async fn audit_records(&mut self) {
         for node in 1..=self.client.plan.nodes {
             let metrics = self.get(node, "/metrics?format=prometheus", true).await.unwrap_or_default();
+            let merged = metrics.lines().find_map(|line| line.strip_prefix("kvstore_merged_transactions_total"));
+            let merged: Option<u64> = merged.and_then(|rest| rest.rsplit(' ').next()?.parse().ok());
+            self.client.recorder.count(|counts| counts.merged += merged.unwrap_or(0));
             let records = metrics.lines().find(|line| line.starts_with("kvstore_transaction_records"));
             if !records.is_some_and(|line| line.ends_with(" 0")) {
                 let text = format!("node {node} has records left: {records:?}");

@@ -6,6 +6,10 @@
 //! state   = 0 pending | 1 aborted | 2 committed
 //! new row = a stored value with row metadata, whose `first` is the new version; empty if the key keeps its value
 //! ```
+//!
+//! The record of a group ends with an entry under the record's own key. Its row has the group's lowest version, and as
+//! its value the replaced writes, again as `(key, new row)*`. That key never has an intent, so 0.16.0 applies nothing
+//! there. It would apply every entry of a key that appeared twice, and an earlier write could then win.
 
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, State};
@@ -24,6 +28,9 @@ pub(crate) struct Record<'a> {
     pub id: TransactionId,
     pub state: RecordState,
     pub locks: Vec<Lock<'a>>,
+    /// Present if several transactions have committed together, each with its own version. It has the writes that
+    /// later ones of them have replaced, those of each key in their order.
+    pub replaced: Option<Vec<Lock<'a>>>,
 }
 
 /// A key on which a transaction puts an intent.
@@ -44,10 +51,34 @@ pub(crate) fn record_key(number: u64) -> [u8; 9] {
 /// True unless this committed record only deletes.
 pub(crate) fn has_values(record: &OwnedEntry) -> bool {
     let has_value = |lock: &Lock<'_>| lock.new_row.is_some_and(|row| !row.is_deletion());
-    Record::of_row(record.as_entry()).is_none_or(|record| record.locks.iter().any(has_value))
+    Record::of_row(record.as_entry()).is_none_or(|record| record.entries().any(has_value))
+}
+
+fn read_locks(mut cursor: Cursor<'_>) -> Option<Vec<Lock<'_>>> {
+    let mut locks = Vec::new();
+    while !cursor.is_empty() {
+        let key = cursor.prefixed().ok()?;
+        let value = cursor.prefixed().ok()?;
+        let new_row = (!value.is_empty())
+            .then_some(Entry { version: Version::ZERO.with_meta(true), state: State::Live { value, text: false } });
+        locks.push(Lock { key, new_row });
+    }
+    Some(locks)
+}
+
+fn put_locks(bytes: &mut Vec<u8>, locks: &[Lock<'_>]) {
+    for Lock { key, new_row } in locks {
+        put_prefixed(bytes, key);
+        put_prefixed(bytes, new_row.and_then(|row| row.value()).unwrap_or_default());
+    }
 }
 
 impl<'a> Record<'a> {
+    /// Returns a record that is not that of a committed group.
+    pub(crate) fn new(id: TransactionId, state: RecordState, locks: Vec<Lock<'a>>) -> Record<'a> {
+        Record { id, state, locks, replaced: None }
+    }
+
     /// Decodes the row of a record key. Returns `None` if it holds no record.
     pub(crate) fn of_row(row: Entry<'a>) -> Option<Record<'a>> {
         let State::Live { value, .. } = row.metadata().1 else {
@@ -61,15 +92,12 @@ impl<'a> Record<'a> {
             _ => return None,
         };
         let id = TransactionId::read(&mut cursor).ok()?;
-        let mut locks = Vec::new();
-        while !cursor.is_empty() {
-            let key = cursor.prefixed().ok()?;
-            let value = cursor.prefixed().ok()?;
-            let new_row = (!value.is_empty())
-                .then_some(Entry { version: Version::ZERO.with_meta(true), state: State::Live { value, text: false } });
-            locks.push(Lock { key, new_row });
-        }
-        Some(Record { id, state, locks })
+        let mut locks = read_locks(cursor)?;
+        let replaced = match locks.pop_if(|last| last.key == record_key(id.record)) {
+            Some(last) => Some(read_locks(Cursor::new(last.new_row?.client_view(0).0.value()?))?),
+            None => None,
+        };
+        Some(Record { id, state, locks, replaced })
     }
 
     /// Like [`Record::of_row`], but also returns `None` if another transaction has reused the key. Either way, the
@@ -82,15 +110,25 @@ impl<'a> Record<'a> {
     pub(crate) fn to_row(&self) -> OwnedEntry {
         let mut bytes = vec![self.state as u8];
         self.id.put(&mut bytes);
-        for Lock { key, new_row } in &self.locks {
-            put_prefixed(&mut bytes, key);
-            put_prefixed(&mut bytes, new_row.and_then(|row| row.value()).unwrap_or_default());
+        put_locks(&mut bytes, &self.locks);
+        if let Some(replaced) = &self.replaced {
+            let row = self.row_of_replaced(replaced);
+            put_locks(&mut bytes, &[Lock { key: &record_key(self.id.record), new_row: Some(row.as_entry()) }]);
         }
         // A committed record may be longer than a client's value, which messages allow only for rows with metadata.
         let lineage = (self.state == RecordState::Committed).then(Lineage::default);
         let value = &bytes[..];
         let text = false;
         Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value, text })
+    }
+
+    /// With the lowest version in this row, 0.16.0 refuses to read a time within the group instead of misreading it.
+    fn row_of_replaced(&self, replaced: &[Lock<'_>]) -> OwnedEntry {
+        let mut value = Vec::new();
+        put_locks(&mut value, replaced);
+        let versions = self.entries().filter_map(|lock| Some(lock.new_row?.visible_version()));
+        let lineage = Some(Lineage { first: versions.min().unwrap_or_default(), base: Version::ZERO });
+        Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value: &value, text: false })
     }
 
     /// Like [`Record::to_row`], but with the lineage of a row that is written again, which a full disk accepts.
@@ -102,5 +140,23 @@ impl<'a> Record<'a> {
     /// Returns the row that replaces this transaction's intent on `key`, or `None` if the key keeps its value.
     pub(crate) fn new_row(&self, key: &[u8]) -> Option<Entry<'a>> {
         self.locks.iter().find(|lock| lock.key == key)?.new_row
+    }
+
+    /// Returns the last row that the record gives `key` up to the time `at`.
+    pub(crate) fn new_row_at(&self, key: &[u8], at: Version) -> Option<Entry<'a>> {
+        let rows = self.entries().filter(|lock| lock.key == key).filter_map(|lock| lock.new_row);
+        rows.filter(|row| row.visible_version() <= at).last()
+    }
+
+    /// Removes all entries of the keys that are not wanted.
+    pub(crate) fn retain_keys(&mut self, is_wanted: impl Fn(&[u8]) -> bool) {
+        for locks in self.replaced.iter_mut().chain([&mut self.locks]) {
+            locks.retain(|lock| is_wanted(lock.key));
+        }
+    }
+
+    /// Returns the replaced writes, and then the locks.
+    fn entries(&self) -> impl Iterator<Item = &Lock<'a>> {
+        self.replaced.iter().flatten().chain(&self.locks)
     }
 }

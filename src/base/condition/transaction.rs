@@ -70,6 +70,10 @@ impl Item {
         self.write.as_ref().is_some_and(|write| !write.change.as_entry().is_deletion())
     }
 
+    pub(crate) fn without_condition(&self) -> Item {
+        Item { condition: Condition::Any, if_present: false, ..self.clone() }
+    }
+
     /// False if the item can be applied to any row.
     pub(crate) fn may_be_rejected(&self) -> bool {
         self.condition != Condition::Any || self.if_present || self.effect() != Effect::Replace

@@ -19,6 +19,16 @@ pub(crate) fn draw_weak(rng: &mut fastrand::Rng, value: i64) -> Operation {
     Operation::Single(action.on(WEAK_KEY))
 }
 
+/// Like [`draw`], but always a transaction that writes `key`, which must be one that transactions write.
+pub(crate) fn draw_on_popular_key(rng: &mut fastrand::Rng, key: u16, value: i64, now_ms: Option<u64>) -> Operation {
+    loop {
+        let operation = draw(rng, value, now_ms);
+        if operation.is_transaction_that_writes(key) {
+            return operation;
+        }
+    }
+}
+
 /// Draws a write of the unique `value`. With `now_ms`, some values expire soon after that time.
 pub(crate) fn draw(rng: &mut fastrand::Rng, value: i64, now_ms: Option<u64>) -> Operation {
     let write = |rng: &mut fastrand::Rng, key| match rng.u8(..8) {

@@ -116,6 +116,10 @@ impl Operation {
         self.items().iter().any(Item::is_write)
     }
 
+    pub(crate) fn is_transaction_that_writes(&self, key: u16) -> bool {
+        matches!(self, Operation::Transaction(items) if items.iter().any(|item| item.key == key && item.is_write()))
+    }
+
     /// True for a put or a deletion that needs no consensus.
     pub(super) fn is_plain_write(&self) -> bool {
         matches!(self, Operation::Single(Item { action: Action::Put(_) | Action::Delete, condition: None, .. }))

@@ -50,6 +50,16 @@ impl Workload {
         }
     }
 
+    /// Like [`Workload::next`], but always a transaction that writes the first of the keys.
+    pub(crate) fn next_on_popular_key(&mut self, keys: Range<u16>, unique: u64) -> Operation {
+        loop {
+            let operation = self.next(keys.clone(), unique);
+            if operation.is_transaction_that_writes(keys.start) {
+                return operation;
+            }
+        }
+    }
+
     /// Draws a write. Most are increments, whose results also show the value that they have replaced.
     fn write(&mut self, key: u16, unique: i64) -> Item {
         let known = self.known.get(&key).and_then(|state| state.value);

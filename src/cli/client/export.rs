@@ -385,7 +385,7 @@ mod tests {
             let mut committed = Committed::default();
             let new_row = Some(written.as_entry());
             let locks = vec![Lock { key, new_row }];
-            committed.add(Record { id, state, locks }.to_row().as_entry());
+            committed.add(Record::new(id, state, locks).to_row().as_entry());
             let metadata = Metadata { intent, ..Metadata::rewritten(old) };
             let stored = metadata.wrap(new, State::text("old"));
             let entry = stored.as_entry();

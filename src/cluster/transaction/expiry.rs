@@ -36,6 +36,12 @@ impl RecentExpiry {
         (is_recent && !bugs::is_active(Bug::ExpiryNotMadeFinal)).then_some(expiry)
     }
 
+    /// Returns the expiry that must become final before an item is evaluated on this row. A commit by which an expired
+    /// value `is_replaced` makes its expiry final.
+    pub(crate) fn in_the_way(row: &CurrentRow<'_>, moment: Moment, is_replaced: bool) -> Option<RecentExpiry> {
+        RecentExpiry::of(row, moment).filter(|expiry| !is_replaced || expiry.ends_ms > moment.from_ms)
+    }
+
     /// Returns how long it takes until the value has expired on every clock, given that it has on this one.
     pub(crate) fn wait_from(self, now_ms: u64) -> Duration {
         Duration::from_millis(CLOCK_SPREAD_MS.saturating_sub(now_ms.saturating_sub(self.ends_ms)))

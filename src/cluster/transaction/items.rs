@@ -3,7 +3,7 @@
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Effect, Rejection};
-use crate::base::condition::transaction::{Item, ItemResult};
+use crate::base::condition::transaction::{Item, ItemResult, RejectedItem};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
@@ -62,6 +62,18 @@ impl Expected {
 /// Returns what a read of this row shows to the client.
 pub(crate) fn read_result(row: &CurrentRow<'_>) -> ItemResult {
     ItemResult { version: row.lineage.first, value: row.value().map(Box::from), ends_ms: row.ends_ms }
+}
+
+/// Describes the item at `index`, which cannot be applied to what was `found`. Its value must fit into `bytes_left`.
+pub(crate) fn describe_rejected(
+    items: &[Item],
+    index: usize,
+    mut found: ItemResult,
+    bytes_left: &mut usize,
+) -> RejectedItem {
+    let omitted_bytes = found.value.take_if(|value| value.len() > *bytes_left).map(|value| value.len());
+    *bytes_left -= found.value.as_deref().map_or(0, <[u8]>::len);
+    RejectedItem { index, key: items[index].key.clone(), found, omitted_bytes }
 }
 
 /// Evaluates an item on its validated row.

@@ -3,11 +3,13 @@
 //!
 //! - `step` is what the proposer of a key or record does for a transaction.
 //! - `items` validates the rows that a transaction has read, and computes its new rows and its results.
+//! - `group` does that for several transactions that commit together.
 //! - `expiry` finds the expiries on which a transaction may not rely yet.
 //!
 //! The order of the steps is in `node::coordinator::transaction`.
 
 pub(crate) mod expiry;
+pub(crate) mod group;
 pub(crate) mod items;
 pub(super) mod step;
 

@@ -70,8 +70,7 @@ pub(in crate::cluster) fn new_row(
         }
         TransactionStep::Abort => {
             let locks = Record::of_row(current.stored).map_or(Vec::new(), |record| record.locks);
-            let state = RecordState::Aborted;
-            let aborted = Record { id, state, locks }.to_row();
+            let aborted = Record::new(id, RecordState::Aborted, locks).to_row();
             row(first, Metadata::default(), aborted.as_entry().state)
         }
         TransactionStep::Release => row(ballot.with_meta(true), Metadata::default(), State::Deleted),

@@ -139,7 +139,7 @@ fn the_oldest_transaction_gets_a_key_first_and_aborts_a_younger_owner_soon() {
 #[test]
 fn a_record_is_decided_once_and_only_under_its_own_id() {
     let locks = vec![Lock { key: b"k", new_row: None }];
-    let record = |state| Record { id: id(1), state, locks: locks.clone() };
+    let record = |state| Record::new(id(1), state, locks.clone());
     let commit = Commit(record(RecordState::Committed).to_row());
     for (first, second, outcome) in [(&commit, &Abort, RecordState::Committed), (&Abort, &commit, RecordState::Aborted)]
     {
@@ -159,7 +159,7 @@ fn a_record_is_decided_once_and_only_under_its_own_id() {
 fn a_record_has_fixed_bytes() {
     let new = committed("v", ballot(5));
     let locks = vec![Lock { key: b"a", new_row: None }, Lock { key: b"b", new_row: Some(new.as_entry()) }];
-    let record = Record { id: id(1), state: RecordState::Committed, locks };
+    let record = Record::new(id(1), RecordState::Committed, locks);
     let expected = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x01a\0\x01b\
                      \x1a\x0c\x05\0\0\0\0\0\0\0\x01\0\0\x80\0\0\0\0\0\0\0\0\0\0\0\0v";
     let row = record.to_row();

@@ -81,7 +81,7 @@ impl Coordinator {
                     let (scans, mut core) = self.scans();
                     scans.on_retry(&mut core, ticket);
                 }
-                Timer::ForwardedCas(_) => {}
+                Timer::ForwardedCas(ticket) => self.with_cas(|cas, core| cas.check_proposer(core, ticket)),
             }
         }
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.deadlines, now)) {

@@ -322,6 +322,7 @@ impl<'r> EventLoop<'r> {
                 MsgKind::ReturnedBatch(batch) => self.on_returned_batch(from, batch),
                 MsgKind::ReadReply { client, reply } => self.coordinator.on_read_reply(from, client, reply),
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
+                MsgKind::PopularKey(key) => self.coordinator.on_popular_key(key),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;
                     // After the next start, the clocks of all cores begin above this version anyway.

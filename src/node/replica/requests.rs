@@ -317,6 +317,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Snapshot(_)
         | Reply::Backup(_)
         | Reply::Compaction(_)
+        | Reply::Transaction(_)
         | Reply::Memory(_) => send(&Message::Refused { why: RefusalReason::Unknown }),
     }
 }
@@ -341,10 +342,12 @@ impl From<Failure> for RefusalReason {
             Failure::Unavailable { .. }
             | Failure::TimedOut { .. }
             | Failure::NotApplied { .. }
+            | Failure::MemberSilent(_)
             | Failure::RecordUnreachable(_) => RefusalReason::Closed,
             Failure::Unknown
             | Failure::Uncertain { .. }
             | Failure::Undecided
+            | Failure::Unanswered(_)
             | Failure::Lost
             | Failure::NoLocalReplica
             | Failure::ZoneFilling

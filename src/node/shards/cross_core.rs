@@ -21,7 +21,8 @@ impl Shards {
     /// Sends a request to another core. The reply is delivered later.
     pub(crate) fn send_request(&mut self, core: usize, reply_to: ReplyTo, request: CoreRequest) {
         let is_page = matches!(request, CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_)));
-        self.in_flight[core] += usize::from(!is_page);
+        // Queued transactions have a limit of their own. A rush on one key must leave room for the requests of others.
+        self.in_flight[core] += usize::from(!is_page && !matches!(request, CoreRequest::Transaction(..)));
         self.counters.count(Metric::Forwarded);
         let touches_rows = matches!(&request, CoreRequest::Local(local) if !matches!(local, LocalRequest::Changes(_)));
         let ticket = self.tickets.insert(PendingOp::CoreRequest(reply_to, touches_rows));
@@ -116,8 +117,8 @@ impl Shards {
 
     /// Handles a reply from another core, and returns it with its recipient.
     pub(crate) fn on_reply(&mut self, from: usize, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
-        let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
-        self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
+        let was_counted = !matches!(reply, Reply::Page(_) | Reply::Changes(_) | Reply::Transaction(_));
+        self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(was_counted));
         match self.tickets.remove(ticket) {
             Some(PendingOp::CoreRequest(reply_to, _)) => Some((reply_to, reply)),
             _ => None,

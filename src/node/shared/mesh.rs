@@ -8,6 +8,8 @@
 //! what one core has learned about the other members.
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
@@ -25,6 +27,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
+use crate::base::condition::transaction::{Item, TransactionResult};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest};
@@ -85,6 +88,8 @@ pub(crate) enum MsgKind {
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),
     Sizes(SizeMessage),
+    /// Several transactions are writing the sender's key with this fingerprint.
+    PopularKey(u64),
     /// An operator has requested a full anti-entropy pass.
     BeginFullPass,
     /// The sender's current view of the cluster.
@@ -113,6 +118,8 @@ pub(crate) enum CoreRequest {
     Cas(Box<CasRequest>),
     /// Read a key from a majority, and pass the request to its proposer only if that is necessary.
     DirectRead(Box<CasRequest>),
+    /// Queue a transaction for the key of the item with this index, so that it commits together with others.
+    Transaction(Box<TransactionRequest>, usize),
     /// Read or write only the local replica.
     Local(LocalRequest),
     /// Return the counters of the receiving core and its shards.
@@ -159,6 +166,17 @@ pub(crate) enum LocalRequest {
     Changes(Box<ChangesRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
     Compaction { starts: bool },
+}
+
+/// A client's transaction.
+pub(crate) struct TransactionRequest {
+    pub items: Vec<Item>,
+    /// The replicas that its rows must reach.
+    pub needed: Needed,
+    /// True if a rejection is to list all items that cannot be applied.
+    pub lists_rejections: bool,
+    /// The core with the connection sets this to prevent further attempts.
+    pub is_cancelled: Arc<AtomicBool>,
 }
 
 /// A compare-and-set request on its way to the proposer's queue for its key.
@@ -242,6 +260,7 @@ pub(crate) enum Reply {
     Written(Result<Version, Failure>),
     /// The proposer's decision on a conditional write.
     Verdict(Verdict),
+    Transaction(Box<Result<TransactionResult, Failure>>),
     /// Whether rows that already had their versions are durable on this node.
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
@@ -306,6 +325,10 @@ pub(crate) enum Failure {
     /// The request needs the record of a transaction, and too few of the members in this list are alive. Nothing
     /// happened.
     RecordUnreachable(&'static str),
+    /// This member has not answered a step of a transaction, which may or may not take effect.
+    Unanswered(&'static str),
+    /// A transaction was aborted for that reason; nothing happened.
+    MemberSilent(&'static str),
     /// Too many conditional writes compete for this key; nothing happened.
     Contended,
     /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
@@ -332,7 +355,10 @@ pub(crate) enum FreeSpace {
 impl Failure {
     /// Whether a write that failed in this way may have been applied nevertheless.
     pub(crate) fn may_have_applied(self) -> bool {
-        matches!(self, Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Lost)
+        matches!(
+            self,
+            Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Unanswered(_) | Failure::Lost
+        )
     }
 }
 

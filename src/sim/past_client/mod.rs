@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use self::reader::Reader;
 use super::cluster::SimCluster;
-use super::conditional_client::ConditionalClient;
+use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::plan::Plan;
 use super::recorder::Recorder;
 use super::transaction_client::clocks;
 use crate::checker::encoding::Keys;
-use crate::checker::past::workload::{self, KEYS, WEAK_KEY};
+use crate::checker::past::workload::{self, KEYS, MIXED_KEY, WEAK_KEY};
 use crate::checker::record::Anomaly;
 use crate::checker::response::Reply;
 use crate::checker::transactions::call::{Call, CallResult, Operation};
@@ -25,6 +25,7 @@ use crate::rt::sim::wall_ms_at;
 
 const WRITER_IDS: [u16; 2] = [940, 941];
 const WEAK_WRITER_ID: u16 = 945;
+const FIRST_CROWD_ID: u16 = 946;
 const READER_IDS: [u16; 2] = [950, 951];
 const KEY_PREFIX: &str = "h";
 
@@ -39,7 +40,13 @@ pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
     };
     for id in WRITER_IDS {
         let client = ConditionalClient::new(cluster, id, plan, recorder);
-        client.rt.clone().spawn(write_bursts(client, id));
+        client.rt.clone().spawn(write_bursts(client, id, None));
+    }
+    // In half of the seeds, a crowd writes one key. In half of those, that key also has plain writes.
+    let popular = [None, None, Some(MIXED_KEY), Some(MIXED_KEY + 1)][fastrand::Rng::with_seed(plan.seed).usize(..4)];
+    for id in (FIRST_CROWD_ID..FIRST_CROWD_ID + CROWD_CLIENTS).filter(|_| popular.is_some()) {
+        let client = ConditionalClient::new(cluster, id, plan, recorder);
+        client.rt.clone().spawn(write_bursts(client, id, popular));
     }
     if weak_writes::suits(plan) {
         let client = ConditionalClient::new(cluster, WEAK_WRITER_ID, plan, recorder);
@@ -71,13 +78,18 @@ pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
     Ok(())
 }
 
-async fn write_bursts(mut client: ConditionalClient, id: u16) {
+/// Writes as a member of a crowd if there is a `popular` key.
+async fn write_bursts(mut client: ConditionalClient, id: u16, popular: Option<u16>) {
     let plan = Rc::clone(&client.plan);
     let mut rng = fastrand::Rng::with_seed(plan.seed ^ u64::from(id) << 32);
     for _ in 0..plan.bursts {
         let node = client.recorder.target_node(&plan, rng.u16(1..=plan.nodes));
         let now_ms = clocks(&plan).map(|_| wall_ms_at(client.rt.now()));
-        let operation = workload::draw(&mut rng, client.recorder.next_value().cast_signed(), now_ms);
+        let value = client.recorder.next_value().cast_signed();
+        let (node, operation) = match popular {
+            Some(key) => (client.node_of_crowd(), workload::draw_on_popular_key(&mut rng, key, value, now_ms)),
+            None => (node, workload::draw(&mut rng, value, now_ms)),
+        };
         if !write(&mut client, node, operation).await {
             client.rt.sleep(Duration::from_millis(rng.u64(1..400))).await;
         }

@@ -237,6 +237,12 @@ fn injected_bugs_in_the_past_of_interrupted_transactions_are_caught() {
 
 #[test]
 #[ignore = "long run"]
+fn the_injected_omission_of_a_groups_replaced_writes_is_caught() {
+    assert_caught(Bug::GroupOmitsReplacedWrites, with_delays);
+}
+
+#[test]
+#[ignore = "long run"]
 fn the_injected_dropping_of_hinted_versions_is_caught() {
     assert_caught(Bug::OlderHintsDropped, with_hints);
 }

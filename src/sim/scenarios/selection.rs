@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::sim::plan::Plan;
 use crate::wire::hello::{
-    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_HISTORY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_ZONE_REPLICAS,
+    PROTOCOL_VERSION_DURABLE_WATCH, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_HISTORY, PROTOCOL_VERSION_TRANSACTIONS,
+    PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// The additions to a plan. The default has none.
@@ -41,8 +42,10 @@ impl Scenarios {
         // An upgrade ends processes, and with them their hints.
         let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
         let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);
-        // These are the versions of 0.11.0, 0.10.0, 0.9.0 and 0.7.2.
-        let old_version = if is_drawn(plan, 0x656c_6576, 3) {
+        // These are the versions of 0.16.0, 0.11.0, 0.10.0, 0.9.0 and 0.7.2.
+        let old_version = if is_drawn(plan, 0x7369_7874, 4) {
+            PROTOCOL_VERSION_DURABLE_WATCH
+        } else if is_drawn(plan, 0x656c_6576, 3) {
             PROTOCOL_VERSION_HISTORY
         } else if is_drawn(plan, 0x7465_6e74, 3) {
             PROTOCOL_VERSION_TRANSACTIONS

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::Condition;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::sized;
 use crate::checker::transactions::call::Item;
@@ -60,9 +61,10 @@ impl Fault {
 /// Returns a source of operations that repeats a script, whose requests are separated by `;`.
 ///
 /// `a` reads the first key, `+a` increments it and `=a` puts a value. A request with an increment is a transaction,
-/// and may have several items. `?` is a random request.
+/// and may have several items. In a transaction, `^a` puts a value if the key has none, and `~a` deletes it. `?` is a
+/// random request. A script that begins with `crowd: ` is that of a client in the crowd.
 fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
-    let mut requests = script.split("; ").cycle();
+    let mut requests = script.trim_start_matches("crowd: ").split("; ").cycle();
     move |workload, keys, unique| {
         let first = keys.start;
         let by = unique.cast_signed();
@@ -71,6 +73,11 @@ fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) ->
                 [name] => (Action::Read, name),
                 [b'+', name] => (Action::Increment { by, min: None }, name),
                 [b'=', name] => (Action::Put(by << 20), name),
+                [b'~', name] => (Action::Delete, name),
+                [b'^', name] => {
+                    let put = Action::Put(by << 20).on(first + u16::from(name - b'a'));
+                    return Item { condition: Some(Condition::Absent), ..put };
+                }
                 _ => panic!("{word:?} is not an item"),
             };
             action.on(first + u16::from(name - b'a'))
@@ -135,7 +142,8 @@ fn run_phases(
         }
     }
     for (id, script) in (AUDITOR_ID + 1..).zip(scripts) {
-        let client = TransactionClient::new(cluster, id, plan, recorder);
+        let is_in_crowd = script.starts_with("crowd: ");
+        let client = TransactionClient { is_in_crowd, ..TransactionClient::new(cluster, id, plan, recorder) };
         client.client.rt.clone().spawn(client.work(follow(script)));
     }
     let mut rng = fastrand::Rng::with_seed(plan.seed);
@@ -203,6 +211,48 @@ fn injected_bugs_in_transactions_are_caught() {
         assert_caught(bug, 1, Fault::Delay, scripts);
     }
     assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a", "+b", "+c"]);
+}
+
+/// Clients whose transactions are rejected on the writes of each other, and a reader that notices if those are missing.
+const REJECTING_CROWD: &[&str] =
+    &["crowd: +a ~b", "crowd: +a ^b", "crowd: +a ^b", "crowd: +a ^b; b", "crowd: +a ~b; +a ^b", "+b +a; b", "b"];
+/// A crowd whose key gets plain writes.
+const OVERWRITTEN_CROWD: &[&str] = &["crowd: +a +b", "crowd: +a +b", "crowd: +a +b", "crowd: +a +b", "=a; b; a"];
+
+#[test]
+#[ignore = "long run"]
+fn groups_are_serializable_and_are_finished_without_their_coordinators() {
+    for seed in 0..sized(1, 20) {
+        for (nodes, fault) in [(1, Fault::Crash), (3, Fault::Crash), (3, Fault::Pause), (3, Fault::Delay)] {
+            for scripts in [REJECTING_CROWD, OVERWRITTEN_CROWD] {
+                let plan = Plan { bursts: sized(8, 25), cores_max: 2, ..plan(seed, nodes) };
+                let report =
+                    run(&plan, fault, scripts).unwrap_or_else(|violation| panic!("{fault:?}: {}", violation.0));
+                assert!(report.merged > 0 || fault != Fault::Delay, "{report:?}");
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_the_rejections_of_groups_are_caught() {
+    assert_caught(Bug::GroupRejectsBeforeCommit, 1, Fault::Delay, REJECTING_CROWD);
+    assert_caught(Bug::GroupRejectsAfterUnknownCommit, 3, Fault::Pause, REJECTING_CROWD);
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_the_order_of_groups_are_caught() {
+    for bug in [
+        Bug::GroupSharesVersion,
+        Bug::GroupIgnoresLostIntent,
+        Bug::GroupSharesLockBallot,
+        Bug::GroupKeepsOverwrittenVersions,
+    ] {
+        assert_caught(bug, 1, Fault::Delay, OVERWRITTEN_CROWD);
+    }
+    assert_caught(Bug::GroupAdmitsLatecomers, 1, Fault::Delay, &["crowd: +a +b", "crowd: +a +b", "crowd: =a; +a +b"]);
 }
 
 /// Sends each request of `script` through its node, so many milliseconds after the start, and checks the history. It

@@ -99,7 +99,7 @@ impl Keeper {
 /// Returns the attempt of a record, and its row without the keys that have no history and their values.
 pub(super) fn reduced_record(entry: Entry<'_>, windows: &Windows) -> Option<(u32, OwnedEntry)> {
     let mut record = Record::of_row(entry)?;
-    record.locks.retain(|lock| windows.has_history(lock.key));
+    record.retain_keys(|key| windows.has_history(key));
     Some((record.id.attempt, entry.metadata().0.wrap(entry.version, record.to_row().as_entry().metadata().1)))
 }
 
@@ -148,7 +148,7 @@ mod tests {
         let new_row = Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::text("v"));
         let id = TransactionId { started_ms: 1000, record: 7, attempt: 1 };
         let locks = vec![Lock { key: b"k", new_row: Some(new_row.as_entry()) }];
-        let record = Record { id, state: RecordState::Committed, locks }.to_row();
+        let record = Record::new(id, RecordState::Committed, locks).to_row();
         let release = Successor::of(Entry { version: Version::at_ms(1100), state: State::Deleted });
         let until_ms = release.until_ms(Row { key: &record_key(id.record), entry: record.as_entry() });
         assert_eq!(until_ms, Some(900_000 + CLOCK_MARGIN_MS));

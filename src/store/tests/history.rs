@@ -247,7 +247,7 @@ fn rows_leave_the_disk_with_their_own_window_and_when_history_is_turned_off() {
             shard.put_now(key, "new").await;
         }
         let locks = vec![Lock { key: b"secret", new_row: Some(Entry { version: at, state: State::text("secret") }) }];
-        let record = Record { id: Metadata::locked(at).intent.unwrap(), state: RecordState::Committed, locks }.to_row();
+        let record = Record::new(Metadata::locked(at).intent.unwrap(), RecordState::Committed, locks).to_row();
         shard.store_row(record_key(2), Entry { version: at.with_meta(true), ..record.as_entry() }).await;
         shard.store_row(record_key(2), Entry { version: Version::at_ms(rt.wall_ms()), state: State::Deleted }).await;
         shard.store.flush().await;

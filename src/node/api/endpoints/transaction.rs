@@ -1,10 +1,11 @@
 //! `POST /txn`: admits a transaction, passes it to the coordinator, and answers it.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::scan::StreamProgress;
 use crate::base::condition::Condition;
+use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::{Item, ItemWrite};
 use crate::base::time::Instant;
 use crate::node::api::conn::context::Context;
@@ -16,7 +17,7 @@ use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::mesh::{self, Failure};
 
 /// What a connection keeps of a transaction in progress.
 pub(crate) struct PendingTransaction {
@@ -25,7 +26,7 @@ pub(crate) struct PendingTransaction {
     /// The start time, or `None` if the transaction only reads.
     pub writes_since: Option<Instant>,
     pub outcome: Option<Outcome>,
-    is_cancelled: Rc<Cell<bool>>,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 impl PendingTransaction {
@@ -51,14 +52,21 @@ impl PendingTransaction {
         context.encoder.counters.add(Metric::TransactionKeys, request.items.len() as u64);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
-        let is_cancelled = coordinator.start_transaction(request_id, request.tenant, items, needed, lists_rejections);
+        let is_cancelled = Arc::default();
+        let transaction = mesh::TransactionRequest {
+            items,
+            needed: Needed::AtLeast(needed),
+            lists_rejections,
+            is_cancelled: Arc::clone(&is_cancelled),
+        };
+        coordinator.start_transaction(request_id, request.tenant, transaction);
         let writes_since = writes.then_some(context.now);
         Ok(PendingTransaction { keys, writes_since, outcome: None, is_cancelled })
     }
 
     /// Lets the transaction fail instead of making a further attempt.
     pub(in crate::node::api) fn cancel(&self) {
-        self.is_cancelled.set(true);
+        self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
     /// Writes the response if the outcome has arrived.

@@ -281,6 +281,11 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
             )
             .into(),
         ),
+        Failure::MemberSilent(member) => (
+            Status::ServiceUnavailable,
+            "unavailable",
+            format!("member {member} did not answer in time; nothing was done, try again; outcome: not_applied").into(),
+        ),
         Failure::Damaged(file) => (
             Status::ServiceUnavailable,
             "damaged",
@@ -331,7 +336,7 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         Failure::Contended | Failure::Preempted(_) => {
             (unavailable, "contended", "too many concurrent writes to this key; nothing was done, try again")
         }
-        Failure::Undecided => (
+        Failure::Undecided | Failure::Unanswered(_) => (
             unavailable,
             "unknown",
             "outcome: unknown; a failure or a concurrent write interrupted consensus on this write; it may or may not be in effect",
@@ -357,6 +362,7 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         | Failure::Full(_)
         | Failure::Damaged(_)
         | Failure::RecordUnreachable(_)
+        | Failure::MemberSilent(_)
         | Failure::NoHistory { .. }
         | Failure::FutureVersion
         | Failure::NotApplied { .. }
@@ -414,7 +420,7 @@ fn describe_declined(declined: &Declined) -> (Status, &'static str, Cow<'static,
 /// Returns the `outcome` of a failed write: `unknown` if it may have been applied, and otherwise `not_applied`.
 fn outcome_of(failure: Failure) -> &'static str {
     match failure {
-        Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided => "unknown",
+        Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Unanswered(_) => "unknown",
         _ => "not_applied",
     }
 }

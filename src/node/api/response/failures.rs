@@ -46,6 +46,7 @@ fn depends_on_level(error: &ApiError) -> bool {
                 | Failure::Unavailable { .. }
                 | Failure::TimedOut { .. }
                 | Failure::Undecided
+                | Failure::MemberSilent(_)
                 | Failure::Lost
                 | Failure::NoLocalReplica
                 | Failure::ZoneFilling

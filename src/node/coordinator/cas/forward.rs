@@ -10,18 +10,27 @@
 //! A request goes to the core that owns its key, and from there to the proposer that `choice` finds. If that
 //! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only
 //! after a definite refusal, because it could otherwise be applied twice.
+//!
+//! A read or a step of a transaction stops waiting for a proposer that has become suspect. A client's write waits on,
+//! because its outcome would be unknown.
+
+use std::time::Duration;
 
 use super::choice::{RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
-use crate::base::condition::proposal::Command;
+use crate::base::condition::proposal::{Command, TransactionStep};
 use crate::base::time::Instant;
+use crate::cluster::PeerState;
 use crate::cluster::cas::blocked::shortened_wait;
 use crate::node::coordinator::context::{RequestContext, Timer};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
 use crate::wire::protocol::RefusalReason;
+
+/// The interval at which a forwarded request checks whether its proposer has become suspect.
+const PROPOSER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A compare-and-set request that was forwarded to another member.
 pub(super) struct ForwardedCas {
@@ -78,10 +87,34 @@ impl Cas {
             self.forwarded.free(ticket);
             return self.forward(core, reply_to, cas, proposer.position + 1, began);
         }
+        if !matches!(cas.proposal.command, Command::Write(_)) {
+            schedule_check(core, ticket);
+        }
         let forwarded = ForwardedCas { reply_to, cas, proposer, began: began.unwrap_or_else(|| core.now()) };
         self.forwarded.put_back(ticket, forwarded);
         core.set_deadline(Timer::ForwardedCas(ticket));
         None
+    }
+
+    /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
+    pub(in crate::node::coordinator) fn check_proposer(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+    ) -> Option<Step> {
+        let forwarded = self.forwarded.get(ticket)?;
+        if core.replicas().members?.peers.state(forwarded.proposer.node) == PeerState::Up {
+            schedule_check(core, ticket);
+            return None;
+        }
+        // The caller must learn that one of these may have taken effect. Any other step may simply be repeated.
+        if let Command::Step(TransactionStep::Lock { .. } | TransactionStep::Commit(_), _) =
+            forwarded.cas.proposal.command
+        {
+            return self.on_forwarded_response(core, ticket, PeerResponse::Lost);
+        }
+        let ForwardedCas { reply_to, cas, proposer, began } = self.forwarded.remove(ticket)?;
+        self.forward(core, reply_to, cas, proposer.position + 1, Some(began))
     }
 
     /// Handles the proposer's response to a forwarded request.
@@ -118,9 +151,20 @@ impl Cas {
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
                 return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
             }
+            PeerResponse::Lost if !matches!(cas.proposal.command, Command::Write(_)) => {
+                let name = core.replicas().members?.peers.member_table.name(proposer.node);
+                Reply::Written(Err(Failure::Unanswered(self.records.intern(name))))
+            }
             // The proposer may have applied the write, and another one would apply it again.
             _ => Reply::Written(Err(Failure::Undecided)),
         };
         self.answer(reply_to, reply)
+    }
+}
+
+fn schedule_check(core: &mut RequestContext<'_>, ticket: u64) {
+    let due = core.now() + PROPOSER_CHECK_INTERVAL;
+    if let Some(cluster) = &mut core.cluster {
+        cluster.schedule_hedge(due, Timer::ForwardedCas(ticket));
     }
 }

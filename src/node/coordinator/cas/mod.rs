@@ -121,6 +121,7 @@ impl Coordinator {
 
     /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
     pub(crate) fn start_cas(&mut self, reply_to: ReplyTo, request: CasRequest) {
+        self.watch_locks(&request);
         self.with_cas(|cas, core| cas.start(core, reply_to, request));
     }
 

@@ -40,9 +40,13 @@ impl ReachableRecords {
         }
         let mut names: Vec<&str> = targets.iter().map(|target| members.peers.member_table.name(target.node)).collect();
         names.sort_unstable();
-        let names = names.join(", ");
-        let list = self.member_lists.get(names.as_str()).copied().unwrap_or_else(|| names.leak());
+        Err(Failure::RecordUnreachable(self.intern(&names.join(", "))))
+    }
+
+    /// Returns these names of members in the form in which a failure holds them.
+    pub(super) fn intern(&mut self, names: &str) -> &'static str {
+        let list = self.member_lists.get(names).copied().unwrap_or_else(|| names.to_owned().leak());
         self.member_lists.insert(list);
-        Err(Failure::RecordUnreachable(list))
+        list
     }
 }

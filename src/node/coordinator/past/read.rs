@@ -137,9 +137,13 @@ impl PastReader<'_> {
         };
         // The rules of every replica of the record give this key no history.
         let lock = record.locks.iter().find(|lock| lock.key == key).ok_or(Failure::NoHistory { since_ms: NEVER })?;
-        let has_written = record.locks.iter().filter_map(|lock| lock.new_row).any(|row| row.visible_version() <= at);
+        if let Some(new_row) = record.new_row_at(key, at) {
+            return Ok(Some(new_row.to_owned()));
+        }
+        // The versions in a group's record differ between its transactions, and never within one.
+        let has_written = record.replaced.is_none()
+            && record.locks.iter().filter_map(|lock| lock.new_row).any(|row| row.visible_version() <= at);
         match lock.new_row {
-            Some(new_row) if new_row.visible_version() <= at => Ok(Some(new_row.to_owned())),
             // This key has kept the ballot of its lock, so its older value would show half of the transaction.
             Some(new_row) if has_written && !bugs::is_active(Bug::LockBallotAsVersion) => {
                 let ballot = new_row.visible_version();

@@ -6,6 +6,8 @@
 //!   otherwise put back an intent that has been applied.
 //! - Once a commit may have been sent, the attempt counts as aborted only if its record says so.
 
+pub(super) mod group;
+
 use super::intents::{Intents, Sizes};
 use super::record_pool::RecordSlot;
 use super::registers::Registers;
@@ -13,9 +15,10 @@ use super::retries::Transaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Command, Needed, Rejection};
-use crate::base::condition::record::{Record, RecordState};
+use crate::base::condition::record::{Lock, Record, RecordState};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_READ_BYTES_MAX};
+use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
@@ -41,6 +44,8 @@ pub(super) struct Attempt<'a> {
     /// False if the record must stay until the finisher has dealt with it.
     may_reuse_record: bool,
     read_memory: Vec<Grant>,
+    /// The items at whose keys a step has failed. A group goes on without the members that have them.
+    failed_items: Vec<usize>,
 }
 
 /// Why an attempt has not succeeded.
@@ -64,12 +69,24 @@ pub(super) enum Stop {
 
 const CONFLICT: Stop = Stop::Retry(Failure::Contended);
 
+impl Stop {
+    /// Returns the failure for a client whose transaction gets no further attempt, and no result.
+    pub(super) fn failure(&self) -> Failure {
+        match *self {
+            Stop::Retry(why) | Stop::Failed(why) => why,
+            Stop::Unknown => Failure::Undecided,
+            Stop::Rejected { .. } | Stop::Declined(_) | Stop::Expiring(_) => Failure::Contended,
+        }
+    }
+}
+
 impl From<Failure> for Stop {
     /// Converts the failure of a step before the commit. Whatever became of that step, the transaction has no effect.
     fn from(failure: Failure) -> Stop {
         match failure {
             Failure::Busy => Stop::Retry(failure),
             Failure::Contended | Failure::Undecided | Failure::Lost => CONFLICT,
+            Failure::Unanswered(member) => Stop::Retry(Failure::MemberSilent(member)),
             Failure::Uncertain { acks: alive, needed } => Stop::Retry(Failure::NotApplied { alive, needed }),
             Failure::Unavailable { alive, needed } | Failure::TimedOut { answered: alive, needed } => {
                 let alive = alive.min(needed - 1);
@@ -100,6 +117,7 @@ impl<'a> Attempt<'a> {
             to_unlock: Vec::new(),
             may_reuse_record: true,
             read_memory: Vec::new(),
+            failed_items: Vec::new(),
         }
     }
 
@@ -139,8 +157,7 @@ impl<'a> Attempt<'a> {
         if self.registers.is_held() {
             return Err(Stop::Failed(Failure::Busy));
         }
-        let record =
-            Record { id: self.id, state: RecordState::Pending, locks: self.transaction.locks(&self.locks, &[]) };
+        let record = Record::new(self.id, RecordState::Pending, self.transaction.locks(&self.locks, &[]));
         let only_deletes = !self.transaction.only_reads() && !self.transaction.items.iter().any(Item::adds_data);
         let write = self.registers.begin(&record, self.record.newest, only_deletes);
         let (sizes, measured) = Sizes::measure(self.registers, &record.locks).await;
@@ -174,12 +191,13 @@ impl<'a> Attempt<'a> {
         for wave in registers.waves(&unlocked, |at| registers.read_directly(&items[*at].key, Command::Read)) {
             for (&at, read) in wave {
                 let item = &items[at];
-                let row = read.await?;
+                let row = read.await.inspect_err(|_| self.failed_items.push(at))?;
                 let moment = self.moment_since(from_ms);
                 let row = CurrentRow::of(row.as_ref(), moment.to_ms);
                 count_read(&mut read_bytes, item, &row)?;
                 if let Some(expiry) = RecentExpiry::of(&row, moment) {
                     expiries.push((at, expiry));
+                    self.failed_items.push(at);
                 } else if let Err(why) = row.check(item.condition, item.if_present, item.effect()) {
                     return Err(Stop::Rejected { item: at, why, found: read_result(&row) });
                 }
@@ -219,6 +237,7 @@ impl<'a> Attempt<'a> {
                 }
                 // A lock that is still under way leaves an intent, which only the record leads to.
                 self.may_reuse_record &= !failed.is_some_and(Failure::may_have_applied);
+                self.failed_items.extend(failed.map(|_| at));
                 failure = failure.or(failed);
             }
             failure.map_or(Ok(()), Err)?;
@@ -273,21 +292,31 @@ impl<'a> Attempt<'a> {
 
     /// Gives the writes their version, and decides the transaction.
     async fn commit(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
+        let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
+        if let Some(version) = self.registers.commit_versions(self.id.started_ms, seen, 1).await {
+            evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
+        }
+        let record = Record::new(self.id, RecordState::Committed, self.transaction.locks(&self.locks, evaluated));
+        self.decide(record.to_row()).await
+    }
+
+    /// Replaces the pending record by this committed one, unless the attempt has been aborted.
+    async fn decide(&mut self, record: OwnedEntry) -> Result<(), Stop> {
         debug_assert!(self.to_unlock.len() == self.locks.len() && self.may_reuse_record, "all locks are confirmed");
         let registers = self.registers;
         let id = self.id;
-        let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
-        if let Some(version) = registers.commit_version(id.started_ms, seen).await {
-            evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
-        }
         if registers.is_held() {
             return Err(Stop::Retry(Failure::Busy));
         }
-        let record =
-            Record { id, state: RecordState::Committed, locks: self.transaction.locks(&self.locks, evaluated) };
-        let row = match registers.commit(&record).await {
+        let mut if_aborted = CONFLICT;
+        let row = match registers.commit(id, record).await {
             Err(failure) if !failure.may_have_applied() => return Err(failure.into()),
-            Err(_) => registers.retry(async || registers.abort(id).await).await,
+            Err(failure) => {
+                if let Failure::Unanswered(_) = failure {
+                    if_aborted = failure.into();
+                }
+                registers.retry(async || registers.abort(id).await).await
+            }
             row => row,
         };
         if let Ok(Some(row)) = &row {
@@ -295,7 +324,7 @@ impl<'a> Attempt<'a> {
         }
         let state = row.map(|row| Record::of(id, row.as_ref()).map(|record| record.state));
         if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
-            return Err(CONFLICT);
+            return Err(if_aborted);
         }
         self.to_unlock.clear();
         self.may_reuse_record = false;
@@ -305,21 +334,28 @@ impl<'a> Attempt<'a> {
     /// Stores the new values. The result for a key that a plain write has overwritten gets the ballot of its lock,
     /// because that write may lie below the commit version.
     async fn apply(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
-        debug_assert!(self.to_unlock.is_empty() && !self.may_reuse_record, "no cleanup can undo the commit");
-        let registers = self.registers;
-        let Transaction { items, sizes, needed, .. } = &*self.transaction;
-        if bugs::is_active(Bug::RecordReleasedEarly) {
-            registers.release(self.id).await.ok();
-        }
-        let mut intents = Intents::new(self.id, self.transaction.locks(&self.locks, evaluated), sizes);
-        registers.retry(async || intents.resolve(registers, *needed).await).await.map_err(|_| Stop::Unknown)?;
-        let is_overwritten = |at: &usize| intents.overwritten.contains(&&*items[*at].key);
-        let overwritten: Vec<usize> = self.locks.iter().copied().filter(is_overwritten).collect();
+        let items = &self.transaction.items;
+        let keys = self.store(self.transaction.locks(&self.locks, evaluated)).await?;
+        let overwritten: Vec<usize> =
+            self.locks.iter().copied().filter(|at| keys.contains(&&*items[*at].key)).collect();
         for at in overwritten {
             evaluated[at].result.version = evaluated[at].stored_version;
         }
         self.may_reuse_record = true;
         Ok(())
+    }
+
+    /// Resolves the intents after the commit. Returns the keys that a plain write has overwritten.
+    async fn store<'k>(&self, locks: Vec<Lock<'k>>) -> Result<Vec<&'k [u8]>, Stop> {
+        debug_assert!(self.to_unlock.is_empty() && !self.may_reuse_record, "no cleanup can undo the commit");
+        let registers = self.registers;
+        let Transaction { sizes, needed, .. } = &*self.transaction;
+        if bugs::is_active(Bug::RecordReleasedEarly) {
+            registers.release(self.id).await.ok();
+        }
+        let mut intents = Intents::new(self.id, locks, sizes);
+        registers.retry(async || intents.resolve(registers, *needed).await).await.map_err(|_| Stop::Unknown)?;
+        Ok(intents.overwritten)
     }
 
     /// Removes the intents of an attempt that cannot commit any more. Returns the record key if it may be reused.
@@ -358,11 +394,10 @@ fn count_read(total: &mut usize, item: &Item, row: &CurrentRow<'_>) -> Result<us
 /// Evaluates the item with the index `at` on a row that was current at `moment`.
 fn evaluate_at(at: usize, item: &Item, row: &CurrentRow<'_>, moment: Moment) -> Result<Evaluated, Stop> {
     let evaluated = evaluate(item, row, moment.to_ms);
-    // A commit that replaces an expired value makes its expiry final.
     let is_replaced = item.write.is_some() && evaluated.is_ok();
-    match RecentExpiry::of(row, moment) {
-        Some(expiry) if !is_replaced || expiry.ends_ms > moment.from_ms => Err(Stop::Expiring(vec![(at, expiry)])),
-        _ => evaluated.map_err(|why| Stop::Rejected { item: at, why, found: read_result(row) }),
+    match RecentExpiry::in_the_way(row, moment, is_replaced) {
+        Some(expiry) => Err(Stop::Expiring(vec![(at, expiry)])),
+        None => evaluated.map_err(|why| Stop::Rejected { item: at, why, found: read_result(row) }),
     }
 }
 

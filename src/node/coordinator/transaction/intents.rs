@@ -15,10 +15,10 @@ use crate::node::shared::mesh::Failure;
 pub(super) struct Sizes(BTreeMap<Box<[u8]>, usize>);
 
 /// The intents that a transaction has yet to apply or remove.
-pub(super) struct Intents<'a> {
+pub(super) struct Intents<'a, 's> {
     id: TransactionId,
     remaining: Vec<Lock<'a>>,
-    sizes: &'a Sizes,
+    sizes: &'s Sizes,
     /// The keys whose apply has had the result [`Output::OVERWRITTEN`].
     pub overwritten: Vec<&'a [u8]>,
 }
@@ -55,8 +55,8 @@ impl Sizes {
     }
 }
 
-impl<'a> Intents<'a> {
-    pub(super) fn new(id: TransactionId, locks: Vec<Lock<'a>>, sizes: &'a Sizes) -> Intents<'a> {
+impl<'a, 's> Intents<'a, 's> {
+    pub(super) fn new(id: TransactionId, locks: Vec<Lock<'a>>, sizes: &'s Sizes) -> Intents<'a, 's> {
         Intents { id, remaining: locks, sizes, overwritten: Vec::new() }
     }
 

@@ -1,6 +1,7 @@
 //! Transactions over any keys (docs/internals/transactions.md).
 //!
 //! - `attempts` takes a client's transaction through the protocol, and `retries` repeats that after conflicts.
+//! - `popular` finds the keys that many transactions write, and `queues` lets those commit in groups.
 //! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
 //! - `registers` gives access to keys and records, and `intents` to many locked keys.
@@ -11,16 +12,20 @@
 
 mod attempts;
 mod intents;
+mod popular;
+mod queues;
 mod record_pool;
 mod recovery;
 pub(super) mod registers;
 mod rejections;
 mod retries;
 
-use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use self::popular::PopularKeys;
+use self::queues::{Queue, QueueId};
 use self::record_pool::{RecordPool, RecordSlot};
 use self::recovery::Finisher;
 use self::registers::Registers;
@@ -31,23 +36,28 @@ use super::replicas::Replicas;
 use super::{ClusterState, Coordinator};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::Needed;
-use crate::base::condition::transaction::Item;
+use crate::base::condition::proposal::{Command, TransactionStep};
+use crate::base::condition::transaction::TransactionResult;
+use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{RESERVED_TRANSACTIONS_PER_CORE, RESERVED_TRANSACTIONS_PER_TOKEN, TRANSACTIONS_PER_CORE_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
+use crate::cluster::transaction::group::may_merge;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::mesh::{CasRequest, Failure, MsgKind, Reply, TransactionRequest, broadcast};
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
+use crate::wire::hello::PROTOCOL_VERSION_GROUP_COMMIT;
 
 /// The transactions of one core.
 pub(super) struct Transactions {
     registers: Rc<Registers>,
     records: RecordPool,
     finisher: Finisher,
+    popular: PopularKeys,
+    queues: BTreeMap<QueueId, Queue>,
     /// The number of running tasks, of clients, of recovery and of history.
     tasks: usize,
     /// The running transactions of clients.
@@ -63,6 +73,8 @@ impl Transactions {
             registers: Rc::new(Registers::new(shards, timeout)),
             records: RecordPool::default(),
             finisher: Finisher::default(),
+            popular: PopularKeys::default(),
+            queues: BTreeMap::new(),
             tasks: 0,
             quota: Quota::new(QuotaLimits {
                 shared: TRANSACTIONS_PER_CORE_MAX,
@@ -137,35 +149,81 @@ impl Transactions {
 }
 
 impl Coordinator {
-    /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later. If it is
-    /// a rejection, `lists_rejections` asks for all items that cannot be applied. Setting the returned flag prevents
-    /// further attempts.
-    pub(crate) fn start_transaction(
-        &mut self,
-        request_id: RequestId,
-        tenant: Tenant,
-        items: Vec<Item>,
-        needed: u16,
-        lists_rejections: bool,
-    ) -> Rc<Cell<bool>> {
+    /// Starts a client's transaction. The outcome is delivered later.
+    pub(crate) fn start_transaction(&mut self, request_id: RequestId, tenant: Tenant, request: TransactionRequest) {
         if !self.transactions.quota.admits(tenant) {
-            self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
-            return Rc::default();
+            return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
         self.transactions.quota.acquire(tenant);
-        let transaction = Transaction::new(self, items, Needed::AtLeast(needed), lists_rejections);
-        let is_cancelled = Rc::clone(&transaction.is_cancelled);
+        let items = &request.items;
+        let merges = may_merge(items) && self.replicas().all_have_protocol_version(PROTOCOL_VERSION_GROUP_COMMIT);
+        let written = (0..items.len()).filter(|at| merges && items[*at].write.is_some());
+        let keys: Vec<u64> = written.clone().map(|at| KeyHash::of(&items[at].key).fingerprint()).collect();
+        let popular = self.transactions.popular.add_writer(&keys, self.shards.rt.now());
+        let popular = popular.and_then(|position| written.clone().nth(position));
+        let done = move |coordinator: &mut Coordinator, result: Result<TransactionResult, Failure>| {
+            coordinator.transactions.quota.release(tenant);
+            coordinator.transactions.popular.remove_writer(&keys);
+            coordinator.outcomes.push((request_id, result.map_or_else(Outcome::Failed, Outcome::Transaction)));
+        };
+        let Some(popular) = popular else {
+            return self.run_alone(Transaction::new(self, request), done);
+        };
+        let owner = self.owner_of(&items[popular].key);
+        let queued =
+            async move |registers: &Registers| registers.queue(owner, request, popular).transaction_result().await;
+        self.transactions.spawn(queued, done);
+    }
+
+    /// Runs a transaction outside any group, and then `done` with its result.
+    fn run_alone(
+        &mut self,
+        mut transaction: Transaction,
+        done: impl FnOnce(&mut Coordinator, Result<TransactionResult, Failure>) + 'static,
+    ) {
+        transaction.take_record(self);
         self.transactions.spawn(
             async move |registers| transaction.run(registers).await,
-            move |coordinator, (outcome, record)| {
-                coordinator.transactions.quota.release(tenant);
-                if let Some(record) = record {
-                    coordinator.transactions.records.put_back(record);
-                }
-                coordinator.outcomes.push((request_id, outcome));
+            move |coordinator, (result, record)| {
+                coordinator.transactions.records.put_back(record);
+                done(coordinator, result);
             },
         );
-        is_cancelled
+    }
+
+    fn owner_of(&self, key: &[u8]) -> usize {
+        let owners = &self.shards.owners;
+        owners.core_of(self.shards.partitioner().hash(key).shard(owners.shards()))
+    }
+
+    /// Notes a request to a key's proposer. All locks of this node pass through the core that owns the key, so that
+    /// core sees them overlap even if their clients are on different cores.
+    #[inline]
+    pub(super) fn watch_locks(&mut self, request: &CasRequest) {
+        let Command::Step(step, id) = &request.proposal.command else {
+            return;
+        };
+        if request.forwarded_by.is_some() || self.owner_of(&request.key) != self.shards.rt.core() {
+            return;
+        }
+        let key = KeyHash::of(&request.key).fingerprint();
+        if !matches!(step, TransactionStep::Lock { .. }) {
+            self.transactions.popular.on_unlock(key, *id);
+        } else if self.transactions.popular.on_lock(key, *id) {
+            self.announce_popular_key(key);
+        }
+    }
+
+    /// Tells all cores to queue the transactions that write the key with this fingerprint.
+    fn announce_popular_key(&mut self, key: u64) {
+        if self.transactions.popular.needs_announcement(key, self.now()) {
+            self.on_popular_key(key);
+            broadcast(&self.shards.rt, &mut self.shards.port, || MsgKind::PopularKey(key));
+        }
+    }
+
+    pub(crate) fn on_popular_key(&mut self, key: u64) {
+        self.transactions.popular.on_announced(key, self.shards.rt.now());
     }
 
     /// See [`RecordPool::take`].

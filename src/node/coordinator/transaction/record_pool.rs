@@ -65,9 +65,9 @@ impl RecordPool {
         })
     }
 
-    pub(super) fn put_back(&mut self, slot: RecordSlot) {
+    pub(super) fn put_back(&mut self, slot: Option<RecordSlot>) {
         // No single transaction can use up the other half of the ids.
-        if slot.epoch == self.epoch && slot.attempts < u32::MAX / 2 {
+        if let Some(slot) = slot.filter(|slot| slot.epoch == self.epoch && slot.attempts < u32::MAX / 2) {
             self.free.entry(slot.replicas).or_default().push(slot);
         }
     }

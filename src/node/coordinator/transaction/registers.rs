@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
 use crate::base::condition::record::{Record, record_key};
+use crate::base::condition::transaction::TransactionResult;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
@@ -25,7 +26,7 @@ use crate::node::coordinator::context::{Purpose, RequestContext};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply, TransactionRequest};
 use crate::node::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
@@ -136,8 +137,8 @@ impl Registers {
 
     /// Replaces the pending record by this committed one. Returns the row of the record key, also if it was not
     /// pending.
-    pub(super) fn commit(&self, record: &Record<'_>) -> Operation<'_> {
-        self.change_record(TransactionStep::Commit(record.to_row()), record.id)
+    pub(super) fn commit(&self, id: TransactionId, record: OwnedEntry) -> Operation<'_> {
+        self.change_record(TransactionStep::Commit(record), id)
     }
 
     /// Aborts a transaction unless it is decided, and returns the row of its record key.
@@ -156,9 +157,9 @@ impl Registers {
             .await
     }
 
-    /// Assigns a version above `started_ms`, and above those of `seen` that a correct clock can have given. Returns
-    /// `None` while a member could apply it under a lower ballot.
-    pub(super) async fn commit_version(&self, started_ms: u64, seen: Vec<Version>) -> Option<Version> {
+    /// Assigns `count` consecutive versions above `started_ms`, and above those of `seen` that a correct clock can have
+    /// given. Returns the highest, or `None` while a member could apply it under a lower ballot.
+    pub(super) async fn commit_versions(&self, started_ms: u64, seen: Vec<Version>, count: u64) -> Option<Version> {
         let assign = move |coordinator: &mut Coordinator| {
             if bugs::is_active(Bug::CommitVersionFromClock) {
                 return Some(
@@ -179,7 +180,7 @@ impl Registers {
             let highest = within_horizon.fold(Version::at_ms(started_ms), Version::max);
             let is_upgraded = coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS);
             (is_upgraded && !bugs::is_active(Bug::LockBallotAsVersion))
-                .then(|| coordinator.shards.next_version_above(highest).with_meta(true))
+                .then(|| coordinator.shards.reserve_versions_above(highest, count).with_meta(true))
         };
         self.call(assign).await
     }
@@ -192,10 +193,11 @@ impl Registers {
         self.calls.call(work).await
     }
 
-    /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict,
-    /// which a rolling restart must not show to clients, and only while it has time left to answer.
+    /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict
+    /// or a lost proposer, which a rolling restart must not show to clients, and only while it has time left to answer.
     pub(super) fn may_retry(&self, why: Failure, elapsed: Duration) -> bool {
-        let fits_shutdown = why == Failure::Contended && elapsed < SHUTDOWN_GRACE / 2;
+        let is_passing = matches!(why, Failure::Contended | Failure::MemberSilent(_));
+        let fits_shutdown = is_passing && elapsed < SHUTDOWN_GRACE / 2;
         elapsed < self.timeout && (fits_shutdown || !self.rt.stop().is_raised())
     }
 
@@ -246,6 +248,17 @@ impl Registers {
         self.start(is_read, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
     }
 
+    /// Passes a transaction to the queue for the key of its item `popular`, which is on the core `owner`.
+    pub(super) fn queue(&self, owner: usize, request: TransactionRequest, popular: usize) -> Operation<'_> {
+        self.start(false, move |coordinator, reply_to| {
+            if owner == coordinator.shards.rt.core() {
+                coordinator.queue_transaction(reply_to, request, popular);
+            } else {
+                coordinator.shards.send_request(owner, reply_to, CoreRequest::Transaction(Box::new(request), popular));
+            }
+        })
+    }
+
     fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
         let reply = Oneshot::new();
         let ticket = self.operations.borrow_mut().insert(Slot { is_read, reply: reply.clone(), memory: None });
@@ -282,6 +295,14 @@ impl Registers {
 }
 
 impl Operation<'_> {
+    /// Waits for a queued transaction.
+    pub(super) async fn transaction_result(mut self) -> Result<TransactionResult, Failure> {
+        match (&mut self.reply).await {
+            Reply::Transaction(result) => *result,
+            _ => Err(Failure::Undecided),
+        }
+    }
+
     /// Waits for an operation that returns no row.
     pub(super) async fn verdict(mut self) -> Result<Verdict, Failure> {
         match (&mut self.reply).await {

@@ -5,7 +5,7 @@ use super::registers::Registers;
 use crate::base::condition::transaction::{Item, ItemResult, RejectedItem};
 use crate::base::limits::TRANSACTION_REJECTION_BYTES_MAX;
 use crate::cluster::cas::current_row::CurrentRow;
-use crate::cluster::transaction::items::read_result;
+use crate::cluster::transaction::items::{describe_rejected, read_result};
 use crate::node::shared::mesh::Failure;
 
 /// Returns the item `cause` with what the transaction has `found` there, and those of the others that one read shows to
@@ -18,11 +18,7 @@ pub(super) async fn list(
     now_ms: u64,
 ) -> Result<Vec<RejectedItem>, Failure> {
     let mut bytes_left = TRANSACTION_REJECTION_BYTES_MAX;
-    let mut describe = |index: usize, mut found: ItemResult| {
-        let omitted_bytes = found.value.take_if(|value| value.len() > bytes_left).map(|value| value.len());
-        bytes_left -= found.value.as_deref().map_or(0, <[u8]>::len);
-        RejectedItem { index, key: items[index].key.clone(), found, omitted_bytes }
-    };
+    let mut describe = |index, found| describe_rejected(items, index, found, &mut bytes_left);
     let mut rejected = vec![describe(cause, found)];
     let others: Vec<usize> = (0..items.len()).filter(|at| *at != cause && items[*at].may_be_rejected()).collect();
     for wave in registers.sized_waves(&others, |at| sizes.of(&items[*at].key), |at| registers.peek(&items[*at].key)) {

@@ -1,7 +1,7 @@
 //! A client's transaction across its attempts: what each attempt locks, what happens between two, and when to give up.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::attempts::{Attempt, Stop};
@@ -11,17 +11,17 @@ use super::registers::{RETRY_PAUSE, Registers};
 use super::rejections;
 use crate::base::condition::proposal::{Command, Needed};
 use crate::base::condition::record::Lock;
-use crate::base::condition::transaction::{Declined, Item, ItemResult};
+use crate::base::condition::transaction::{Declined, Item, ItemResult, TransactionResult};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_HOLD_WAIT_MAX};
 use crate::base::record::OwnedEntry;
+use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::RecentExpiry;
 use crate::cluster::transaction::items::Evaluated;
 use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::mesh::{Failure, TransactionRequest};
 
 /// The upper bound of the random pause after a conflict grows by this much with each.
 const BACKOFF_STEP_US: u64 = 500;
@@ -29,16 +29,18 @@ const BACKOFF_STEP_US: u64 = 500;
 const EXPIRY_WAIT_STEP: Duration = Duration::from_millis(125);
 /// The steps of one whole wait do not count towards the timeout, which may be shorter.
 const UNCOUNTED_EXPIRY_WAITS: u32 = 8;
+/// After this many failures that are not conflicts, a member of a group goes on alone.
+const GROUP_FAILURES_MAX: u32 = 3;
 
-/// A client's transaction, across its attempts.
+/// A client's transaction across its attempts, or the keys of a group for one attempt.
 pub(super) struct Transaction {
     pub items: Vec<Item>,
     pub needed: Needed,
-    lists_rejections: bool,
+    pub lists_rejections: bool,
     /// True once the client has left.
-    pub is_cancelled: Rc<Cell<bool>>,
-    /// The hash that places all keys, if they lie together, as those of one group do.
-    group: Option<PlacementHash>,
+    is_cancelled: Arc<AtomicBool>,
+    /// The hash that places all keys, if they lie together, as those of one key group do.
+    pub key_group: Option<PlacementHash>,
     record: Option<RecordSlot>,
     /// What the last attempt has measured.
     pub sizes: Sizes,
@@ -54,63 +56,99 @@ pub(super) struct Transaction {
     pub failed_attempts: u32,
     /// The number of those that have met a conflict.
     conflicts: u32,
-    arrived_ms: u64,
+    pub arrived: Instant,
+    /// The time from which the timeout counts. Waiting for a backup or an expiry moves it.
+    pub began: Instant,
+    /// The wall time of the first attempt, once that is made.
+    first_attempt_ms: Option<u64>,
     skew_ms: i64,
 }
 
 impl Transaction {
-    pub(super) fn new(
-        coordinator: &mut Coordinator,
-        items: Vec<Item>,
-        needed: Needed,
-        lists_rejections: bool,
-    ) -> Transaction {
+    pub(super) fn new(coordinator: &Coordinator, request: TransactionRequest) -> Transaction {
+        let TransactionRequest { items, needed, lists_rejections, is_cancelled } = request;
         let mut hashes = items.iter().map(|item| coordinator.shards.partitioner().hash(&item.key));
-        let group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
+        let key_group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
         let is_standalone = coordinator.cluster.is_none();
+        let now = coordinator.now();
         Transaction {
             // The rows of a standalone node do not show whether a conditional write has made them.
             is_worth_locking: vec![is_standalone; items.len()],
             items,
             needed,
             lists_rejections,
-            is_cancelled: Rc::default(),
-            group,
-            record: Some(coordinator.take_record(group, true)),
+            is_cancelled,
+            key_group,
+            record: None,
             sizes: Sizes::default(),
             read_once: None,
             may_lock_reads: coordinator.replicas().may_propose(),
             is_standalone,
             failed_attempts: 0,
             conflicts: 0,
-            arrived_ms: coordinator.shards.now_ms(),
+            arrived: now,
+            began: now,
+            first_attempt_ms: None,
             skew_ms: coordinator.shards.skew_ms.unwrap_or(0),
         }
     }
 
+    /// Returns the transaction that locks and reads `items` for a group. It has the age and the failures of the member
+    /// that has tried longest. The time in the queue does not count, or groups would abort each other under load.
+    pub(super) fn merge<'a>(
+        coordinator: &mut Coordinator,
+        items: Vec<Item>,
+        members: impl Iterator<Item = &'a mut Transaction>,
+    ) -> Transaction {
+        let now_ms = coordinator.shards.now_ms();
+        let request = TransactionRequest {
+            items,
+            needed: Needed::Majority,
+            lists_rejections: false,
+            is_cancelled: Arc::default(),
+        };
+        let mut merged = Transaction::new(coordinator, request);
+        let mut oldest_ms = now_ms;
+        for member in members {
+            oldest_ms = oldest_ms.min(*member.first_attempt_ms.get_or_insert(now_ms));
+            merged.needed = merged.needed.max(member.needed);
+            merged.failed_attempts = merged.failed_attempts.max(member.failed_attempts);
+            merged.conflicts = merged.conflicts.max(member.conflicts);
+        }
+        merged.first_attempt_ms = Some(oldest_ms);
+        merged.take_record(coordinator);
+        merged
+    }
+
+    /// Takes the record key for the next attempt.
+    pub(super) fn take_record(&mut self, coordinator: &mut Coordinator) {
+        self.record = Some(coordinator.take_record(self.key_group, self.failed_attempts == self.conflicts));
+    }
+
     /// Returns the answer for the client, and the record key if it may be reused.
-    pub(super) async fn run(mut self, registers: &Registers) -> (Outcome, Option<RecordSlot>) {
-        let outcome = match self.make_attempts(registers).await {
-            Ok(results) => Outcome::Transaction(Ok(results)),
+    pub(super) async fn run(
+        mut self,
+        registers: &Registers,
+    ) -> (Result<TransactionResult, Failure>, Option<RecordSlot>) {
+        let result = match self.make_attempts(registers).await {
+            Ok(results) => Ok(Ok(results)),
             Err(Stop::Rejected { item, why, found }) => {
                 let listing =
                     rejections::list(registers, &self.items, (item, found), &self.sizes, self.now_ms(registers));
                 let all = if self.lists_rejections { listing.await.unwrap_or_default() } else { Vec::new() };
-                Outcome::Transaction(Err(Declined::Rejected { item, why, all }))
+                Ok(Err(Declined::Rejected { item, why, all }))
             }
-            Err(Stop::Declined(why)) => Outcome::Transaction(Err(why)),
-            Err(Stop::Expiring(_)) => Outcome::Failed(Failure::Contended),
-            Err(Stop::Retry(why) | Stop::Failed(why)) => Outcome::Failed(why),
-            Err(Stop::Unknown) => Outcome::Failed(Failure::Undecided),
+            Err(Stop::Declined(why)) => Ok(Err(why)),
+            Err(stop) => Err(stop.failure()),
         };
-        (outcome, self.record)
+        (result, self.record)
     }
 
     /// Makes attempts until one is final or the timeout has passed.
     async fn make_attempts(&mut self, registers: &Registers) -> Result<Vec<ItemResult>, Stop> {
         let rt = &registers.rt;
-        let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
-        let mut began = rt.now();
+        let hold_deadline = self.arrived + TRANSACTION_HOLD_WAIT_MAX;
+        let mut began = self.began;
         let mut expiry_waits = 0;
         let mut longest_attempt = Duration::ZERO;
         loop {
@@ -120,7 +158,7 @@ impl Transaction {
                 rt.sleep(RETRY_PAUSE).await;
                 began = rt.now();
             }
-            if self.is_cancelled.get() {
+            if self.is_cancelled() {
                 return Err(Stop::Failed(Failure::Busy));
             }
             let attempt_began = rt.now();
@@ -149,20 +187,24 @@ impl Transaction {
     }
 
     async fn attempt(&mut self, registers: &Registers, locks: Vec<usize>) -> Result<Vec<ItemResult>, Stop> {
-        let group = self.group;
-        let record = match self.record.take() {
-            Some(record) => record,
-            None => registers.call(move |coordinator| coordinator.take_record(group, false)).await,
-        };
-        let now_ms = self.now_ms(registers);
-        let has_waited_long = Duration::from_millis(now_ms.saturating_sub(self.arrived_ms)) > registers.timeout / 8;
-        let is_starving = has_waited_long || self.conflicts >= registers.tunables.optimistic_attempts;
-        let started_ms = if is_starving { self.arrived_ms } else { now_ms };
-        let mut attempt = Attempt::new(registers, self, record, started_ms, locks);
+        let mut attempt = self.new_attempt(registers, locks).await;
         let result = attempt.run().await;
         // The client's next write must not race with the removal of the intents, which could undo it.
         self.record = attempt.clean_up().await;
         result
+    }
+
+    pub(super) async fn new_attempt<'a>(&'a mut self, registers: &'a Registers, locks: Vec<usize>) -> Attempt<'a> {
+        let key_group = self.key_group;
+        let record = match self.record.take() {
+            Some(record) => record,
+            None => registers.call(move |coordinator| coordinator.take_record(key_group, false)).await,
+        };
+        let now_ms = self.now_ms(registers);
+        let first_ms = *self.first_attempt_ms.get_or_insert(now_ms);
+        let has_waited_long = Duration::from_millis(now_ms.saturating_sub(first_ms)) > registers.timeout / 8;
+        let is_starving = has_waited_long || self.conflicts >= registers.tunables.optimistic_attempts;
+        Attempt::new(registers, self, record, if is_starving { first_ms } else { now_ms }, locks)
     }
 
     /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits for them to expire
@@ -210,16 +252,32 @@ impl Transaction {
     }
 
     /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.
-    async fn back_off(&mut self, registers: &Registers, why: Failure) {
+    pub(super) async fn back_off(&mut self, registers: &Registers, why: Failure) {
         registers.counters.count(Metric::TransactionRetries);
-        self.failed_attempts += 1;
+        self.count_failure(why);
         let mut pause = RETRY_PAUSE * self.failed_attempts;
         if why == Failure::Contended {
-            self.conflicts += 1;
             let bound_us = BACKOFF_STEP_US * u64::from(self.conflicts);
             pause = Duration::from_micros(1 + registers.rt.entropy() % bound_us);
         }
         registers.rt.sleep(pause).await;
+    }
+
+    pub(super) fn count_failure(&mut self, why: Failure) {
+        self.failed_attempts += 1;
+        self.conflicts += u32::from(why == Failure::Contended);
+    }
+
+    /// False once the transaction must lock the keys that it reads, or has failed repeatedly for other reasons than
+    /// conflicts. Those may lie with another member of its group.
+    pub(super) fn may_join_group(&self, registers: &Registers) -> bool {
+        let reads = self.items.iter().any(|item| item.write.is_none());
+        let locks_reads = reads && self.conflicts >= registers.tunables.optimistic_attempts;
+        !locks_reads && self.failed_attempts - self.conflicts < GROUP_FAILURES_MAX
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Relaxed)
     }
 
     fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {

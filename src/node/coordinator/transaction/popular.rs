@@ -1,0 +1,118 @@
+//! Pure. Finds the popular keys, which several transactions of this node write at the same time.
+//!
+//! Keys are known by their fingerprints. A wrong guess costs only time, because any transaction may run in any queue or
+//! alone.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::base::hash::Map;
+use crate::base::row_meta::TransactionId;
+use crate::base::time::Instant;
+
+/// How long a key stays popular after its core has announced it. That is repeated after half of this time.
+const POPULAR_FOR: Duration = Duration::from_secs(1);
+/// The number of keys at which a core forgets the locks or the announcements that it knows.
+const REMEMBERED_KEYS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct PopularKeys {
+    /// For each key, the number of transactions of this core's clients that are writing it.
+    writers: Map<u64, u32>,
+    /// For each key of this core, the last transaction of this node that has asked for its lock, until it lets go.
+    lockers: Map<u64, TransactionId>,
+    announced_at: Map<u64, Instant>,
+}
+
+impl PopularKeys {
+    /// Counts a client's transaction as a writer of its `keys`. Returns the position of the most popular one, if any is
+    /// popular. Among equals, all cores choose the same.
+    pub(super) fn add_writer(&mut self, keys: &[u64], now: Instant) -> Option<usize> {
+        let mut best = None;
+        for (at, key) in keys.iter().enumerate() {
+            let is_announced = self.is_announced_within(*key, now, POPULAR_FOR);
+            let writers = self.writers.entry(*key).or_default();
+            if is_announced || *writers > 0 {
+                best = best.max(Some((*writers, Reverse(*key), at)));
+            }
+            *writers += 1;
+        }
+        best.map(|(.., at)| at)
+    }
+
+    pub(super) fn remove_writer(&mut self, keys: &[u64]) {
+        for key in keys {
+            match self.writers.get_mut(key) {
+                Some(writers) if *writers > 1 => *writers -= 1,
+                _ => {
+                    self.writers.remove(key);
+                }
+            }
+        }
+    }
+
+    /// Notes a request for a lock. Returns true if another transaction has or awaits that lock.
+    pub(super) fn on_lock(&mut self, key: u64, id: TransactionId) -> bool {
+        // A lock that has failed is never removed.
+        if self.lockers.len() >= REMEMBERED_KEYS_MAX {
+            self.lockers.clear();
+        }
+        self.lockers.insert(key, id).is_some()
+    }
+
+    pub(super) fn on_unlock(&mut self, key: u64, id: TransactionId) {
+        if self.lockers.get(&key) == Some(&id) {
+            self.lockers.remove(&key);
+        }
+    }
+
+    pub(super) fn needs_announcement(&self, key: u64, now: Instant) -> bool {
+        !self.is_announced_within(key, now, POPULAR_FOR / 2)
+    }
+
+    pub(super) fn on_announced(&mut self, key: u64, now: Instant) {
+        if self.announced_at.len() >= REMEMBERED_KEYS_MAX {
+            self.announced_at.clear();
+        }
+        self.announced_at.insert(key, now);
+    }
+
+    fn is_announced_within(&self, key: u64, now: Instant, span: Duration) -> bool {
+        self.announced_at.get(&key).is_some_and(|at| now.since(*at) < span)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_popular_while_it_has_a_writer_or_was_announced_lately() {
+        let mut popular = PopularKeys::default();
+        let now = Instant::default();
+        assert_eq!(popular.add_writer(&[5, 9], now), None);
+        assert_eq!(popular.add_writer(&[7, 9], now), Some(1));
+        assert_eq!(popular.add_writer(&[5, 9], now), Some(1), "the key with more writers is chosen");
+        for keys in [[5, 9], [7, 9], [5, 9]] {
+            popular.remove_writer(&keys);
+        }
+        assert!(popular.writers.is_empty());
+        for key in [1, 2, 3] {
+            popular.on_announced(key, now);
+        }
+        assert_eq!(popular.add_writer(&[2, 1], now + POPULAR_FOR / 2), Some(1));
+        assert_eq!(popular.add_writer(&[3], now + POPULAR_FOR), None);
+    }
+
+    #[test]
+    fn locks_overlap_until_the_last_one_is_removed() {
+        let id = |attempt| TransactionId { started_ms: 1, record: 1, attempt };
+        let mut popular = PopularKeys::default();
+        assert!(!popular.on_lock(7, id(1)));
+        assert!(popular.on_lock(7, id(2)));
+        popular.on_unlock(7, id(1));
+        assert!(popular.on_lock(7, id(3)));
+        popular.on_unlock(7, id(3));
+        assert!(!popular.on_lock(7, id(4)));
+    }
+}

@@ -1,0 +1,252 @@
+//! The transactions that wait for a popular key, on the core that owns it. A task takes them from their queue in
+//! groups, makes one attempt for each group, and answers, requeues or releases its members.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::attempts::group::Fate;
+use super::record_pool::RecordSlot;
+use super::registers::{RETRY_PAUSE, Registers};
+use super::retries::Transaction;
+use crate::base::bugs::{self, Bug};
+use crate::base::condition::proposal::Needed;
+use crate::base::condition::transaction::{Declined, Item, TransactionResult};
+use crate::base::hash::KeyHash;
+use crate::base::limits::TRANSACTION_HOLD_WAIT_MAX;
+use crate::cluster::transaction::group::pack;
+use crate::node::coordinator::Coordinator;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{Failure, Reply, TransactionRequest};
+use crate::node::shared::task::Oneshot;
+
+/// After a group, its queue waits for the next transactions of the clients that it has answered. They would otherwise
+/// split into two halves that take turns. It waits for at most this share of the group's time, and `GATHER_WAIT_MAX`.
+const GATHER_WAIT_DIVISOR: u32 = 6;
+const GATHER_WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// What the transactions of one queue have in common.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QueueId {
+    key: Box<[u8]>,
+    needed: Needed,
+    /// A full disk accepts only the others.
+    adds_data: bool,
+    /// True if all their keys lie together, so that their record must lie there too.
+    is_in_key_group: bool,
+}
+
+/// It exists for as long as its task runs.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// In order of arrival.
+    waiting: VecDeque<Member>,
+    /// The length for which the task waits, and the signal that it is reached.
+    awaited: Option<(usize, Oneshot<()>)>,
+    /// Why the last group has failed, if it has.
+    failure: Option<Failure>,
+}
+
+struct Member {
+    transaction: Transaction,
+    reply_to: ReplyTo,
+}
+
+/// What the task of a queue does next.
+enum Next {
+    /// An attempt for these members, whose keys are the items of the transaction.
+    Attempt(Box<Transaction>, Vec<Member>),
+    AwaitBackup,
+    End,
+}
+
+impl Coordinator {
+    /// Queues a transaction on the core that owns the key of its item `popular`. The result is delivered as a reply.
+    pub(in crate::node::coordinator) fn queue_transaction(
+        &mut self,
+        reply_to: ReplyTo,
+        request: TransactionRequest,
+        popular: usize,
+    ) {
+        let transaction = Transaction::new(self, request);
+        let id = QueueId {
+            key: transaction.items[popular].key.clone(),
+            needed: transaction.needed,
+            adds_data: transaction.items.iter().any(Item::adds_data),
+            is_in_key_group: transaction.key_group.is_some(),
+        };
+        let member = Member { transaction, reply_to };
+        let Some(queue) = self.transactions.queues.get_mut(&id) else {
+            self.transactions.queues.entry(id.clone()).or_default().waiting.push_back(member);
+            return self.transactions.spawn(async move |registers| serve(registers, &id).await, |_, ()| {});
+        };
+        queue.waiting.push_back(member);
+        if let Some((_, signal)) = queue.awaited.take_if(|(length, _)| queue.waiting.len() >= *length) {
+            signal.set(());
+        }
+        self.announce_popular_key(KeyHash::of(&id.key).fingerprint());
+    }
+
+    fn queue(&mut self, id: &QueueId) -> &mut Queue {
+        self.transactions.queues.get_mut(id).expect("only its task removes a queue")
+    }
+
+    /// Takes the first transactions that fit into a group. Removes the queue if it is empty.
+    fn take_group(&mut self, id: &QueueId) -> Next {
+        let is_held = self.transactions.is_held() && !self.shards.rt.stop().is_raised();
+        self.fail_overdue(id, is_held);
+        let waiting = &mut self.queue(id).waiting;
+        if waiting.is_empty() {
+            self.transactions.queues.remove(id);
+            return Next::End;
+        }
+        if is_held {
+            return Next::AwaitBackup;
+        }
+        let (count, items) = pack(waiting.iter().map(|member| &member.transaction.items[..]));
+        let mut members: Vec<Member> = waiting.drain(..count).collect();
+        let merged = Transaction::merge(self, items, members.iter_mut().map(|member| &mut member.transaction));
+        Next::Attempt(Box::new(merged), members)
+    }
+
+    /// Ends the waiting transactions whose client has left, or whose time is up. The wait for a backup has a limit of
+    /// its own.
+    fn fail_overdue(&mut self, id: &QueueId, is_held: bool) {
+        let now = self.now();
+        let queue = self.queue(id);
+        let why = queue.failure.unwrap_or(Failure::Contended);
+        let mut waiting = std::mem::take(&mut queue.waiting);
+        waiting.retain_mut(|Member { transaction, reply_to }| {
+            if is_held {
+                transaction.began = now;
+            }
+            let is_held_too_long = is_held && now.since(transaction.arrived) >= TRANSACTION_HOLD_WAIT_MAX;
+            let failure = if transaction.is_cancelled() || is_held_too_long {
+                Failure::Busy
+            } else if !self.transactions.registers.may_retry(Failure::Contended, now.since(transaction.began)) {
+                why
+            } else {
+                return true;
+            };
+            self.reply(*reply_to, Reply::Transaction(Box::new(Err(failure))));
+            false
+        });
+        self.queue(id).waiting = waiting;
+    }
+
+    /// Acts on the fates of a group's members. Returns a signal if it is worth waiting for further transactions.
+    fn end_group(&mut self, id: &QueueId, members: Vec<Member>, fates: Vec<Fate>) -> Option<Oneshot<()>> {
+        let mut again = Vec::new();
+        let mut answered = 0;
+        let failure = shared_failure(&fates);
+        for (mut member, fate) in members.into_iter().zip(fates) {
+            match fate {
+                Fate::Answered(result) => {
+                    answered += 1;
+                    self.answer_member(member, result);
+                }
+                Fate::Again(why) => {
+                    member.transaction.count_failure(why);
+                    if member.transaction.may_join_group(&self.transactions.registers) {
+                        again.push(member);
+                    } else {
+                        self.release_member(member, why);
+                    }
+                }
+                Fate::Alone(why) => self.release_member(member, why),
+            }
+        }
+        let queue = self.queue(id);
+        queue.failure = failure;
+        again.into_iter().rev().for_each(|member| queue.waiting.push_front(member));
+        let length = queue.waiting.len() + answered;
+        let (fitting, _) = pack(queue.waiting.iter().map(|member| &member.transaction.items[..]));
+        let is_worth_waiting = answered > 0 && length > 1 && fitting == queue.waiting.len();
+        queue.awaited = is_worth_waiting.then(|| (length, Oneshot::new()));
+        queue.awaited.as_ref().map(|(_, signal)| signal.clone())
+    }
+
+    fn answer_member(&mut self, member: Member, mut result: Result<TransactionResult, Failure>) {
+        if let Ok(Err(Declined::Rejected { all, .. })) = &mut result
+            && !member.transaction.lists_rejections
+        {
+            all.clear();
+        }
+        self.reply(member.reply_to, Reply::Transaction(Box::new(result)));
+    }
+
+    /// Lets a transaction go on alone, or fail with `why` if its time is up.
+    fn release_member(&mut self, member: Member, why: Failure) {
+        if !self.transactions.registers.may_retry(Failure::Contended, self.now().since(member.transaction.began)) {
+            return self.answer_member(member, Err(why));
+        }
+        let Member { transaction, reply_to } = member;
+        self.run_alone(transaction, move |coordinator, result| {
+            coordinator.reply(reply_to, Reply::Transaction(Box::new(result)))
+        });
+    }
+}
+
+/// Makes attempts for the groups of a queue, until it is empty.
+async fn serve(registers: &Registers, id: &QueueId) {
+    loop {
+        let queue = id.clone();
+        match registers.call(move |coordinator| coordinator.take_group(&queue)).await {
+            Next::Attempt(merged, members) => run_group(registers, id, *merged, members).await,
+            Next::AwaitBackup => registers.rt.sleep(RETRY_PAUSE).await,
+            Next::End => return,
+        }
+    }
+}
+
+/// Makes the attempt for one group, and then waits until it is time for the next.
+async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction, mut members: Vec<Member>) {
+    let rt = &registers.rt;
+    let began = rt.now();
+    let (fates, record) = attempt(registers, id, &mut merged, &mut members).await;
+    let failure = shared_failure(&fates);
+    let queue = id.clone();
+    let end = move |coordinator: &mut Coordinator| {
+        coordinator.transactions.records.put_back(record);
+        coordinator.end_group(&queue, members, fates)
+    };
+    let signal = registers.call(end).await;
+    if let Some(why) = failure {
+        merged.back_off(registers, why).await;
+    } else if let Some(signal) = signal {
+        let wait = GATHER_WAIT_MAX.min(rt.now().since(began) / GATHER_WAIT_DIVISOR);
+        signal.until(rt, rt.now() + wait).await;
+    }
+}
+
+/// Returns the fates of the members, and the record key if it may be reused.
+async fn attempt(
+    registers: &Registers,
+    id: &QueueId,
+    merged: &mut Transaction,
+    members: &mut Vec<Member>,
+) -> (Vec<Fate>, Option<RecordSlot>) {
+    let locks = (0..merged.items.len()).filter(|at| merged.items[*at].write.is_some()).collect();
+    let mut attempt = merged.new_attempt(registers, locks).await;
+    let validated = attempt.prepare_group().await;
+    if bugs::is_active(Bug::GroupAdmitsLatecomers) {
+        let queue = id.clone();
+        members.extend(registers.call(move |coordinator| coordinator.queue(&queue).waiting.split_off(0)).await);
+    }
+    let items: Vec<&[Item]> = members.iter().map(|member| &member.transaction.items[..]).collect();
+    let fates = attempt.decide_group(validated, &items).await;
+    // A client's next write must not race with the removal of the intents, which could undo it.
+    (fates, attempt.clean_up().await)
+}
+
+/// Returns why members must try again, if none has been answered.
+fn shared_failure(fates: &[Fate]) -> Option<Failure> {
+    let mut failure = None;
+    for fate in fates {
+        match fate {
+            Fate::Answered(_) => return None,
+            Fate::Again(why) => failure = Some(*why),
+            Fate::Alone(_) => {}
+        }
+    }
+    failure
+}
