@@ -29,7 +29,7 @@ from results import Results, Run, exit_code, markdown_table, rounded, say
 from servers import ETCD_VALUE, VALUE, EtcdMember, start_etcd
 from settings import positive, program, selected
 
-MEMBERS, VOLUME_MIB, TIMEOUT_S = 3, 1024, 60
+VOLUME_MIB, TIMEOUT_S = 1024, 60
 LINK_MS = 1
 # The slope is taken between these delays. Both exceed a sync, so that no round trip hides behind one.
 SHORT_MS, LONG_MS = 4, 12
@@ -79,7 +79,28 @@ ETCD = {
     READ_TWO: post("/v3/kv/txn", success=[{"requestRange": {"key": key}} for key in PAIR]),
     WRITE_TWO: post("/v3/kv/txn", success=etcd_puts(PAIR)),
 }
-CONTENDED = [INCREMENT, CONDITIONAL, WRITE_TWO]
+CONTENDED = [INCREMENT, CONDITIONAL]
+# `kvstore bench` puts a new key here for each request.
+RECEIPT = "{{key}}"
+ORDER, SAME_TWO = "a bounded decrement and a receipt", "the same two keys"
+STOCK = {"key": "stock", "by": -1, "min": -(10**15)}
+POPULAR = {
+    ORDER: post("/txn", items=[STOCK, {"key": RECEIPT, "value": VALUE, "if": "absent"}]),
+    SAME_TWO: KVSTORE[WRITE_TWO],
+}
+# etcd has no decrement, so it overwrites the stock. A real one would have to be read, compared and retried.
+IS_ABSENT = {"key": RECEIPT, "target": "VERSION", "result": "EQUAL", "version": 0}
+ETCD_POPULAR = {
+    ORDER: post("/v3/kv/txn", compare=[IS_ABSENT], success=etcd_puts(["stoc", RECEIPT])),
+    SAME_TWO: ETCD[WRITE_TWO],
+}
+POPULAR_CLIENTS = [16, 128, 1000]
+# The clients and the accounts of each row.
+TRANSFERS = {
+    "one client's transfers": (1, 1_000_000),
+    "transfers among a million accounts, 16 clients": (16, 1_000_000),
+    "transfers among ten accounts, 16 clients": (16, 10),
+}
 ALONE, BESIDE_EXPORT = "alone", "beside an export"
 ROUND_TRIPS, TIME, RATE, P50, P99 = "Round trips", "Time, ms", "Per second", "p50, ms", "p99, ms"
 
@@ -93,6 +114,8 @@ class Settings:
     old: str
     seconds: int
     export_mb: int
+    members: int
+    only_transactions: bool
 
     @property
     def programs(self) -> dict[str, str]:
@@ -101,6 +124,10 @@ class Settings:
     @property
     def export_row(self) -> str:
         return f"export of {self.export_mb} MB at quorum"
+
+
+def popular_row(row: str, clients: int) -> str:
+    return f"{row}, {clients:,} clients"
 
 
 def elapsed_ms(action: Callable[[], object]) -> float:
@@ -139,7 +166,7 @@ class System:
         return statistics.mean(map(elapsed_ms, exports))
 
     def bench(self, flags: Sequence[str], target: str, failed_percent_max: int = 0) -> Run:
-        words = ["-cpus", "1", "-c", str(CLIENTS), *flags]
+        words = ["-cpus", "1", *([] if "-c" in flags else ["-c", str(CLIENTS)]), *flags]
         urls = [f"http://{HOST}:{port}{target}" for port in self.cluster.ports]
         return kvstore_nodes.bench([self.settings.bin], TIMEOUT_S, words + urls, failed_percent_max)
 
@@ -167,9 +194,25 @@ class System:
             self.measure_cost(row, partial(self.request_ms, request))
         for row in CONTENDED:
             if row in requests:
-                with self.results.measuring(self.name, [f"{row}: {RATE}"]):
-                    # A request may end as contended.
-                    self.add(row, RATE, self.repeat(requests[row], failed_percent_max=1).requests_per_s)
+                self.measure_rate(row, partial(self.repeat, requests[row]))
+
+    def measure_popular_keys(self, requests: Mapping[str, Request]) -> None:
+        for row, request in requests.items():
+            for clients in POPULAR_CLIENTS:
+                # These keys are valid base64, and differ between the runs.
+                receipts = ["-key-format", f"{clients:04}{{seq:08}}", "-keys", "100000000", "-dist", "sequential"]
+                flags = ["-c", str(clients), *(receipts if RECEIPT in request.body else [])]
+                self.measure_rate(popular_row(row, clients), partial(self.repeat, request, *flags))
+
+    def measure_transfers(self) -> None:
+        for row, (clients, accounts) in TRANSFERS.items():
+            flags = f"-workload transfer -z {self.settings.seconds}s -c {clients} -keys {accounts}"
+            self.measure_rate(row, partial(self.bench, flags.split(), "/"))
+
+    def measure_rate(self, row: str, run: Callable[..., Run]) -> None:
+        with self.results.measuring(self.name, [f"{row}: {RATE}"]):
+            # A request may end as contended.
+            self.add(row, RATE, run(failed_percent_max=1).requests_per_s)
 
     def measure_gets(self, row: str) -> None:
         run = self.repeat(KVSTORE[GET], "-rate", str(GETS_PER_S))
@@ -204,17 +247,20 @@ def measure_system(settings: Settings, name: str, results: Results, link_delay_m
     require(settings.programs[name])
     say(f"measuring {name}")
     with contextlib.ExitStack() as stack:
-        volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(MEMBERS)]
+        volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(settings.members)]
         for volume in volumes:
             volume.limit(COMMON)
         folders = [volume.path for volume in volumes]
         cluster = etcd_cluster(folders) if name == "etcd" else kvstore_cluster(settings.programs[name], folders)
         system = System(name, settings, stack.enter_context(cluster), results, link_delay_ms)
-        if name == "etcd":
-            system.measure_requests(ETCD)
-        else:
-            system.measure_requests(KVSTORE)
-            system.measure_export()
+        if not settings.only_transactions:
+            system.measure_requests(ETCD if name == "etcd" else KVSTORE)
+            if name != "etcd":
+                system.measure_export()
+        system.cluster.relay.delay(link_delay_ms)
+        if name != "etcd":
+            system.measure_transfers()
+        system.measure_popular_keys(ETCD_POPULAR if name == "etcd" else POPULAR)
 
 
 def print_table(results: Results, systems: list[str], title: str, rows: list[str], units: list[str]) -> None:
@@ -239,9 +285,12 @@ def measure(settings: Settings) -> bool:
             measure_system(settings, name, results, link_delay_ms)
             versions.append(f"{name} {version_of(settings.programs[name])}")
     table = partial(print_table, results, settings.systems)
-    table("Request", [*KVSTORE, settings.export_row], [ROUND_TRIPS, TIME])
-    table(f"{CLIENTS} clients on the same keys", CONTENDED, [RATE])
-    table(f"{GETS_PER_S} quorum GETs a second", [ALONE, BESIDE_EXPORT], [P50, P99])
+    if not settings.only_transactions:
+        table("Request", [*KVSTORE, settings.export_row], [ROUND_TRIPS, TIME])
+        table(f"{GETS_PER_S} quorum GETs a second", [ALONE, BESIDE_EXPORT], [P50, P99])
+        table(f"{CLIENTS} clients on the same key", CONTENDED, [RATE])
+    popular = [popular_row(row, clients) for row in POPULAR for clients in POPULAR_CLIENTS]
+    table("Transactions", [*popular, *TRANSFERS], [RATE])
     print(f"Measured on {machine('modelled volumes')}, with {', '.join(versions)}.")
     print(f"A round trip between members took {link_ms:.2f} ms.")
     return not results.failed
@@ -256,6 +305,8 @@ def parse() -> Settings:
     add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
     add("-seconds", metavar="3", type=positive, default=3, help="length of a measurement with several clients")
     add("-export-mb", metavar="16", type=positive, default=16, help="MB of values in the export")
+    add("-members", metavar="3", type=positive, default=3, help="size of the cluster")
+    add("-only-transactions", action="store_true", help="measure only the rates of transactions")
     flags = parser.parse_args()
     systems = ["kvstore", "old", "etcd"] if flags.old else ["kvstore", "etcd"]
     flags.systems = selected(parser, "-systems", flags.systems, systems)

@@ -12,8 +12,10 @@ import (
 const (
 	// concurrentRequests also limits the connections in use.
 	concurrentRequests = 64
-	// With this many requests for a key under way, the next is waiting at the node when the key becomes free.
-	requestsPerKey = 8
+	// With this many conditional writes of a key under way, the next is waiting at the node when the key becomes free.
+	writesPerKey = 8
+	// A node commits the transactions that wait for a key together, so more of them are sent.
+	transactionsPerKey = concurrentRequests / 2
 )
 
 var errQueued = errors.New("it has waited too long behind others of this client")
@@ -44,26 +46,32 @@ func (s semaphore) acquire(ctx context.Context, giveUp <-chan time.Time) error {
 	}
 }
 
-// queues limit the requests under way, in all and for each key. The cluster applies the transactions and conditional
-// writes of one key one after the other. Sent all at once, they would take every connection, and time out in the node.
+// queues limit the requests under way, in all and for each key. The transactions and conditional writes of one key
+// take turns in the cluster. Sent all at once, they would take every connection, and time out in the node.
 type queues struct {
 	all semaphore
 	// expiredAt is when a request has last waited too long.
 	expiredAt atomic.Pointer[time.Time]
 
 	mu    sync.Mutex
-	byKey map[string]*keyQueue
+	byKey map[queueID]*keyQueue
+}
+
+// A key has one queue for its transactions and one for its conditional writes, which differ in their limits.
+type queueID struct {
+	key   string
+	limit int
 }
 
 type keyQueue struct {
-	key   string
+	id    queueID
 	turns semaphore
 	// requests counts those that are under way or waiting.
 	requests int
 }
 
 func newQueues() *queues {
-	return &queues{all: make(semaphore, concurrentRequests), byKey: map[string]*keyQueue{}}
+	return &queues{all: make(semaphore, concurrentRequests), byKey: map[queueID]*keyQueue{}}
 }
 
 // waitMax returns half of the time that a caller has left. A request that is sent later would make the node work for a
@@ -78,10 +86,10 @@ func (q *queues) waitMax(ctx context.Context) time.Duration {
 }
 
 // enter waits until a request may be sent.
-func (q *queues) enter(ctx context.Context, keys []string, timeout time.Duration) (leave func(), failure *Error) {
+func (q *queues) enter(ctx context.Context, r *request, timeout time.Duration) (leave func(), failure *Error) {
 	giveUp := time.NewTimer(min(timeout, q.waitMax(ctx)))
 	defer giveUp.Stop()
-	joined := q.join(keys)
+	joined := q.join(r)
 	var held []semaphore
 	leave = func() {
 		for _, s := range held {
@@ -114,16 +122,21 @@ func (q *queues) enter(ctx context.Context, keys []string, timeout time.Duration
 }
 
 // join counts a request in the queues of its keys, and returns them, the longest first.
-func (q *queues) join(keys []string) []*keyQueue {
+func (q *queues) join(r *request) []*keyQueue {
+	limit := writesPerKey
+	if r.path == "/txn" {
+		limit = transactionsPerKey
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var joined []*keyQueue
-	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
-		if q.byKey[key] == nil {
-			q.byKey[key] = &keyQueue{key: key, turns: make(semaphore, requestsPerKey)}
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(r.lockedKeys))) {
+		id := queueID{key, limit}
+		if q.byKey[id] == nil {
+			q.byKey[id] = &keyQueue{id: id, turns: make(semaphore, limit)}
 		}
-		q.byKey[key].requests++
-		joined = append(joined, q.byKey[key])
+		q.byKey[id].requests++
+		joined = append(joined, q.byKey[id])
 	}
 	slices.SortStableFunc(joined, func(a, b *keyQueue) int { return b.requests - a.requests })
 	return joined
@@ -134,7 +147,7 @@ func (q *queues) part(joined []*keyQueue) {
 	defer q.mu.Unlock()
 	for _, queue := range joined {
 		if queue.requests--; queue.requests == 0 {
-			delete(q.byKey, queue.key)
+			delete(q.byKey, queue.id)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func (c *cluster) send(ctx context.Context, r *request, l limits) (*answer, erro
 
 func (c *cluster) attempt(ctx context.Context, r *request, l limits, startedAt time.Time) (*answer, *Error) {
 	if !l.skipsQueues {
-		leave, failure := c.queues.enter(ctx, r.lockedKeys, max(l.retryFor, l.timeout)-now().Sub(startedAt))
+		leave, failure := c.queues.enter(ctx, r, max(l.retryFor, l.timeout)-now().Sub(startedAt))
 		if failure != nil {
 			return nil, failure
 		}

@@ -57,8 +57,10 @@ RETRY_BURST = 100
 RETRIES_PER_SECOND = 10
 # The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
 RESERVED_RETRIES = 50
-# With this many requests for a key under way, the next is waiting at the node when the key becomes free.
+# With this many conditional writes of a key under way, the next is waiting at the node when the key becomes free.
 REQUESTS_PER_KEY = 8
+# A node commits the transactions that wait for a key together, so more of them are sent.
+TRANSACTIONS_PER_KEY = 32
 # A call that is interrupted sooner was not ended by its caller's deadline.
 DEADLINE_SECONDS_MIN = 0.1
 # A call may spend this share of its time in a queue. An overloaded node takes half of the deadline for its answers.
@@ -492,7 +494,8 @@ class _Cluster:
     @contextmanager
     def _turn(self, request: _Request, queue_deadline: float) -> Iterator[None]:
         keys = sorted(set(request.locked_keys))
-        queues = [_key_queues.setdefault((os.getpid(), id(self), key), _KeyQueue()) for key in keys]
+        limit = TRANSACTIONS_PER_KEY if request.target.startswith("/txn") else REQUESTS_PER_KEY
+        queues = [_key_queues.setdefault((os.getpid(), id(self), key, limit), _KeyQueue(limit)) for key in keys]
         queues.sort(key=_KeyQueue.length, reverse=True)
         with ExitStack() as turns:
             # A request waits only in the longest of its queues, so it holds up no other key meanwhile.
@@ -565,14 +568,15 @@ class _Cluster:
 
 
 class _KeyQueue:
-    """Lets the transactions and conditional writes of one key wait in the client, in the order of their arrival.
+    """Lets the transactions or the conditional writes of one key wait in the client, in the order of their arrival.
 
-    The cluster applies them one after the other. Sent all at once, they would time out there with an unknown outcome.
+    They take turns in the cluster. Sent all at once, they would time out there with an unknown outcome.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._lock = threading.Lock()
-        # The first REQUESTS_PER_KEY are under way, and their events are set.
+        # The first `limit` are under way, and their events are set.
         self._requests: list[threading.Event] = []
 
     def length(self) -> int:
@@ -584,7 +588,7 @@ class _KeyQueue:
         may_send = threading.Event()
         try:
             with self._lock:
-                if deadline is not None or len(self._requests) < REQUESTS_PER_KEY:
+                if deadline is not None or len(self._requests) < self._limit:
                     self._requests.append(may_send)
                     self._wake_first()
             if deadline is not None and not may_send.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
@@ -596,13 +600,13 @@ class _KeyQueue:
                 self._wake_first()
 
     def _wake_first(self) -> None:
-        for may_send in self._requests[:REQUESTS_PER_KEY]:
+        for may_send in self._requests[: self._limit]:
             may_send.set()
 
 
-# The queues by process, cluster and key. Each process has its own, because a fork copies locks and requests without
-# their threads. They are not a part of the client, which could then not be pickled for a pool of processes.
-_key_queues: WeakValueDictionary[tuple[int, int, str], _KeyQueue] = WeakValueDictionary()
+# The queues by process, cluster, key and limit. Each process has its own, because a fork copies locks and requests
+# without their threads. They are not a part of the client, which could then not be pickled for a pool of processes.
+_key_queues: WeakValueDictionary[tuple[int, int, str, int], _KeyQueue] = WeakValueDictionary()
 
 
 class _Patience:

@@ -30,6 +30,10 @@ const PROBE_MS = 500;
 const PROBE_INTERVAL_MS = 2000;
 // A node that may be frozen has this long to answer. No call waits for that, and a distant node needs the time.
 const BACKGROUND_PROBE_MS = 2000;
+// With this many conditional writes of a key under way, the next is waiting at the node when the key becomes free.
+const WRITES_PER_KEY = 8;
+// A node commits the transactions that wait for a key together, so more of them are sent.
+const TRANSACTIONS_PER_KEY = CONCURRENT_REQUESTS / 2;
 // The retries of unavailable keys leave this much of the budget, so that they do not hold up the calls for other keys.
 const RESERVED_RETRIES = 50;
 // Beyond this share of maxCalls, a call does not wait for the budget to fill, which would shut out new calls.
@@ -39,7 +43,8 @@ export class Cluster {
   #closing = new AbortController();
   #budget = new RetryBudget();
   #queue = new RequestQueue(CONCURRENT_REQUESTS);
-  #keyQueues = new KeyQueues();
+  #writeQueues = new KeyQueues(WRITES_PER_KEY);
+  #transactionQueues = new KeyQueues(TRANSACTIONS_PER_KEY);
   #patience = new Patience();
   #rebalancedAt = performance.now();
   /** @type {Node[]} */
@@ -183,9 +188,10 @@ export class Cluster {
   }
 
   /** @template T @param {Request} request @param {number} deadline @param {() => Promise<T>} run */
-  #inTurn({ lockedKeys = [], signal }, deadline, run) {
+  #inTurn({ target, lockedKeys = [], signal }, deadline, run) {
+    const keyQueues = target.startsWith("/txn") ? this.#transactionQueues : this.#writeQueues;
     // The keys come first, so that a request takes no connection while it waits for a key.
-    return this.#keyQueues.run(lockedKeys, deadline, signal, async () => {
+    return keyQueues.run(lockedKeys, deadline, signal, async () => {
       await this.#queue.enter(deadline, signal);
       try {
         return await run();

@@ -6,8 +6,6 @@ import { Unavailable } from "./errors.js";
 
 const RETRY_BURST = 100;
 const RETRIES_PER_SECOND = 10;
-// With this many requests for a key under way, the next is waiting at the node when the key becomes free.
-const REQUESTS_PER_KEY = 8;
 
 /** A node has taken longer than one of the client's own timeouts. */
 export class Timeout extends Error {}
@@ -169,12 +167,18 @@ export class RequestQueue {
 }
 
 /**
- * Lets the transactions and conditional writes of one key wait in the client. The cluster applies them one after the
- * other. Sent all at once, they would take every connection, and time out in the node with an unknown outcome.
+ * Lets the transactions or the conditional writes of one key wait in the client. They take turns in the cluster.
+ * Sent all at once, they would take every connection, and time out in the node with an unknown outcome.
  */
 export class KeyQueues {
   /** @type {Map<string, RequestQueue>} */
   #queues = new Map();
+  #limit;
+
+  /** @param {number} limit The requests that may be under way for one key. */
+  constructor(limit) {
+    this.#limit = limit;
+  }
 
   /**
    * Runs `send` in its turn. It waits only in the longest of its queues, so it holds up no other key meanwhile.
@@ -188,7 +192,7 @@ export class KeyQueues {
     const entered = new Map();
     try {
       for (const key of longestFirst) {
-        const queue = this.#queues.get(key) ?? new RequestQueue(REQUESTS_PER_KEY);
+        const queue = this.#queues.get(key) ?? new RequestQueue(this.#limit);
         this.#queues.set(key, queue);
         if (queue.tryEnter()) {
           entered.set(key, queue);

@@ -18,6 +18,10 @@ use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF, RetryBudget, pause_after};
 
 /// This also limits the connections to each node.
 const CONCURRENT_REQUESTS: usize = 64;
+/// With this many conditional writes of a key under way, the next is waiting at the node when the key becomes free.
+const WRITES_PER_KEY: usize = 8;
+/// A node commits the transactions that wait for a key together, so more of them are sent.
+const TRANSACTIONS_PER_KEY: usize = CONCURRENT_REQUESTS / 2;
 /// A client keeps this many idle connections to all its nodes together.
 const IDLE_CONNECTIONS_MAX: usize = 128;
 /// This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
@@ -41,7 +45,8 @@ pub(crate) struct Cluster {
     node_options: NodeOptions,
     max_calls: usize,
     calls: Semaphore,
-    key_queues: KeyQueues,
+    write_queues: KeyQueues,
+    transaction_queues: KeyQueues,
     requests: Semaphore,
     patience: Patience,
     budget: Mutex<RetryBudget>,
@@ -56,7 +61,8 @@ impl Cluster {
             node_options,
             max_calls,
             calls: Semaphore::new(max_calls.min(Semaphore::MAX_PERMITS)),
-            key_queues: KeyQueues::default(),
+            write_queues: KeyQueues::new(WRITES_PER_KEY),
+            transaction_queues: KeyQueues::new(TRANSACTIONS_PER_KEY),
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             patience: Patience::default(),
             budget: Mutex::new(RetryBudget::new(Instant::now())),
@@ -135,10 +141,11 @@ impl Cluster {
         request: &'a Request,
         started_at: Instant,
     ) -> (Vec<Place<'a>>, SemaphorePermit<'a>) {
+        let key_queues = if request.is_transaction() { &self.transaction_queues } else { &self.write_queues };
         loop {
             let queued_at = Instant::now();
             // The keys come first, so that a request takes no connection while it waits for a key.
-            let places = self.key_queues.enter(&request.locked_keys).await;
+            let places = key_queues.enter(&request.locked_keys).await;
             let permits = (places, self.requests.acquire().await.expect("the semaphore is never closed"));
             let Some(until) = self.patience.delay_until(started_at, queued_at) else {
                 return permits;

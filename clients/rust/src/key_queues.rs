@@ -1,6 +1,6 @@
-//! Lets the transactions and conditional writes of one key wait in the client.
+//! Lets the transactions or the conditional writes of one key wait in the client.
 //!
-//! The cluster applies them one after the other. Sent all at once, they would take every connection of the client, and
+//! They take turns in the cluster. Sent all at once, they would take every connection of the client, and
 //! time out in the node with an unknown outcome.
 
 use std::cmp::Reverse;
@@ -11,12 +11,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::node::lock;
 
-/// With this many requests under way, the next is waiting at the node when the key becomes free.
-const REQUESTS_PER_KEY: usize = 8;
-
 /// Has a queue for each key that a request is using or waiting for.
-#[derive(Default)]
 pub(crate) struct KeyQueues {
+    /// The requests that may be under way for one key.
+    limit: usize,
     queues: Mutex<HashMap<String, Queue>>,
 }
 
@@ -37,6 +35,10 @@ pub(crate) struct Place<'a> {
 }
 
 impl KeyQueues {
+    pub(crate) fn new(limit: usize) -> KeyQueues {
+        KeyQueues { limit, queues: Mutex::default() }
+    }
+
     /// Waits until a request may be sent. It waits only in the longest of its queues, so it holds up no other key
     /// meanwhile. Of the others, it then takes the permits that are free.
     pub(crate) async fn enter<'a>(&'a self, keys: &'a BTreeSet<String>) -> Vec<Place<'a>> {
@@ -54,7 +56,7 @@ impl KeyQueues {
 
     fn join<'a>(&'a self, key: &'a str) -> Place<'a> {
         let mut queues = lock(&self.queues);
-        let new_queue = || Queue { permits: Arc::new(Semaphore::new(REQUESTS_PER_KEY)), requests: 0 };
+        let new_queue = || Queue { permits: Arc::new(Semaphore::new(self.limit)), requests: 0 };
         let queue = queues.entry(key.to_owned()).or_insert_with(new_queue);
         let ahead = queue.requests;
         queue.requests += 1;
@@ -81,11 +83,11 @@ mod tests {
 
     #[test]
     fn requests_that_end_or_give_up_leave_nothing_behind() {
-        let queues = KeyQueues::default();
+        let queues = KeyQueues::new(8);
         let popular = BTreeSet::from(["b".to_owned()]);
         let both = BTreeSet::from(["a".to_owned(), "b".to_owned()]);
         let mut sent: Vec<_> = (0..20).filter_map(|_| queues.enter(&popular).now_or_never()).collect();
-        assert_eq!(sent.len(), REQUESTS_PER_KEY);
+        assert_eq!(sent.len(), 8);
         assert!(queues.enter(&both).now_or_never().is_none());
         sent.pop();
         assert!(queues.enter(&both).now_or_never().is_some());

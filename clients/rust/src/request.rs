@@ -29,6 +29,10 @@ impl Request {
         Request { path, is_write: true, ..Request::default() }
     }
 
+    pub(crate) fn is_transaction(&self) -> bool {
+        self.path == "/txn"
+    }
+
     /// Sets a parameter of the query, or replaces it.
     pub(crate) fn set(&mut self, name: &'static str, value: impl ToString) {
         self.query.insert(name, value.to_string());

@@ -101,7 +101,11 @@ fn single_result(item: &Item, status: u16, version: Option<Version>, body: &Valu
 fn transaction_result(items: &[Item], keys: &Keys, status: u16, body: &Value) -> Option<CallResult> {
     if status == 412 {
         let item = (0..items.len()).find(|at| body["failed_items"][0] == *at)?;
-        return Some(CallResult::Rejected { item, version: None });
+        // The item that has caused the error is listed as the transaction has found it.
+        let mut listed = body["items"].as_array().into_iter().flatten();
+        let found = listed.find(|row| row["index"] == item && row["value"].is_string());
+        let version = found.and_then(|row| Version::parse(row["version"].as_str()?.as_bytes()));
+        return Some(CallResult::Rejected { item, version });
     }
     let rows = body["items"].as_array().filter(|rows| status == 200 && rows.len() == items.len())?;
     let states = items.iter().zip(rows).map(|(item, row)| {

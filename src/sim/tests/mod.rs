@@ -303,7 +303,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
-        assert!(sum.committed > 500 && sum.snapshots > 200, "{sum:?}");
+        assert!(sum.committed > 500 && sum.merged > 200 && sum.snapshots > 200, "{sum:?}");
         assert!(sum.rejected > 100 && sum.in_doubt > 10, "{sum:?}");
         for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
             assert!(count > 30, "{sum:?}");

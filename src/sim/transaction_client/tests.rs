@@ -213,9 +213,17 @@ fn injected_bugs_in_transactions_are_caught() {
     assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a", "+b", "+c"]);
 }
 
-/// Clients whose transactions are rejected on the writes of each other, and a reader that notices if those are missing.
-const REJECTING_CROWD: &[&str] =
-    &["crowd: +a ~b", "crowd: +a ^b", "crowd: +a ^b", "crowd: +a ^b; b", "crowd: +a ~b; +a ^b", "+b +a; b", "b"];
+/// A crowd whose transactions are rejected on the writes of each other. Deadlocks over `c` abort some of its groups.
+const REJECTING_CROWD: &[&str] = &[
+    "crowd: +a ~b",
+    "crowd: +a ~b; +a ^b",
+    "crowd: +a ^b",
+    "crowd: +a ^b",
+    "crowd: +a ^b; +a +c",
+    "crowd: +a +c; +a ^b",
+    "+c +a",
+    "+c +a; b",
+];
 /// A crowd whose key gets plain writes.
 const OVERWRITTEN_CROWD: &[&str] = &["crowd: +a +b", "crowd: +a +b", "crowd: +a +b", "crowd: +a +b", "=a; b; a"];
 
@@ -236,8 +244,13 @@ fn groups_are_serializable_and_are_finished_without_their_coordinators() {
 
 #[test]
 #[ignore = "long run"]
-fn injected_bugs_in_the_rejections_of_groups_are_caught() {
+fn the_injected_rejection_before_a_commit_is_caught() {
     assert_caught(Bug::GroupRejectsBeforeCommit, 1, Fault::Delay, REJECTING_CROWD);
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_injected_rejection_after_an_unknown_commit_is_caught() {
     assert_caught(Bug::GroupRejectsAfterUnknownCommit, 3, Fault::Pause, REJECTING_CROWD);
 }
 

@@ -20,9 +20,9 @@ from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import chain, count, pairwise
 from pathlib import Path
-from queue import SimpleQueue
 from types import SimpleNamespace
 from unittest import TestCase, mock
+from uuid import uuid4
 
 DOCS = Path(__file__).parents[3] / "docs"
 sys.path.insert(0, str(DOCS / "examples"))
@@ -181,7 +181,7 @@ def sales():
         assert not recipes.buy(kv, order, order)
         settled(kv.put, f"stock/{order}", "1")
         with suppress(ConditionFailed):
-            settled(kv.transaction, *recipes.purchase(order, [order]))
+            settled(kv.transaction, *recipes.purchase(order, order))
         require(not placed(order), "a refused order was placed")
 
     settled(kv.batch, {"stock/book": "50", "stock/last": "1", "stock/rush": "40"})
@@ -192,15 +192,9 @@ def sales():
     assert placed("book") == {f"book{number}" for number, is_placed in orders.items() if is_placed}
     assert len(placed("book")) == 50 and kv.get("stock/book").value == b"0"
 
-    waiting = SimpleQueue()
-    seller = mock.Mock(wraps=LosesAnswers(NODES, retry_for=120))
     order_ids = [f"rush{number // 2}" for number in range(120)]
     with ThreadPoolExecutor(16) as pool:
-        results = pool.map(lambda order_id: recipes.buy_with_others(kv, "rush", order_id, waiting), order_ids)
-        wait_until(lambda: waiting.qsize() == 16)
-        threading.Thread(target=recipes.sell, args=[seller, "rush", waiting], daemon=True).start()
-        results = list(results)
-    assert len(seller.transaction.call_args_list[0].args) == 1 + 8
+        results = list(pool.map(lambda order_id: recipes.buy(kv, "rush", order_id), order_ids))
     sold = placed("rush")
     assert results == [order_id in sold for order_id in order_ids]
     assert len(sold) == 40 and kv.get("stock/rush").value == b"0"
@@ -382,7 +376,7 @@ def queue():
     def run_some(recipes, client):
         """Returns the numbers of the jobs whose results it has stored."""
         waiting = names(client)
-        jobs = [recipes.claim(client, name) for name in random.sample(waiting, min(2, len(waiting)))]
+        jobs = [recipes.claim(client, name, uuid4().hex) for name in random.sample(waiting, min(2, len(waiting)))]
         return [int(job.text) for job in jobs if job and finish(recipes, client, job)]
 
     def step(client, number):
@@ -404,11 +398,16 @@ def queue():
     def stalled_worker(recipes):
         number = next(unique)
         recipes.add_job(LosesAnswers(NODES), number, str(number))
-        while not (job := recipes.claim(kv, names(kv)[0])):
+        while not (job := recipes.claim(kv, names(kv)[0], uuid4().hex)):
             time.sleep(0.01)
         drain(recipes)
         require(not finish(recipes, kv, job), "both workers have stored results")
         check([number])
+
+    recipes.add_job(kv, "lost", "lost")
+    job = recipes.claim(LosesAnswers(NODES), names(kv)[0], "the claim")
+    assert (job.text, job.attempt) == ("lost", 1) and not recipes.claim(kv, job.name, "another claim")
+    assert finish(recipes, kv, job)
 
     steps = amid_faults(step)
     assert sorted(chain(drain(recipes), *steps.values())) == sorted(steps)

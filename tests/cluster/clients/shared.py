@@ -248,13 +248,13 @@ def a_popular_key_does_not_hold_up_other_calls(Client, key):
         lambda kv, _: kv.delete("held", condition="present"),
         lambda kv, _: kv.expire("held", "1h"),
     ]
-    for write in writes:
+    for write, limit in zip(writes, [kvstore.TRANSACTIONS_PER_KEY, *[kvstore.REQUESTS_PER_KEY] * 3]):
         with stub() as server, ThreadPoolExecutor(RUSH) as pool:
             server.usual_answer = NO_ITEMS
             kv = Client([server.name], timeout=FOR_EVER)
             try:
                 rush = start_all(pool, [partial(write, kv, number) for number in range(RUSH)])
-                for _ in range(kvstore.REQUESTS_PER_KEY):
+                for _ in range(limit):
                     server.held.get()
                 impatient = kv.with_options(timeout=20, retry_for=0)
                 impatient.get(key)
@@ -275,7 +275,7 @@ def a_transaction_that_waits_for_one_key_does_not_hold_up_its_others(Client, key
         account, popular = {"key": "account", "by": 1}, {"key": "held", "by": -1}
         try:
             rush = start_all(pool, [partial(kv.transaction, popular)] * (RUSH // 2))
-            for _ in range(kvstore.REQUESTS_PER_KEY):
+            for _ in range(kvstore.TRANSACTIONS_PER_KEY):
                 server.held.get()
             rush += start_all(pool, [partial(kv.transaction, account, popular)] * (RUSH // 2))
             impatient = kv.with_options(timeout=20, retry_for=0)

@@ -1,6 +1,7 @@
 //! Tests of the transaction protocol: contention, dead coordinators and the reuse of records.
 
 mod expiry;
+mod groups;
 mod limits;
 mod scans;
 mod versions;
