@@ -29,7 +29,7 @@ from results import Results, Run, exit_code, markdown_table, rounded, say
 from servers import ETCD_VALUE, VALUE, EtcdMember, start_etcd
 from settings import positive, program, selected
 
-VOLUME_MIB, TIMEOUT_S = 1024, 60
+MEMBERS, VOLUME_MIB, TIMEOUT_S = 3, 1024, 60
 LINK_MS = 1
 # The slope is taken between these delays. Both exceed a sync, so that no round trip hides behind one.
 SHORT_MS, LONG_MS = 4, 12
@@ -114,7 +114,6 @@ class Settings:
     old: str
     seconds: int
     export_mb: int
-    members: int
     only_transactions: bool
 
     @property
@@ -247,7 +246,7 @@ def measure_system(settings: Settings, name: str, results: Results, link_delay_m
     require(settings.programs[name])
     say(f"measuring {name}")
     with contextlib.ExitStack() as stack:
-        volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(settings.members)]
+        volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(MEMBERS)]
         for volume in volumes:
             volume.limit(COMMON)
         folders = [volume.path for volume in volumes]
@@ -305,7 +304,6 @@ def parse() -> Settings:
     add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
     add("-seconds", metavar="3", type=positive, default=3, help="length of a measurement with several clients")
     add("-export-mb", metavar="16", type=positive, default=16, help="MB of values in the export")
-    add("-members", metavar="3", type=positive, default=3, help="size of the cluster")
     add("-only-transactions", action="store_true", help="measure only the rates of transactions")
     flags = parser.parse_args()
     systems = ["kvstore", "old", "etcd"] if flags.old else ["kvstore", "etcd"]

@@ -27,6 +27,8 @@ pub(super) struct Variation {
     disk_limits: Option<Limits>,
     /// A node that has a cache and no blob files, whatever the others have, so that it caches rows.
     row_caching_node: Option<u16>,
+    /// If false, transactions merge even if they differ in their popular keys, as they do only under a heavy load.
+    merges_as_usual: bool,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -142,6 +144,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
             .bool()
             .then(|| Limits { operations_per_second: rng.u64(250..1000), bytes_per_second: 20 << 20 }),
         row_caching_node: None,
+        merges_as_usual: seed.is_multiple_of(5),
     };
     if rng.u8(..100) < MEMTABLE_AGE_PERCENT {
         variation.shrunk.push(Limit::MemtableAge);
@@ -182,6 +185,9 @@ impl Variation {
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
         for limit in self.shrunk.iter().chain(overloading) {
             limit.shrink(config, starts);
+        }
+        if !self.merges_as_usual {
+            config.tunables.popular_key_lead = 0;
         }
         if self.row_caching_node == Some(node) {
             config.cache_bytes = ROW_CACHING_BYTES;

@@ -16,13 +16,16 @@ pub(crate) const ACCOUNTS: Range<u16> = 65_520..65_530;
 const BALANCE_MIN: i64 = -100;
 const AMOUNT_MAX: i64 = 50;
 
-/// Draws a transfer or a snapshot.
+/// Draws a transfer or a snapshot. The first account is in most transfers, so that these commit in groups.
 pub(crate) fn draw(rng: &mut fastrand::Rng) -> Operation {
     if rng.u8(..4) == 0 {
         return Operation::snapshot(ACCOUNTS);
     }
     let mut accounts: Vec<u16> = ACCOUNTS.collect();
     rng.shuffle(&mut accounts);
+    if rng.bool() && !accounts[..2].contains(&ACCOUNTS.start) {
+        accounts[rng.usize(..2)] = ACCOUNTS.start;
+    }
     let amount = rng.i64(1..=AMOUNT_MAX);
     let add = |by, min| Action::Increment { by, min };
     Operation::Transaction(vec![add(-amount, Some(BALANCE_MIN)).on(accounts[0]), add(amount, None).on(accounts[1])])

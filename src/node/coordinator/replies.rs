@@ -41,7 +41,7 @@ impl Coordinator {
             )),
             CoreRequest::Cas(cas) => self.start_cas(reply_to, *cas),
             CoreRequest::DirectRead(read) => self.read_directly(reply_to, *read),
-            CoreRequest::Transaction(request, popular) => self.queue_transaction(reply_to, *request, popular),
+            CoreRequest::Transaction(request, popular) => self.queue_transaction(reply_to, *request, popular.into()),
             CoreRequest::Local(request) => self.shards.serve(reply_to, request),
             CoreRequest::Backup(backup) => {
                 self.with_admin(|admin, core| admin.backups.execute(core, reply_to, *backup))

@@ -88,7 +88,7 @@ pub(crate) enum MsgKind {
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),
     Sizes(SizeMessage),
-    /// Several transactions are writing the sender's key with this fingerprint.
+    /// Several transactions are writing the key with this fingerprint.
     PopularKey(u64),
     /// An operator has requested a full anti-entropy pass.
     BeginFullPass,
@@ -118,8 +118,8 @@ pub(crate) enum CoreRequest {
     Cas(Box<CasRequest>),
     /// Read a key from a majority, and pass the request to its proposer only if that is necessary.
     DirectRead(Box<CasRequest>),
-    /// Queue a transaction for the key of the item with this index, so that it commits together with others.
-    Transaction(Box<TransactionRequest>, usize),
+    /// Queue a transaction for the popular keys with these fingerprints, so that it commits together with others.
+    Transaction(Box<TransactionRequest>, Box<[u64]>),
     /// Read or write only the local replica.
     Local(LocalRequest),
     /// Return the counters of the receiving core and its shards.

@@ -157,19 +157,20 @@ impl Coordinator {
         self.transactions.quota.acquire(tenant);
         let items = &request.items;
         let merges = may_merge(items) && self.replicas().all_have_protocol_version(PROTOCOL_VERSION_GROUP_COMMIT);
-        let written = (0..items.len()).filter(|at| merges && items[*at].write.is_some());
-        let keys: Vec<u64> = written.clone().map(|at| KeyHash::of(&items[at].key).fingerprint()).collect();
-        let popular = self.transactions.popular.add_writer(&keys, self.shards.rt.now());
-        let popular = popular.and_then(|position| written.clone().nth(position));
+        let written = items.iter().filter(|item| merges && item.write.is_some()).map(|item| &item.key);
+        let keys: Vec<u64> = written.clone().map(|key| KeyHash::of(key).fingerprint()).collect();
+        let lead = self.transactions.registers.tunables.popular_key_lead;
+        let popular = self.transactions.popular.add_writer(&keys, lead, self.shards.rt.now());
+        let first_popular = written.zip(&keys).find(|(_, fingerprint)| popular.first() == Some(fingerprint));
+        let owner = first_popular.map(|(key, _)| self.owner_of(key));
         let done = move |coordinator: &mut Coordinator, result: Result<TransactionResult, Failure>| {
             coordinator.transactions.quota.release(tenant);
             coordinator.transactions.popular.remove_writer(&keys);
             coordinator.outcomes.push((request_id, result.map_or_else(Outcome::Failed, Outcome::Transaction)));
         };
-        let Some(popular) = popular else {
+        let Some(owner) = owner else {
             return self.run_alone(Transaction::new(self, request), done);
         };
-        let owner = self.owner_of(&items[popular].key);
         let queued =
             async move |registers: &Registers| registers.queue(owner, request, popular).transaction_result().await;
         self.transactions.spawn(queued, done);

@@ -25,19 +25,30 @@ pub(super) struct PopularKeys {
 }
 
 impl PopularKeys {
-    /// Counts a client's transaction as a writer of its `keys`. Returns the position of the most popular one, if any is
-    /// popular. Among equals, all cores choose the same.
-    pub(super) fn add_writer(&mut self, keys: &[u64], now: Instant) -> Option<usize> {
-        let mut best = None;
-        for (at, key) in keys.iter().enumerate() {
+    /// Counts a client's transaction as a writer of its `keys`. Returns those that name its queue, in ascending order,
+    /// or none if no key is popular.
+    ///
+    /// That is the most popular key if it has `lead` times the writers of any other. Otherwise it is all popular keys,
+    /// because a group that collected different ones would deadlock more often than its members do alone.
+    pub(super) fn add_writer(&mut self, keys: &[u64], lead: u32, now: Instant) -> Vec<u64> {
+        let mut popular = Vec::new();
+        for key in keys {
             let is_announced = self.is_announced_within(*key, now, POPULAR_FOR);
             let writers = self.writers.entry(*key).or_default();
             if is_announced || *writers > 0 {
-                best = best.max(Some((*writers, Reverse(*key), at)));
+                popular.push((Reverse(*writers), *key));
             }
             *writers += 1;
         }
-        best.map(|(.., at)| at)
+        popular.sort_unstable();
+        if let [(Reverse(most), _), (Reverse(next), _), ..] = popular[..]
+            && most >= lead * (next + 1)
+        {
+            popular.truncate(1);
+        }
+        let mut chosen: Vec<u64> = popular.into_iter().map(|(_, key)| key).collect();
+        chosen.sort_unstable();
+        chosen
     }
 
     pub(super) fn remove_writer(&mut self, keys: &[u64]) {
@@ -90,18 +101,28 @@ mod tests {
     fn a_key_is_popular_while_it_has_a_writer_or_was_announced_lately() {
         let mut popular = PopularKeys::default();
         let now = Instant::default();
-        assert_eq!(popular.add_writer(&[5, 9], now), None);
-        assert_eq!(popular.add_writer(&[7, 9], now), Some(1));
-        assert_eq!(popular.add_writer(&[5, 9], now), Some(1), "the key with more writers is chosen");
-        for keys in [[5, 9], [7, 9], [5, 9]] {
+        assert!(popular.add_writer(&[5, 9], 4, now).is_empty());
+        assert_eq!(popular.add_writer(&[7, 9], 4, now), [9]);
+        for keys in [[5, 9], [7, 9]] {
             popular.remove_writer(&keys);
         }
         assert!(popular.writers.is_empty());
-        for key in [1, 2, 3] {
+        for key in [1, 2] {
             popular.on_announced(key, now);
         }
-        assert_eq!(popular.add_writer(&[2, 1], now + POPULAR_FOR / 2), Some(1));
-        assert_eq!(popular.add_writer(&[3], now + POPULAR_FOR), None);
+        assert_eq!(popular.add_writer(&[1], 4, now + POPULAR_FOR / 2), [1]);
+        assert!(popular.add_writer(&[2], 4, now + POPULAR_FOR).is_empty());
+    }
+
+    #[test]
+    fn one_of_several_popular_keys_names_the_queue_only_if_it_is_far_ahead() {
+        let mut popular = PopularKeys::default();
+        let now = Instant::default();
+        for key in [9, 9, 9, 9, 9, 9, 9, 5, 7] {
+            popular.add_writer(&[key], 4, now);
+        }
+        assert_eq!(popular.add_writer(&[9, 5], 4, now), [5, 9]);
+        assert_eq!(popular.add_writer(&[9, 7], 4, now), [9]);
     }
 
     #[test]

@@ -11,7 +11,6 @@ use super::retries::Transaction;
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::{Declined, Item, TransactionResult};
-use crate::base::hash::KeyHash;
 use crate::base::limits::TRANSACTION_HOLD_WAIT_MAX;
 use crate::cluster::transaction::group::pack;
 use crate::node::coordinator::Coordinator;
@@ -27,7 +26,8 @@ const GATHER_WAIT_MAX: Duration = Duration::from_millis(10);
 /// What the transactions of one queue have in common.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueId {
-    key: Box<[u8]>,
+    /// The fingerprints of the popular keys that they write.
+    keys: Vec<u64>,
     needed: Needed,
     /// A full disk accepts only the others.
     adds_data: bool,
@@ -60,16 +60,16 @@ enum Next {
 }
 
 impl Coordinator {
-    /// Queues a transaction on the core that owns the key of its item `popular`. The result is delivered as a reply.
+    /// Queues a transaction on the core that owns the first of its `popular` keys. The result is delivered as a reply.
     pub(in crate::node::coordinator) fn queue_transaction(
         &mut self,
         reply_to: ReplyTo,
         request: TransactionRequest,
-        popular: usize,
+        popular: Vec<u64>,
     ) {
         let transaction = Transaction::new(self, request);
         let id = QueueId {
-            key: transaction.items[popular].key.clone(),
+            keys: popular,
             needed: transaction.needed,
             adds_data: transaction.items.iter().any(Item::adds_data),
             is_in_key_group: transaction.key_group.is_some(),
@@ -83,7 +83,9 @@ impl Coordinator {
         if let Some((_, signal)) = queue.awaited.take_if(|(length, _)| queue.waiting.len() >= *length) {
             signal.set(());
         }
-        self.announce_popular_key(KeyHash::of(&id.key).fingerprint());
+        for key in id.keys {
+            self.announce_popular_key(key);
+        }
     }
 
     fn queue(&mut self, id: &QueueId) -> &mut Queue {

@@ -248,13 +248,17 @@ impl Registers {
         self.start(is_read, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
     }
 
-    /// Passes a transaction to the queue for the key of its item `popular`, which is on the core `owner`.
-    pub(super) fn queue(&self, owner: usize, request: TransactionRequest, popular: usize) -> Operation<'_> {
+    /// Passes a transaction to the queue for its `popular` keys, which is on the core `owner`.
+    pub(super) fn queue(&self, owner: usize, request: TransactionRequest, popular: Vec<u64>) -> Operation<'_> {
         self.start(false, move |coordinator, reply_to| {
             if owner == coordinator.shards.rt.core() {
                 coordinator.queue_transaction(reply_to, request, popular);
             } else {
-                coordinator.shards.send_request(owner, reply_to, CoreRequest::Transaction(Box::new(request), popular));
+                coordinator.shards.send_request(
+                    owner,
+                    reply_to,
+                    CoreRequest::Transaction(Box::new(request), popular.into()),
+                );
             }
         })
     }

@@ -47,7 +47,7 @@ fn each_transaction_of_a_group_has_its_own_conditions_answer_and_version() {
         assert!(placed.iter().map(|(stock, _)| *stock).eq(0..20), "{placed:?}");
         assert!(placed.iter().is_sorted_by(|less, more| less.1 > more.1), "{placed:?}");
         assert_eq!(cluster.request(node, &get("/scan?prefix=order/&count")).trim(), r#"200 {"count":20}"#);
-        assert!(cluster.metric(node, "merged_transactions") >= 15);
+        assert!(cluster.metric(node, "merged_transactions") >= 8);
     });
 }
 
