@@ -75,8 +75,8 @@ impl Excuses {
         (is_unsettled && is_refused).then_some(Excuse::NotMember)
     }
 
-    /// Excuses a request that has outlasted the timeout, if it is `contended` or names a proposer that has not answered,
-    /// and compactions make the replicas slow.
+    /// Excuses a request that has outlasted the timeout, if it is `contended` or names a proposer that has not
+    /// answered, and compactions make the replicas slow.
     pub(super) fn for_slow_replicas(&self, reply: &Reply) -> Option<Excuse> {
         let is_contended = reply.error_code().as_deref() == Some("contended");
         let is_unanswered = reply.show().contains("did not answer in time");

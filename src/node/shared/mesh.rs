@@ -8,8 +8,6 @@
 //! what one core has learned about the other members.
 
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
@@ -44,6 +42,7 @@ use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
+use crate::rt::stop::Stop;
 use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
@@ -175,8 +174,8 @@ pub(crate) struct TransactionRequest {
     pub needed: Needed,
     /// True if a rejection is to list all items that cannot be applied.
     pub lists_rejections: bool,
-    /// The core with the connection sets this to prevent further attempts.
-    pub is_cancelled: Arc<AtomicBool>,
+    /// The core with the connection raises this to prevent further attempts.
+    pub cancellation: Stop,
 }
 
 /// A compare-and-set request on its way to the proposer's queue for its key.

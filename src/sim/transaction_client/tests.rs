@@ -149,12 +149,18 @@ fn run_phases(
     let mut rng = fastrand::Rng::with_seed(plan.seed);
     let mut next_at = Instant::default();
     let mut committed = 0;
+    // The first transactions of a crowd run alone, so its pauses must come later in a burst.
+    let has_crowd = scripts.iter().any(|script| script.starts_with("crowd: "));
+    let draw_pause_ms = |rng: &mut fastrand::Rng| if has_crowd { rng.u64(20..250) } else { 20 };
+    let mut pause_ms = draw_pause_ms(&mut rng);
     until_idle(cluster, recorder, |cluster| {
         let now = cluster.world.now();
         // Pauses and crashes come at a random step of working clients.
         let is_due = match fault {
             Fault::Delay => true,
-            Fault::Pause => (20..100).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0,
+            Fault::Pause => {
+                (pause_ms..pause_ms + 80).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0
+            }
             Fault::Crash => recorder.counts().committed > committed && rng.u8(..4) == 0,
         };
         if now < next_at || !cluster.all_serve() {
@@ -162,6 +168,7 @@ fn run_phases(
         } else if is_due {
             let node = rng.u16(cluster.node_ids());
             next_at = now + fault.inject(cluster, node, &mut rng);
+            pause_ms = draw_pause_ms(&mut rng);
         }
     })?;
     cluster.heal();
@@ -251,7 +258,8 @@ fn the_injected_rejection_before_a_commit_is_caught() {
 #[test]
 #[ignore = "long run"]
 fn the_injected_rejection_after_an_unknown_commit_is_caught() {
-    assert_caught(Bug::GroupRejectsAfterUnknownCommit, 3, Fault::Pause, REJECTING_CROWD);
+    let crowd = ["crowd: +a ~b", "crowd: +a ^b", "crowd: +a ^b"].repeat(3);
+    assert_caught(Bug::GroupRejectsAfterUnknownCommit, 3, Fault::Pause, &crowd);
 }
 
 #[test]

@@ -1,8 +1,5 @@
 //! `POST /txn`: admits a transaction, passes it to the coordinator, and answers it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use super::scan::StreamProgress;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::Needed;
@@ -18,6 +15,7 @@ use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::{self, Failure};
+use crate::rt::stop::Stop;
 
 /// What a connection keeps of a transaction in progress.
 pub(crate) struct PendingTransaction {
@@ -26,7 +24,7 @@ pub(crate) struct PendingTransaction {
     /// The start time, or `None` if the transaction only reads.
     pub writes_since: Option<Instant>,
     pub outcome: Option<Outcome>,
-    is_cancelled: Arc<AtomicBool>,
+    cancellation: Stop,
 }
 
 impl PendingTransaction {
@@ -52,21 +50,21 @@ impl PendingTransaction {
         context.encoder.counters.add(Metric::TransactionKeys, request.items.len() as u64);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
-        let is_cancelled = Arc::default();
+        let cancellation = Stop::default();
         let transaction = mesh::TransactionRequest {
             items,
             needed: Needed::AtLeast(needed),
             lists_rejections,
-            is_cancelled: Arc::clone(&is_cancelled),
+            cancellation: cancellation.clone(),
         };
         coordinator.start_transaction(request_id, request.tenant, transaction);
         let writes_since = writes.then_some(context.now);
-        Ok(PendingTransaction { keys, writes_since, outcome: None, is_cancelled })
+        Ok(PendingTransaction { keys, writes_since, outcome: None, cancellation })
     }
 
     /// Lets the transaction fail instead of making a further attempt.
     pub(in crate::node::api) fn cancel(&self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
+        self.cancellation.raise();
     }
 
     /// Writes the response if the outcome has arrived.

@@ -1,7 +1,5 @@
 //! A client's transaction across its attempts: what each attempt locks, what happens between two, and when to give up.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::attempts::{Attempt, Stop};
@@ -22,6 +20,7 @@ use crate::cluster::transaction::items::Evaluated;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::{Failure, TransactionRequest};
+use crate::rt::stop;
 
 /// The upper bound of the random pause after a conflict grows by this much with each.
 const BACKOFF_STEP_US: u64 = 500;
@@ -37,8 +36,8 @@ pub(super) struct Transaction {
     pub items: Vec<Item>,
     pub needed: Needed,
     pub lists_rejections: bool,
-    /// True once the client has left.
-    is_cancelled: Arc<AtomicBool>,
+    /// Raised once the client has left.
+    cancellation: stop::Stop,
     /// The hash that places all keys, if they lie together, as those of one key group do.
     pub key_group: Option<PlacementHash>,
     record: Option<RecordSlot>,
@@ -66,7 +65,7 @@ pub(super) struct Transaction {
 
 impl Transaction {
     pub(super) fn new(coordinator: &Coordinator, request: TransactionRequest) -> Transaction {
-        let TransactionRequest { items, needed, lists_rejections, is_cancelled } = request;
+        let TransactionRequest { items, needed, lists_rejections, cancellation } = request;
         let mut hashes = items.iter().map(|item| coordinator.shards.partitioner().hash(&item.key));
         let key_group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
         let is_standalone = coordinator.cluster.is_none();
@@ -77,7 +76,7 @@ impl Transaction {
             items,
             needed,
             lists_rejections,
-            is_cancelled,
+            cancellation,
             key_group,
             record: None,
             sizes: Sizes::default(),
@@ -105,7 +104,7 @@ impl Transaction {
             items,
             needed: Needed::Majority,
             lists_rejections: false,
-            is_cancelled: Arc::default(),
+            cancellation: stop::Stop::default(),
         };
         let mut merged = Transaction::new(coordinator, request);
         let mut oldest_ms = now_ms;
@@ -277,7 +276,7 @@ impl Transaction {
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        self.is_cancelled.load(Ordering::Relaxed)
+        self.cancellation.is_raised()
     }
 
     fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {

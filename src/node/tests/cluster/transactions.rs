@@ -111,7 +111,8 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
         assert_eq!(balances(&cluster.request(A, &snapshot())), expected);
         cluster.world.run_for(Duration::from_secs(1));
         let records = cluster.metric(A, "transaction_records");
-        assert!((1..=u64::from(CLIENTS) + 4).contains(&records), "{records}");
+        // Each of the two cores keeps as many record keys as it has once needed.
+        assert!((1..=2 * u64::from(CLIENTS) + 4).contains(&records), "{records}");
         cluster.world.run_for(Duration::from_secs(6));
         assert_eq!(cluster.metric(A, "transaction_records"), 0);
     }
