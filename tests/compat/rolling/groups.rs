@@ -1,7 +1,6 @@
 //! Going back to 0.16.0, or to a backup, with a group of transactions that has committed and is not applied yet.
 
 use std::path::Path;
-use std::sync::Mutex;
 
 use super::{MixedCluster, RELEASED, metric, released};
 use crate::nodes::Nodes;
@@ -12,7 +11,7 @@ const BUYERS: usize = 16;
 /// About one kill in four leaves such a group.
 const KILLS_MAX: usize = 60;
 
-/// Starts all members with this program. Their finishers wait for so long that they leave every record as it is.
+/// Starts all members with the current program. Their finishers wait for so long that they leave every record as it is.
 fn start_without_finishers(mixed: &mut MixedCluster) {
     for at in 0..3 {
         let mut run = command(&mixed.cwd(at));
@@ -24,27 +23,26 @@ fn start_without_finishers(mixed: &mut MixedCluster) {
 
 /// Kills all members amid orders for one product, and returns the keys of the acknowledged receipts.
 fn kill_amid_orders(mixed: &mut MixedCluster, round: usize) -> Vec<String> {
-    let acknowledged = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for buyer in 0..BUYERS {
-            let mut client = mixed.node(0).connect();
-            let acknowledged = &acknowledged;
-            scope.spawn(move || {
-                for receipt in (0..).map(|number| format!("order/{round}-{buyer}-{number}")) {
-                    let body = format!(r#"{{"items":[{{"key":"sold","by":1}},{{"key":"{receipt}","value":"1"}}]}}"#);
-                    match client.post("/txn", body.as_bytes()) {
-                        Ok(answer) if answer.status == 200 => acknowledged.lock().unwrap().push(receipt),
-                        Ok(_) => {}
-                        Err(_) => break,
-                    }
+    let buy = |buyer: usize| {
+        let mut client = mixed.node(0).connect();
+        std::thread::spawn(move || {
+            let mut acknowledged = Vec::new();
+            for receipt in (0..u32::MAX).map(|number| format!("order/{round}-{buyer}-{number}")) {
+                let body = format!(r#"{{"items":[{{"key":"sold","by":1}},{{"key":"{receipt}","value":"1"}}]}}"#);
+                match client.post("/txn", body.as_bytes()) {
+                    Ok(answer) if answer.status == 200 => acknowledged.push(receipt),
+                    Ok(_) => {}
+                    Err(_) => break,
                 }
-            });
-        }
-        // A group is counted between its commit and its apply.
-        while metric(mixed.node(0), &["merged_transactions"]) < 2 * BUYERS as u64 {}
-        (0..3).for_each(|at| mixed.kill(at));
-    });
-    acknowledged.into_inner().unwrap()
+            }
+            acknowledged
+        })
+    };
+    let buyers: Vec<_> = (0..BUYERS).map(buy).collect();
+    // A group is counted between its commit and its apply.
+    while metric(mixed.node(0), &["merged_transactions"]) < 2 * BUYERS as u64 {}
+    (0..3).for_each(|at| mixed.kill(at));
+    buyers.into_iter().flat_map(|buyer| buyer.join().expect("it ends with its connection")).collect()
 }
 
 /// Starts all members, lets their finishers do the work, and checks that all orders are whole. Returns their number.
