@@ -211,6 +211,24 @@ pub(crate) enum Bug {
     PendingRecordUndecided,
     /// A read of the past does not wait until its time has passed on every clock.
     PastReadDoesNotWait,
+    /// A row that is written during an ingestion is not flagged as late, so it hides a newer one that is ingested.
+    WriteHidesIngestedRow,
+    /// A key is ingested although the shard had a row of it before, which may hide the newer one.
+    StoredKeyIngested,
+    /// An older row that is written after an ingestion is not flagged as late.
+    IngestedVersionsUnsealed,
+    /// Tombstones are purged while the values that they hide are in a piece that is not installed yet.
+    PurgeDuringIngestion,
+    /// A piece is installed although its change has been cancelled.
+    CancelledPieceInstalled,
+    /// The install of a piece leaves the shard's cached rows.
+    IngestionKeepsCachedRows,
+    /// The merge of pulled rows leaves out tombstones.
+    MergeDropsTombstones,
+    /// A member pulls its rows from only one of its senders.
+    MergeSkipsSender,
+    /// The rows that lose the merge of pulled rows are left out of history.
+    MergeLosersDropped,
     /// Streaming leaves out displaced rows.
     HistoryNotStreamed,
     /// A member that is restored under another name uses the rows that it had kept as a former replica.

@@ -26,7 +26,8 @@ macro_rules! released_config {
 
         impl From<ClusterConfig> for ClusterSettings {
             fn from(released: ClusterConfig) -> Self {
-                Self { $($field: released.$field,)* secrets: released.secret.map(|only| Latest::new(only.into())) }
+                let secrets = released.secret.map(|only| Latest::new(only.into()));
+                Self { $($field: released.$field,)* secrets, is_move_rate_given: false }
             }
         }
     };

@@ -62,6 +62,10 @@ enum Limit {
     /// Only large data fills even the small index.
     ExpiryIndex,
     HintSpace,
+    /// A joining member installs a piece after every few rows.
+    Pieces,
+    /// Its pages are tiny, and at every second start it soon declines to pull, so that the senders push the rest.
+    PullMemory,
     SocketBuffers,
     SlowRequest,
     OpenPromises,
@@ -150,6 +154,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
     if rng.u8(..100) < MERGE_STEPS_PERCENT {
         variation.shrunk.push(Limit::MergeSteps);
     }
+    variation.shrunk.extend(subset(&mut rng, [30, 50, 70], [Limit::Pieces, Limit::PullMemory]));
     (plan, variation)
 }
 
@@ -281,6 +286,8 @@ impl Limit {
             Limit::WatchTokens => tunables.changes_per_watch_token = 1,
             Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
             Limit::ExpiryIndex => tunables.expiry_index_bytes_per_core_max = 8 << 10,
+            Limit::Pieces => tunables.piece_bytes_max = config.store.memtable_bytes.min(1 << 10) / 8,
+            Limit::PullMemory => tunables.pull_bytes_per_core_max = [4 << 10, 128][starts as usize % 2],
             Limit::HintSpace => tunables.hint_bytes_per_member_max = 256,
             Limit::SlowRequest => config.monitor.slow_request = Some(Duration::from_millis(100)),
             Limit::OpenPromises => tunables.promises_open_max = 1,

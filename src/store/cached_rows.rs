@@ -8,6 +8,7 @@
 //! | A flush adds a row | It invalidates the key while its memtable still has it, whatever the row's version. |
 //! | A compaction drops an expired value | An expired row is a miss, even if the clock has gone back since. |
 //! | A cleanup removes slices | The shard drops its rows at the start, and adds none until the end. |
+//! | An ingestion adds tables | The shard drops its rows in the step that installs them. |
 //! | A scrub loses blocks | The shard drops its rows, and adds none while it has a gap. |
 //! | The shard is replaced | Rows belong to one opening of a shard, not to its number. |
 //!

@@ -20,6 +20,8 @@ pub(crate) struct Levels {
     levels: Vec<Level>,
     /// The number of each level in the manifest.
     numbers: Vec<u8>,
+    /// True while an ingestion appends to the oldest run.
+    is_oldest_run_filling: bool,
 }
 
 /// The tables of one level. Snapshots share the levels that an edit leaves alone, so a flush is quick in any tree.
@@ -141,7 +143,7 @@ fn key_prefix(key: &[u8]) -> u128 {
 impl Levels {
     /// Sorts the tables, which may come in any order, into levels by their numbers.
     pub(crate) fn new(tables: impl IntoIterator<Item = (u8, Rc<Table>)>) -> Levels {
-        Levels { levels: vec![Level::default()], numbers: vec![0] }.with_edit(&[], tables)
+        Levels { levels: vec![Level::default()], numbers: vec![0], is_oldest_run_filling: false }.with_edit(&[], tables)
     }
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
@@ -162,14 +164,22 @@ impl Levels {
         }
         by_number.retain(|number, level| *number == 0 || !level.tables.is_empty());
         let (numbers, levels) = by_number.into_iter().unzip();
-        Levels { levels, numbers }
+        Levels { levels, numbers, ..*self }
     }
 
     /// The snapshot in which the runs have these numbers.
     pub(crate) fn renumbered(&self, run_numbers: &[u8]) -> Levels {
         let numbers = [&[0], run_numbers].concat();
         assert!(numbers.len() == self.depth() && numbers.is_sorted_by(|a, b| a < b), "the runs keep their order");
-        Levels { levels: self.levels.clone(), numbers }
+        Levels { levels: self.levels.clone(), numbers, ..*self }
+    }
+
+    pub(crate) fn with_oldest_run_filling(&self, is_oldest_run_filling: bool) -> Levels {
+        Levels { levels: self.levels.clone(), numbers: self.numbers.clone(), is_oldest_run_filling }
+    }
+
+    pub(crate) fn is_oldest_run_filling(&self) -> bool {
+        self.is_oldest_run_filling && self.depth() > 1
     }
 
     /// Returns the table with this id, and the number of its level.
@@ -298,6 +308,14 @@ impl Levels {
     /// Returns the table metadata by level, which is the input of the compaction picker. The sizes include blobs.
     pub(crate) fn metas(&self) -> Vec<Vec<&TableMeta>> {
         self.levels.iter().map(|level| level.tables.iter().map(|table| table.meta_with_blobs()).collect()).collect()
+    }
+
+    /// Like [`Levels::metas`], without a run that is being filled. A merge into it would rewrite each piece, and leave
+    /// tables where the next pieces belong.
+    pub(crate) fn metas_to_merge(&self) -> Vec<Vec<&TableMeta>> {
+        let mut metas = self.metas();
+        metas.truncate(self.depth() - usize::from(self.is_oldest_run_filling()));
+        metas
     }
 }
 

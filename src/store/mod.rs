@@ -68,6 +68,7 @@ use self::blob::BlobDir;
 use self::blob::live::{BlobStats, LiveBlobs};
 use self::cached_rows::CachedRows;
 use self::compaction::cleanup::Cleanup;
+use self::compaction::ingestion::InstallQueue;
 use self::compaction::manual::ManualCompaction;
 use self::compaction::reclaim::Reclaimer;
 use self::compaction::scheduler::Scheduler;
@@ -129,6 +130,7 @@ pub struct Store {
     pub(crate) cleanup: Cleanup,
     pub(crate) manual_compaction: ManualCompaction,
     pub(crate) history: History,
+    install_queue: InstallQueue,
     reclaimer: Reclaimer,
     repair_file: Rc<RepairFile>,
     next_table_id: Cell<u64>,
@@ -157,6 +159,8 @@ pub(crate) struct State {
     levels: Rc<Levels>,
     /// The highest version in any frozen memtable or table. A row that is not newer than this is flagged as `late`.
     sealed_max: Version,
+    /// True while rows of any version may still be installed beneath all others. Every new row is then `late`.
+    is_ingesting: bool,
     /// The total number of WAL bytes that had been written when the active memtable was created.
     wal_bytes_before: u64,
     /// The key ranges that were lost to corruption.
@@ -418,7 +422,8 @@ impl State {
         promises.on_row_stored(row.key, row.entry.version);
         debug_assert!(seq >= self.active.borrow().last_seq(), "WAL groups are applied in order");
         self.repair.on_row(row.entry.version, seq);
-        let late = row.entry.version <= self.sealed_max;
+        let late =
+            row.entry.version <= self.sealed_max || self.is_ingesting && !bugs::is_active(Bug::WriteHidesIngestedRow);
         if self.windows.is_some() {
             self.insert_with_history(row, late, seq);
         } else {

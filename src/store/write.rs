@@ -91,7 +91,7 @@ impl Store {
         if format > self.row_format.get() {
             let edit = self.empty_edit();
             match self.manifest.append_with_format(&edit, format).await {
-                Ok(()) => self.row_format.set(format),
+                Ok(()) => self.row_format.update(|allowed| allowed.max(format)),
                 Err(AppendError::Unknown(error)) => self.fail(&format!("manifest: {error}")),
                 Err(AppendError::Unwritten(_)) => {}
             }

@@ -77,8 +77,10 @@ pub(crate) const PROTOCOL_VERSION_RENEWED_PROOFS: u16 = 9;
 pub(crate) const PROTOCOL_VERSION_DURABLE_WATCH: u16 = 10;
 /// The first protocol version whose members serve reads with a ballot fence, and report their full shards.
 pub(crate) const PROTOCOL_VERSION_FULL_DISKS: u16 = 11;
+/// The first protocol version with the messages of `protocol::moving`.
+pub(crate) const PROTOCOL_VERSION_PULLS: u16 = 12;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_FULL_DISKS;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_PULLS;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

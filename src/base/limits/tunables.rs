@@ -60,6 +60,10 @@ pub(crate) struct Tunables {
     pub runs_max: usize,
     /// Compactions end a table at this size even if a memtable is larger.
     pub table_bytes_max: u64,
+    /// A piece of an ingestion ends after rows of this length, even if few of them are new to the shard.
+    pub piece_bytes_max: u64,
+    /// The memory in which a core of a joining member merges the pages of its senders.
+    pub pull_bytes_per_core_max: usize,
     pub feed_bytes_per_core_max: usize,
     /// A watch stream gets a token after this many writes.
     pub changes_per_watch_token: u64,
@@ -99,6 +103,8 @@ impl Default for Tunables {
             merge_step_tables: 24,
             runs_max: RUNS_MAX,
             table_bytes_max: u64::MAX,
+            piece_bytes_max: 512 << 20,
+            pull_bytes_per_core_max: 64 << 20,
             feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
             changes_per_watch_token: WATCH_HEARTBEAT_CHANGES,
             hint_bytes_per_member_max: HINT_BYTES_PER_MEMBER_MAX,

@@ -77,6 +77,7 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
     let me = topology.find(&own_name).unwrap_or(NodeId(0));
     let notes = notes(settings, &topology);
     let cluster = ClusterSettings {
+        is_move_rate_given: settings.texts.contains_key("MOVE_RATE"),
         me,
         addresses: names.iter().map(|_| Vec::new()).collect(),
         write_quorum: settings.write_quorum.min(quorum_max) as u16,

@@ -48,6 +48,10 @@ impl Coordinator {
             CoreRequest::ClusterStatus => self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to)),
             CoreRequest::Change(change) => self.with_admin(|_, core| change_membership(core, reply_to, change)),
             CoreRequest::CheckEpoch(number) => self.check_epoch(reply_to, number),
+            CoreRequest::Move(request) => {
+                let cluster = self.cluster.as_ref().expect("only a member gets requests from peers");
+                cluster.reconfig.serve_move(&mut self.shards, reply_to, request);
+            }
             CoreRequest::Top => self.with_admin(|admin, core| admin.top.answer_core(core, reply_to)),
             CoreRequest::Sizes(slices) => self.with_admin(|admin, core| admin.sizes.answer(core, reply_to, slices)),
             CoreRequest::Snapshot => {

@@ -90,7 +90,9 @@ impl EventLoop<'_> {
         let mut cas_requests = Vec::new();
         let mut status_requests = Vec::new();
         let mut epoch_rpcs = Vec::new();
+        let mut move_requests = Vec::new();
         let mut context = LinkContext {
+            move_requests: &mut move_requests,
             epoch_rpcs: &mut epoch_rpcs,
             min_epoch: cluster.reconfig.lowest_epoch(),
             cas_requests: &mut cas_requests,
@@ -103,6 +105,9 @@ impl EventLoop<'_> {
         let result = serve(link, &mut context, &mut self.input);
         for (request_id, partitioner, rpc) in epoch_rpcs {
             cluster.reconfig.answer_rpc(&self.coordinator.shards, ReplyTo::Peer(request_id), partitioner, rpc);
+        }
+        for (request_id, request) in move_requests {
+            cluster.reconfig.serve_move(&mut self.coordinator.shards, ReplyTo::Peer(request_id), request);
         }
         if link.is_link() {
             let holds = self.coordinator.backup_holds();

@@ -48,6 +48,16 @@ pub(crate) struct ClusterSettings {
     pub accept: Vec<NodeId>,
     /// The settings for membership changes.
     pub changes: ReconfigOptions,
+    /// True if `MOVE_RATE` was given, even with its default value.
+    pub is_move_rate_given: bool,
+}
+
+impl ClusterSettings {
+    /// Returns the limit on the bytes per second that joining members pull from this node. By default there is none.
+    pub(crate) fn pull_rate(&self) -> Option<u64> {
+        let rate = self.changes.move_rate;
+        (self.is_move_rate_given || rate != ReconfigOptions::default().move_rate).then_some(rate)
+    }
 }
 
 /// The settings that control this node's part in membership changes.

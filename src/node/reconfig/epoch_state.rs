@@ -45,6 +45,8 @@ const WATERMARK_TIMEOUT: Duration = Duration::from_secs(8);
 const JOINER_FENCE_DELAY: Duration = Duration::from_millis(500);
 /// How often the progress of streaming is written to disk.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
+/// A member that pulls its rows makes progress only with each piece, and saves that sooner.
+const SAVE_PULLED_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two attempts to write `EPOCH` again after a write has failed.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// With more free space than this, a write of `EPOCH` has not failed for lack of it.
@@ -325,6 +327,11 @@ impl EpochState {
         file.epoch = Some(epoch.clone());
         file.vote = Default::default();
         file.streamed.clear();
+        // Clients' writes arrive from now on, so a later start could not tell that the node has joined empty.
+        let is_joining = epoch.next.is_some() && own.is_some_and(|member| member.since == epoch.number);
+        if is_joining && self.sum(|status| status.data_bytes) == 0 {
+            file.streamed.extend((0..self.shards).map(|shard| (shard, StreamProgress::default())));
+        }
     }
 
     /// Logs a new epoch, sets the deadlines for its fence, and tells all cores to adopt it. `before` is the previous
@@ -537,7 +544,8 @@ impl EpochState {
             });
         }
         if self.streamed() != self.file.borrow().streamed {
-            self.spawn_task("save".to_owned(), SAVE_EVERY, async |state| {
+            let is_sender = self.core_progress.borrow().slice_counts.1 > 0;
+            self.spawn_task("save".to_owned(), if is_sender { SAVE_EVERY } else { SAVE_PULLED_EVERY }, async |state| {
                 // A failure has been logged, and only means that some rows are sent again after a restart.
                 state.update(|file| file.streamed = state.streamed()).await.ok();
             });

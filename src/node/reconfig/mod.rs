@@ -14,22 +14,25 @@
 //! configuration.
 //!
 //! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and
-//! completes changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows. The rules are
-//! in `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::placement` and `cluster::quorum`, and
-//! `node::replica` enforces the fence.
+//! completes changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows, unless
+//! `reconfig::pulling` fetches them. The rules are in `cluster::epoch`, `cluster::change`, `cluster::vote`,
+//! `cluster::placement` and `cluster::quorum`, and `node::replica` enforces the fence.
 
 mod epoch_check;
 mod epoch_state;
 mod joiner_wait;
 mod proposer;
+mod pulling;
 mod rpc;
 mod streaming;
+mod transfer;
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use self::epoch_state::{EpochState, PeerSummary};
 use self::joiner_wait::JoinerWait;
+use self::pulling::Pulling;
 use self::rpc::{OpenRpcs, Rpc};
 use self::streaming::Streaming;
 use super::peer::membership::Membership;
@@ -40,7 +43,7 @@ use super::shards::{Barrier, Shards};
 use super::shared::counters::{Metric, Snapshot};
 use super::shared::epoch_msg::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::shared::mailbox::ReplyTo;
-use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
+use super::shared::mesh::{CoreRequest, Failure, Msg, MsgKind, Reply, broadcast};
 use super::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -54,6 +57,7 @@ use crate::cluster::change::ChangeRequest;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::rt::net::{Net, Token};
+use crate::wire::protocol::moving::{MoveRequest, PullStatus, ShardOf};
 
 /// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
 /// it sends pings.
@@ -77,8 +81,12 @@ pub(crate) struct Reconfig {
     due: Option<Instant>,
     /// The slices whose rows are to be removed. The cleanup begins as soon as no shard of this core is closed.
     to_clean: Option<Box<Slices>>,
+    /// The current epoch, once this core may send or pull rows in it.
+    transfer_epoch: Option<u64>,
     /// The streaming of this core's shards in the current epoch, if it has rows to send.
     streaming: Option<Rc<Streaming>>,
+    /// The filling of this core's shards in the current epoch, if the node has joined empty.
+    pulling: Option<Rc<Pulling>>,
     pub calls: Rc<Calls<Reconfig>>,
     /// The open membership RPCs.
     rpcs: OpenRpcs,
@@ -109,7 +117,9 @@ impl Reconfig {
             reported_status: None,
             due: Some(Instant(0)),
             to_clean: None,
+            transfer_epoch: None,
             streaming: None,
+            pulling: None,
             calls: Rc::new(Calls::new()),
             rpcs: OpenRpcs::default(),
             epoch_state: None,
@@ -206,8 +216,10 @@ impl Reconfig {
                 if number == parts.members.peers.member_table.epoch.number =>
             {
                 self.status.streaming_epoch = Some(number);
+                self.transfer_epoch = Some(number);
                 self.to_clean = Some(to_clean).filter(|slices| !slices.is_empty());
                 self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.calls);
+                self.pulling = Pulling::start(parts.shards, parts.members, &streamed, &self.calls);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
             (EpochMsg::StreamingCores(cores), _) => {
@@ -237,8 +249,12 @@ impl Reconfig {
         parts.repair.add_hint_targets(parts.shards, parts.members);
 
         if let Some(streaming) = self.streaming.take() {
-            streaming.stop();
+            streaming.transfer.is_stopped.set(true);
         }
+        if let Some(pulling) = self.pulling.take() {
+            pulling.transfer.is_stopped.set(true);
+        }
+        self.transfer_epoch = None;
         let mut wait = JoinerWait::new(joiners, parts.shards.rt.now());
         if let Some(earlier) = self.connecting.take() {
             wait.inherit(earlier, &parts.members.peers.member_table.others);
@@ -279,6 +295,7 @@ impl Reconfig {
             }
         }
         status.streamed = self.streaming.as_ref().map(|streaming| streaming.progress()).unwrap_or_default();
+        status.streamed.extend(self.pulling.iter().flat_map(|pulling| pulling.progress()));
         if let Some(to_clean) = self.to_clean.take_if(|_| shards.closed().next().is_none()) {
             shards.shared.start_cleanup(&to_clean);
         }
@@ -337,6 +354,33 @@ impl Reconfig {
             shards
                 .reply_later(reply_to, async move { Reply::EpochRpc(epoch_state.answer_rpc(theirs, &request).await) });
         }
+    }
+
+    /// Serves a receiver's request for rows, or a sender's for the progress, on the core that owns the shard.
+    pub(crate) fn serve_move(&self, shards: &mut Shards, reply_to: ReplyTo, request: Box<MoveRequest>) {
+        let ShardOf { shard, shards: shard_count } = request.shard;
+        if shard_count != shards.owners.shards() {
+            return shards.reply_soon(reply_to, Reply::PullStatus(Err(Failure::Closed)));
+        }
+        if !shards.owns(shard) {
+            return shards.send_request(shards.owners.core_of(shard), reply_to, CoreRequest::Move(request));
+        }
+        let status = match (request.pull, self.streaming.clone(), &self.pulling) {
+            _ if self.transfer_epoch != Some(request.epoch) => Err(Failure::Busy),
+            (Some(pull), Some(streaming), _) => {
+                let page = async move { Reply::Page(streaming.read_for_pull(shard, pull).await) };
+                return shards.reply_later(reply_to, page);
+            }
+            (Some(_), None, _) => Err(Failure::Closed),
+            (None, _, None) => Ok(PullStatus::Declined(Vec::new())),
+            (None, _, Some(pulling)) => match pulling.status(shard) {
+                PullStatus::Pulling(_) if shards.local(shard).is_some_and(|store| store.refuses_puts()) => {
+                    Err(shards.disk_full_failure(shard))
+                }
+                status => Ok(status),
+            },
+        };
+        shards.reply_soon(reply_to, Reply::PullStatus(status));
     }
 
     /// Asks all nodes for their epoch; see [`EpochState::common_epoch`]. Returns `None` on any core but 0.

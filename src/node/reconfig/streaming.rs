@@ -1,6 +1,8 @@
 //! Streams the rows of this core's shards to their new replicas in a joint epoch.
 //!
-//! The shards are streamed one after the other. For each page of a shard, every receiver is sent the rows of its
+//! A receiver that has joined empty pulls its rows (`pulls`). All other rows are pushed once those pulls have ended.
+//!
+//! The shards are pushed one after the other. For each page of a shard, every receiver is sent the rows of its
 //! slices. When all have made them durable, the task pauses to limit the rate, and then reads the next page.
 //!
 //! One scan of a shard serves all slices and receivers. Rows keep their versions, so sending a row twice changes
@@ -14,20 +16,25 @@
 //! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
 //! stored a row at or above each such promise (`Coordinator::sweep_promises`).
 
+mod pulls;
 mod relay;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::pulls::{Pulls, Remainder};
 use self::relay::OldReplicas;
 use super::Reconfig;
+use super::transfer::{PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::DISPLACED_PAGE_BYTES;
+use crate::base::member::NodeId;
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
@@ -37,30 +44,18 @@ use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::epoch_msg::StreamProgress;
-use crate::node::shared::logging::Logger;
 use crate::node::shared::task::{Calls, TRANSFER_DUTY_CYCLE};
-use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::history::transfer::END_POSITION;
 use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
-/// The maximum number of rows in a page. A receiver applies a page in one step, which takes its core about a
-/// millisecond.
-const PAGE_ROWS: usize = 1024;
-const PAGE_BYTES: usize = 512 << 10;
-/// The delay before the first retry after a failure. It doubles with each failure, up to `RETRY_MAX`.
-const RETRY_MIN: Duration = Duration::from_millis(20);
-const RETRY_MAX: Duration = Duration::from_secs(1);
-/// Only this many bytes of the last streamed key are saved as progress. Resuming from such a prefix only sends some
-/// rows again.
-const KEY_BYTES_KEPT: usize = 256;
-
 /// The streaming of one core's shards in one epoch.
 pub(super) struct Streaming {
-    rt: Rt,
+    pub transfer: Transfer,
     partitioner: Partitioner,
-    logger: Logger,
+    /// The number of shards of this node.
+    shard_count: u16,
     calls: Rc<Calls<Reconfig>>,
     /// The transfers that this node sends, each with the name of its receiver.
     transfers: Vec<(SliceTransfer, String)>,
@@ -78,7 +73,7 @@ pub(super) struct Streaming {
     history_positions: RefCell<BTreeMap<u16, Vec<u8>>>,
     /// The number of slices that this node replicates.
     replicated_slices: usize,
-    is_stopped: Cell<bool>,
+    pulls: Pulls,
 }
 
 impl Streaming {
@@ -104,11 +99,12 @@ impl Streaming {
         if slices.is_empty() {
             return None;
         }
+        let joiners = member_table.epoch.joining_members().filter_map(|member| member_table.find(&member.name));
         let own = shards.owners.shards_of(shards.rt.core());
         let streaming = Rc::new(Streaming {
-            rt: shards.rt.clone(),
+            transfer: Transfer::new(shards, placement.number),
             partitioner: shards.partitioner(),
-            logger: shards.logger.clone(),
+            shard_count: shards.owners.shards(),
             calls: Rc::clone(calls),
             paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
             old_replicas: OldReplicas::new(shards, members, &slices),
@@ -121,13 +117,11 @@ impl Streaming {
             ),
             history_positions: RefCell::default(),
             replicated_slices: placement.slices_of(members.config.me).len(),
-            is_stopped: Cell::new(false),
+            pulls: Pulls::new(joiners.collect(), members.config.pull_rate()),
         });
         let task = Rc::clone(&streaming);
         shards.rt.spawn(async move {
-            for (shard_index, shard) in own.enumerate() {
-                task.stream_shard(shard_index, shard).await;
-            }
+            task.stream_shards(own).await;
         });
         Some(streaming)
     }
@@ -138,7 +132,6 @@ impl Streaming {
 
     /// Estimates how many bytes of tables, memtables and history the scans of this core's shards have passed.
     pub(super) fn scanned_bytes(&self, shards: &Shards) -> u64 {
-        let sent_slices: usize = self.transfers.iter().map(|(transfer, _)| transfer.slices.len()).sum();
         let mut scanned = 0;
         for (shard_index, store) in shards.open() {
             let shard = shards.first() + shard_index as u16;
@@ -151,124 +144,118 @@ impl Streaming {
             } else if let Some(position) = self.history_positions.borrow().get(&shard) {
                 row_bytes + history_bytes - store.history.bytes_after(position)
             } else if let Some(share) = store.share_of_tables_up_to(&progress.after) {
-                (row_bytes as f64 * share) as u64
+                let pulled = self.pulls.share_of(shard);
+                (row_bytes as f64 * (pulled + (1.0 - pulled) * share)) as u64
             } else {
                 // A memtable has no index of sizes, but its rows are as large there as they are when they are sent.
-                row_bytes.min(progress.bytes * self.replicated_slices as u64 / sent_slices as u64)
+                row_bytes.min(progress.bytes * self.replicated_slices as u64 / self.sent_slices() as u64)
             };
         }
         scanned
+    }
+
+    /// Returns the number of streamed slices, counted once for each receiver.
+    fn sent_slices(&self) -> usize {
+        self.transfers.iter().map(|(transfer, _)| transfer.slices.len()).sum()
     }
 
     pub(super) fn share_rate_among(&self, cores: usize) {
         self.sharing_cores.set(cores.max(1));
     }
 
-    /// Returns this core's share of `MOVE_RATE`.
-    fn bytes_per_second(&self) -> u64 {
-        (self.move_rate / self.sharing_cores.get() as u64).max(1)
+    /// Returns this core's share of a rate of the node.
+    fn share_of_rate(&self, bytes_per_second: u64) -> u64 {
+        (bytes_per_second / self.sharing_cores.get() as u64).max(1)
     }
 
     /// Returns the size of the next page, which holds at most the bytes of one second.
     fn page_bytes(&self, bytes_max: usize) -> usize {
-        self.bytes_per_second().min(bytes_max as u64) as usize
+        self.share_of_rate(self.move_rate).min(bytes_max as u64) as usize
     }
 
-    /// Stops the streaming, because its epoch has ended.
-    pub(super) fn stop(&self) {
-        self.is_stopped.set(true);
-    }
-
-    /// Retries `work` with exponential backoff until it succeeds. Returns `None` if the streaming is stopped or the
-    /// node shuts down first. Errors with an empty text are not logged.
-    async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, String>) -> Option<T> {
-        let mut pause = RETRY_MIN;
-        while !self.is_stopped.get() && !self.rt.stop().is_raised() {
-            match work().await {
-                Ok(done) => return Some(done),
-                Err(why) if pause == RETRY_MAX && !why.is_empty() => {
-                    let line = format!("streaming to the new replicas is waiting: {why}");
-                    self.logger.warn_once_a_minute(&line, &line);
-                }
-                Err(_) => {}
-            }
-            self.rt.sleep(pause).await;
-            pause = RETRY_MAX.min(2 * pause);
-        }
-        None
-    }
-
-    /// Gets the store of the shard with index `shard_index` on this core from the event loop.
-    async fn store(&self, shard_index: usize) -> Result<Rc<Store>, String> {
+    /// Gets the store of one of this core's shards from the event loop.
+    async fn store(&self, shard: u16) -> Result<Rc<Store>, String> {
         let store = self.calls.call(move |(_, parts)| {
             let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
-            parts.shards.store_at(shard_index).filter(|_| is_complete).cloned()
+            parts.shards.local(shard).filter(|_| is_complete).cloned()
         });
         store.await.ok_or_else(|| "the local replica is incomplete".to_owned())
     }
 
-    /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
-    /// streaming was stopped.
-    async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
-        let progress = self.progress.borrow().get(&shard).cloned().filter(|saved| !saved.is_done)?;
-        self.wait_for_open_promises(shard_index).await?;
-        self.send_grace(shard_index).await?;
+    /// Streams this core's shards, starting from their saved progress. Returns `None` if the streaming was stopped.
+    async fn stream_shards(&self, shards: Range<u16>) -> Option<()> {
+        // A receiver may need pages of several shards at once, and again those of a finished one after its crash.
+        for shard in shards.clone() {
+            if !self.progress.borrow()[&shard].is_done {
+                self.wait_for_open_promises(shard).await?;
+                self.send_grace(shard).await?;
+            }
+            self.pulls.offered.borrow_mut().insert(shard);
+        }
+        for (shard, remainder) in self.wait_for_pulls(shards).await? {
+            if !remainder.receivers.is_empty() {
+                self.push_rows(shard, remainder).await?;
+            }
+            self.stream_history(shard).await?;
+            self.progress.borrow_mut().entry(shard).or_default().is_done = true;
+            self.calls.push(|(reconfig, _)| reconfig.poll_soon());
+        }
+        Some(())
+    }
+
+    /// Sends the current rows of a shard that have not been pulled.
+    async fn push_rows(&self, shard: u16, remainder: Remainder) -> Option<()> {
+        let after = remainder.after.max(self.progress.borrow()[&shard].after.clone());
         let mut range = ScanRange {
-            after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
+            after: (!after.is_empty()).then(|| after.into()),
             with_tombstones: true,
             is_background: true,
             slices: Some(Box::new(self.slices.clone())),
             ..ScanRange::default()
         };
         loop {
-            let began = self.rt.now();
+            let began = self.transfer.rt.now();
             let read = async || {
-                let page =
-                    self.store(shard_index).await?.scan_page(&range, PAGE_ROWS, self.page_bytes(PAGE_BYTES)).await;
+                let page = self.store(shard).await?.scan_page(&range, PAGE_ROWS, self.page_bytes(PAGE_BYTES)).await;
                 page.map_err(|error| {
-                    self.logger.unreadable(&error);
+                    self.transfer.logger.unreadable(&error);
                     format!("part of shard {shard} cannot be read")
                 })
             };
-            let Page { rows, resume, .. } = self.retry(read).await?;
-            let bytes = self.send(&rows).await?;
+            let Page { rows, resume, .. } = self.transfer.retry(read).await?;
+            let bytes = self.send(&rows, |node| remainder.receivers.contains(&node)).await?;
             if let Some(key) = &resume {
-                self.progress.borrow_mut().entry(shard).or_default().after =
-                    key.iter().take(KEY_BYTES_KEPT).copied().collect();
+                self.progress.borrow_mut().entry(shard).or_default().after = saved_key(key);
             }
             range.after = resume;
             self.finish_page(shard, began, bytes).await;
             if range.after.is_none() {
-                break;
+                return Some(());
             }
         }
-        self.stream_history(shard_index, shard).await?;
-        self.progress.borrow_mut().entry(shard).or_default().is_done = true;
-        self.calls.push(|(reconfig, _)| reconfig.poll_soon());
-        Some(())
     }
 
     /// Counts the bytes of a page, and pauses for the duty cycle or, if that takes longer, for the rate limit.
     async fn finish_page(&self, shard: u16, began: Instant, bytes: u64) {
         self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
-        let took = self.rt.now().since(began);
-        let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second() as f64);
-        self.rt.sleep(TRANSFER_DUTY_CYCLE.pause_after(took).max(allowed.saturating_sub(took))).await;
+        let took = self.transfer.rt.now().since(began);
+        let allowed = Duration::from_secs_f64(bytes as f64 / self.share_of_rate(self.move_rate) as f64);
+        self.transfer.rt.sleep(TRANSFER_DUTY_CYCLE.pause_after(took).max(allowed.saturating_sub(took))).await;
     }
 
     /// Streams the displaced rows of a shard. Even a shard without history sends the last page, from which its
     /// receivers learn that they lack the past.
-    async fn stream_history(&self, shard_index: usize, shard: u16) -> Option<()> {
+    async fn stream_history(&self, shard: u16) -> Option<()> {
         let mut after = Vec::new();
         let own_since = loop {
             self.history_positions.borrow_mut().insert(shard, after.clone());
-            let began = self.rt.now();
+            let began = self.transfer.rt.now();
             let read = async || {
                 let bytes_max = self.page_bytes(DISPLACED_PAGE_BYTES);
-                let page = self.store(shard_index).await?.displaced_page(&self.slices, &after, bytes_max).await;
+                let page = self.store(shard).await?.displaced_page(&self.slices, &after, bytes_max).await;
                 page.map_err(|_| format!("part of the history of shard {shard} cannot be read"))
             };
-            let page = self.retry(read).await?;
+            let page = self.transfer.retry(read).await?;
             let bytes = self.send_displaced_rows(&page).await?;
             self.finish_page(shard, began, bytes).await;
             match page.end {
@@ -276,11 +263,11 @@ impl Streaming {
                 PageEnd::Since(since) => break since,
             }
         };
-        let sent = self.relay_past(shard_index, shard, own_since).await?;
+        let sent = self.relay_past(shard, own_since).await?;
         for (transfer, name) in &self.transfers {
             let end = PageEnd::Since(self.old_replicas.sendable_past(transfer, &sent));
             let last = DisplacedPage { rows: Rows::default(), until_ms: Vec::new(), end };
-            self.retry(async || self.send_displaced(transfer, name, &last).await).await?;
+            self.transfer.retry(async || self.send_displaced(transfer, name, &last).await).await?;
         }
         Some(())
     }
@@ -294,7 +281,7 @@ impl Streaming {
             let mut theirs = page.filtered(|key| is_theirs(key) && !bugs::is_active(Bug::HistoryNotStreamed));
             theirs.end = PageEnd::Resume(END_POSITION.to_vec());
             if !theirs.rows.is_empty() {
-                self.retry(async || self.send_displaced(transfer, name, &theirs).await).await?;
+                self.transfer.retry(async || self.send_displaced(transfer, name, &theirs).await).await?;
             }
             bytes += theirs.rows.byte_len() as u64;
         }
@@ -306,12 +293,12 @@ impl Streaming {
     }
 
     /// Names the shard's windows, so that a new member keeps the past even if its settings lack them.
-    async fn send_grace(&self, shard_index: usize) -> Option<()> {
-        let grace = self.retry(async || self.store(shard_index).await).await?.history.grace_for_receiver();
+    async fn send_grace(&self, shard: u16) -> Option<()> {
+        let grace = self.transfer.retry(async || self.store(shard).await).await?.history.grace_for_receiver();
         if !grace.is_empty() {
             let message = HistoryMessage::Grace(Box::new(grace));
             for (transfer, name) in &self.transfers {
-                self.retry(async || self.send_history(transfer, name, message.clone()).await).await?;
+                self.transfer.retry(async || self.send_history(transfer, name, message.clone()).await).await?;
             }
         }
         Some(())
@@ -330,8 +317,8 @@ impl Streaming {
 
     /// Waits until each key with an open Paxos promise in the streamed slices has a row at or above the promised
     /// ballot.
-    async fn wait_for_open_promises(&self, shard_index: usize) -> Option<()> {
-        let store = self.retry(async || self.store(shard_index).await).await?;
+    async fn wait_for_open_promises(&self, shard: u16) -> Option<()> {
+        let store = self.transfer.retry(async || self.store(shard).await).await?;
         for (key, ballot) in store.acceptor.open_promises().into_iter().filter(|_| !bugs::is_active(Bug::PromisesLeft))
         {
             let hash = self.partitioner.hash(&key);
@@ -341,17 +328,17 @@ impl Streaming {
                 _ => Err(String::new()),
             };
             if self.paxos_slices.contains(hash.slice()) {
-                self.retry(is_settled).await?;
+                self.transfer.retry(is_settled).await?;
             }
         }
         Some(())
     }
 
-    /// Sends each receiver its rows of a page, and retries until all are durable. Returns the number of bytes, or
-    /// `None` if the streaming was stopped.
-    async fn send(&self, rows: &Rows) -> Option<u64> {
+    /// Sends each chosen receiver its rows of a page, and retries until all are durable. Returns the number of bytes,
+    /// or `None` if the streaming was stopped.
+    async fn send(&self, rows: &Rows, is_receiver: impl Fn(NodeId) -> bool) -> Option<u64> {
         // A page that was read before the change was cancelled must not arrive after the fence of the next epoch.
-        if self.is_stopped.get() {
+        if self.transfer.is_stopped.get() {
             return None;
         }
         let slices: Vec<Slice> = rows.iter().map(|row| self.partitioner.hash(row.key).slice()).collect();
@@ -362,7 +349,7 @@ impl Streaming {
         // All first attempts begin before any is awaited, so that the receivers write at the same time.
         let mut bytes = 0;
         let mut in_flight = Vec::new();
-        for (transfer, name) in &self.transfers {
+        for (transfer, name) in self.transfers.iter().filter(|(transfer, _)| is_receiver(transfer.to)) {
             let theirs = rows.iter().zip(&slices).filter(|(_, slice)| transfer.slices.contains(**slice));
             let theirs: Rc<Rows> = Rc::new(theirs.map(|(row, _)| row).collect());
             bytes += theirs.byte_len() as u64;
@@ -375,7 +362,7 @@ impl Streaming {
                 let response = first_attempt.take().unwrap_or_else(|| start_send(node, &theirs)).await;
                 check_written(name, &response.await)
             };
-            self.retry(attempt).await?;
+            self.transfer.retry(attempt).await?;
         }
         Some(bytes)
     }

@@ -24,6 +24,7 @@ use crate::wire::hello::{PROTOCOL_VERSION_FULL_DISKS, PROTOCOL_VERSION_RENEWED_P
 use crate::wire::proof::Mac;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
+use crate::wire::protocol::moving::MoveRequest;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -39,6 +40,8 @@ pub(crate) struct LinkContext<'a> {
     pub status_requests: &'a mut Vec<(PeerRequestId, StatusKind)>,
     /// Membership RPCs, which the event loop also passes on.
     pub epoch_rpcs: &'a mut Vec<(PeerRequestId, Partitioner, Box<[u8]>)>,
+    /// Requests of members that send or pull rows, which the event loop also passes on.
+    pub move_requests: &'a mut Vec<(PeerRequestId, Box<MoveRequest>)>,
     /// The epoch fence: requests that were routed by an older epoch are refused.
     pub min_epoch: u64,
     /// True if the node is shutting down. This core then refuses new requests from peers, which store hints instead.
@@ -408,8 +411,12 @@ impl InboundLink {
                 (true, true)
             }
             Message::Watch(WatchMessage::FeedRequest(_)) => (true, true),
+            Message::Move(request) => (false, request.pull.is_some()),
             _ => (false, false),
         };
+        if reads || matches!(message, Message::Write { .. } | Message::Paxos(_)) {
+            context.shards.counters.replica_requests.update(|count| count + 1);
+        }
         // One read of the socket may hold a thousand requests for a value of 8 MiB.
         if wants_values && self.peer.unsent.len() >= self.unsent_bytes_max {
             return Err(RefusalReason::Busy);
@@ -430,6 +437,10 @@ impl InboundLink {
             Message::Compare { compare, since } => context.compare(writer.request_id, compare.clone(), *since),
             Message::TimelineRequest { shard } => context.report_timeline(writer.request_id, *shard),
             Message::History(message) => context.serve_history(writer.request_id, message),
+            Message::Move(request) => {
+                context.move_requests.push((writer.request_id, request.clone()));
+                Ok(())
+            }
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
             Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),

@@ -289,6 +289,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         }
         Reply::Changes(Ok(changes)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(changes)))),
         Reply::Displaced(Ok(page)) => send(&Message::History(HistoryMessage::Page(page.clone()))),
+        Reply::PullStatus(Ok(status)) => send(&Message::PullStatus(status.clone())),
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
         Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
@@ -307,6 +308,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Compared(Err(failure))
         | Reply::Timeline(Err(failure))
         | Reply::Displaced(Err(failure))
+        | Reply::PullStatus(Err(failure))
         | Reply::Changes(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => send(&failure_message(*failure)),

@@ -20,7 +20,10 @@ impl Shards {
 
     /// Sends a request to another core. The reply is delivered later.
     pub(crate) fn send_request(&mut self, core: usize, reply_to: ReplyTo, request: CoreRequest) {
-        let is_page = matches!(request, CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_)));
+        let is_page = matches!(
+            request,
+            CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_)) | CoreRequest::Move(_)
+        );
         self.in_flight[core] += usize::from(!is_page);
         self.counters.count(Metric::Forwarded);
         let touches_rows = matches!(&request, CoreRequest::Local(local) if !matches!(local, LocalRequest::Changes(_)));
@@ -116,7 +119,7 @@ impl Shards {
 
     /// Handles a reply from another core, and returns it with its recipient.
     pub(crate) fn on_reply(&mut self, from: usize, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
-        let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
+        let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_) | Reply::PullStatus(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
         match self.tickets.remove(ticket) {
             Some(PendingOp::CoreRequest(reply_to, _)) => Some((reply_to, reply)),

@@ -78,6 +78,8 @@ pub(crate) struct Counters {
     reads: RefCell<[LatencyHistogram; READ_KINDS]>,
     /// By [`WorkClass`].
     busy: [Cell<Duration>; WORK_CLASSES],
+    /// The reads and writes that other members have sent for their clients.
+    pub replica_requests: Cell<u64>,
     pub cpu_samples: Cell<CpuSamples>,
     /// The prefixes that have a size limit. Only core 0 has them.
     pub prefixes: RefCell<Vec<PrefixUsage>>,
@@ -96,6 +98,7 @@ impl Default for Counters {
             writes: RefCell::default(),
             reads: RefCell::default(),
             busy: Default::default(),
+            replica_requests: Cell::new(0),
             cpu_samples: Cell::default(),
             prefixes: RefCell::default(),
             tokens: TokenCounters::default(),
@@ -117,6 +120,13 @@ impl Counters {
 
     pub(crate) fn get(&self, metric: Metric) -> u64 {
         self.values[metric as usize].get()
+    }
+
+    /// Returns the number of requests for data that this core has served, as their coordinator or as a replica.
+    pub(crate) fn data_requests(&self) -> u64 {
+        let kinds =
+            [Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans, Metric::Transactions];
+        kinds.into_iter().map(|kind| self.get(kind)).sum::<u64>() + self.replica_requests.get()
     }
 
     /// Undoes the [`Counters::count`] of an attempt that will be repeated or was refused.

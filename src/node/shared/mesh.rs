@@ -45,6 +45,7 @@ use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
+use crate::wire::protocol::moving::{MoveRequest, PullStatus};
 use crate::wire::secrets::LinkProofs;
 
 /// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
@@ -127,6 +128,8 @@ pub(crate) enum CoreRequest {
     Change(Option<Box<change::ChangeRequest>>),
     /// To core 0: check that all nodes are still in the epoch with this number.
     CheckEpoch(u64),
+    /// Serve a request of a member that sends or pulls rows.
+    Move(Box<MoveRequest>),
     /// Execute a backup operation.
     Backup(Box<BackupRequest>),
 }
@@ -250,6 +253,7 @@ pub(crate) enum Reply {
     Compared(Result<CompareResult, Failure>),
     Timeline(Result<Timeline, Failure>),
     Displaced(Result<Box<DisplacedPage>, Failure>),
+    PullStatus(Result<PullStatus, Failure>),
     Snapshot(Box<Snapshot>),
     Top(Box<Top>),
     /// The status of this node for a peer, or of the cluster for a client.

@@ -332,6 +332,9 @@ metrics! {
     "kvstore_moving_bytes": "Estimated bytes of rows still to be streamed to their new replicas." {
         MovingBytes = 52, "moving_bytes";
     }
+    "kvstore_pulled_bytes_total": "Bytes of rows that this node has received in bulk since it joined empty." {
+        PulledBytes = 122, "pulled_bytes";
+    }
     "kvstore_cleaning_bytes": "Bytes of tables with rows that this node no longer replicates." {
         CleaningBytes = 53, "cleaning_bytes";
     }

@@ -164,6 +164,7 @@ impl SimCluster {
             gc_grace: plan.store_options().gc_grace,
             secrets: plan.secret.then(|| self.node(node).secrets.clone()),
             accept,
+            is_move_rate_given: false,
             changes: ReconfigOptions {
                 copies: replication.n,
                 waits: is_joining,

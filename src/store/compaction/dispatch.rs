@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::flush::flush_oldest;
 use super::futile::Rewrite;
 use super::gc::Collector;
+use super::ingestion::install_waiting_piece;
 use super::job::{Job, JobError, Work};
 use super::numbering::renumber;
 use super::pace::Pace;
@@ -91,6 +92,7 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
             store.admission.compaction_pending_bytes.set(0);
             done
         }
+        Work::Ingest => install_waiting_piece(job).await,
         Work::Survey => store.reclaimer.survey(job).await,
         Work::Merge(plan) => merge(job, plan).await,
         Work::Renumber(numbers) => renumber(job, numbers).await,

@@ -104,6 +104,8 @@ pub(crate) enum Work {
     /// Read the table with this id and its blobs, to find corruption before a client does.
     Verify(u64),
     Collect(Collection),
+    /// Install the piece that an ingestion has written.
+    Ingest,
 }
 
 impl Work {
@@ -125,6 +127,7 @@ impl Work {
             Work::Scrub(_) => "the scrub of a suspect table",
             Work::Verify(_) => "the verification of a table",
             Work::Collect(_) => "a garbage collection of blob files",
+            Work::Ingest => "the install of tables with the rows of other members",
         }
     }
 
@@ -137,7 +140,7 @@ impl Work {
             Work::Merge(plan) | Work::Compact(_, plan) | Work::Manual { plan, .. } => plan.inputs().map(bytes_of).sum(),
             Work::Scrub(table) | Work::Verify(table) | Work::ExamineBlobs(table) => bytes_of(*table),
             Work::Collect(plan) => plan.live_bytes,
-            Work::ReleaseLog(_) | Work::Renumber(_) | Work::Survey => 0,
+            Work::ReleaseLog(_) | Work::Renumber(_) | Work::Survey | Work::Ingest => 0,
         }
     }
 }

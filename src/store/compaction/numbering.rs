@@ -19,6 +19,14 @@ pub(super) async fn number_new_run(job: &Job<'_>) -> Result<u8, JobError> {
     Ok(numbers[0])
 }
 
+/// Returns a number for a new run beneath all others, and renumbers those if that saves a newer format.
+pub(super) async fn number_oldest_run(job: &Job<'_>) -> Result<u8, JobError> {
+    let mut numbers = with_oldest_run(&job.store.levels().numbers()[1..]);
+    let oldest = numbers.pop().expect("one number has been added");
+    renumber(job, &numbers).await?;
+    Ok(oldest)
+}
+
 /// Returns numbers for the runs that every manifest format allows, if they have others and are few enough.
 pub(super) fn for_oldest_format(levels: &Levels) -> Option<Vec<u8>> {
     let is_due = levels.depth() <= LEVELS && levels.numbers().iter().any(|number| *number > GAPS);
@@ -63,6 +71,14 @@ fn with_new_run(existing: &[u8]) -> Vec<u8> {
     numbers
 }
 
+/// Returns the numbers of the existing runs, and of a new one after them.
+fn with_oldest_run(existing: &[u8]) -> Vec<u8> {
+    match existing.last() {
+        Some(oldest) if oldest + 1 < GAPS => [existing, &[oldest + 1]].concat(),
+        _ => with_new_run(existing),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,5 +89,13 @@ mod tests {
         assert_eq!(with_new_run(&[6, 9]), [4, 6, 9]);
         assert_eq!(with_new_run(&[1, 2, 4]), [1, 2, 3, 4]);
         assert_eq!(with_new_run(&[1, 2, 3, 4]), [1, 2, 3, 4, 6]);
+    }
+
+    #[test]
+    fn a_new_oldest_run_needs_no_newer_format_than_any_other() {
+        assert_eq!(with_oldest_run(&[]), [1]);
+        assert_eq!(with_oldest_run(&[2]), [2, 3]);
+        assert_eq!(with_oldest_run(&[4]), [3, 4]);
+        assert_eq!(with_oldest_run(&[1, 2, 3, 4]), [1, 2, 3, 4, 6]);
     }
 }

@@ -8,7 +8,7 @@ use super::job::{Job, JobError};
 use crate::base::record::{Entry, Row};
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
-use crate::store::format::edit::TableMeta;
+use crate::store::format::edit::{LEVEL_MAX, TableMeta};
 use crate::store::table::Table;
 use crate::store::table::writer::TableWriter;
 
@@ -25,6 +25,8 @@ pub(super) struct Outputs<'a> {
     separator: Separator<'a>,
     /// True if large values are to move to blob files.
     separates: bool,
+    /// False for an ingestion, which has claimed no space for its output.
+    is_compaction: bool,
     done: Vec<TableMeta>,
     /// The previous table, which is being finished while the merge continues.
     finishing: Option<InFlight<io::Result<TableMeta>>>,
@@ -44,12 +46,18 @@ impl<'a> Outputs<'a> {
             writer: None,
             separator: Separator::new(job),
             separates: job.store.blob_stats().files > 0,
+            is_compaction: true,
             done: Vec::new(),
             finishing: None,
             below: tables_below(job.store, number),
             passed: 0,
             overlap_bytes: 0,
         }
+    }
+
+    /// Returns the outputs for rows that go beneath all others. As in a flush, all large values go to blob files.
+    pub(super) fn for_ingestion(job: &'a Job<'a>) -> Outputs<'a> {
+        Outputs { separates: true, is_compaction: false, ..Outputs::new(job, LEVEL_MAX) }
     }
 
     pub(super) async fn add(
@@ -79,15 +87,25 @@ impl<'a> Outputs<'a> {
             writer.add_reference(key, entry, late);
         } else if self.separates && self.separator.takes(&entry) {
             let written = self.separator.add(writer, Row { key, entry }, late).await;
-            self.job.on_output_written(written.map_err(JobError::Disk)?)?;
+            self.on_written(written.map_err(JobError::Disk)?)?;
         } else {
             writer.add(key, entry, late);
         }
-        if writer.is_full() {
+        if let Some(writer) = self.writer.as_mut().filter(|writer| writer.is_full()) {
             let written = writer.drain().await.map_err(JobError::Disk)?;
-            self.job.on_output_written(written)?;
+            self.on_written(written)?;
         }
         Ok(())
+    }
+
+    fn on_written(&self, bytes: u64) -> Result<(), JobError> {
+        if self.is_compaction { self.job.on_output_written(bytes) } else { Ok(()) }
+    }
+
+    /// Returns the number of tables that have reached their target size since the last [`Outputs::take`].
+    pub(super) fn full_tables(&self) -> usize {
+        let is_full = |writer: &TableWriter| writer.bytes() >= self.job.store.table_bytes_target();
+        self.done.len() + usize::from(self.finishing.is_some()) + usize::from(self.writer.as_ref().is_some_and(is_full))
     }
 
     /// Records that requests have lately used the row that was added last.

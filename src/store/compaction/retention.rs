@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::bugs::{self, Bug};
 use crate::base::limits::{CLOCK_SKEW_MAX, TOMBSTONE_AGE_MIN};
 use crate::base::version::Version;
 use crate::store::Store;
@@ -12,7 +13,9 @@ impl Store {
         let grace = self.options.gc_grace;
         let age = grace.max(self.shared.tombstone_age_min());
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
-        if self.shared.clock_is_trusted() || grace.is_zero() {
+        // A value that is on its way to an ingested table may need any tombstone.
+        let is_ingesting = self.state.borrow().is_ingesting && !bugs::is_active(Bug::PurgeDuringIngestion);
+        if !is_ingesting && (self.shared.clock_is_trusted() || grace.is_zero()) {
             self.version_at_age(age).min(replicated).min(self.history.purge_limit(self.state.borrow().max_version()))
         } else {
             Version::ZERO

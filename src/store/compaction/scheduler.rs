@@ -20,6 +20,7 @@ use super::tombstone_flush::IdleDetector;
 use crate::base::notify::Notify;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::store::format::edit::TableMeta;
 use crate::store::levels::Totals;
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
@@ -88,7 +89,7 @@ impl Scheduler {
 
     /// Returns the first job that is due, in this order:
     ///
-    /// 1. the scrub of a suspect table;
+    /// 1. the scrub of a suspect table, or the install of ingested tables;
     /// 2. a compaction or a survey, which may free whole blob files without moving a value;
     /// 3. a garbage collection of blob files, which takes turns with those jobs if it is urgent, and with surveys;
     /// 4. a compaction that takes references to blobs out of level 0;
@@ -96,6 +97,10 @@ impl Scheduler {
     fn next_in_compaction_lane(&self, store: &Store, state: &State) -> Option<(Priority, Work)> {
         if let Some(table) = state.levels.tables().find(|table| table.is_suspect()) {
             return Some((Priority::Scrub, Work::Scrub(table.meta().id)));
+        }
+        if store.install_queue.has_piece() {
+            // The job is only an edit of the manifest, so it delays no other.
+            return Some((Priority::Backlog(usize::MAX), Work::Ingest));
         }
         let compaction = self.next_compaction(store, state);
         if let Some(collection) = next_collection(store, state) {
@@ -139,7 +144,7 @@ impl Scheduler {
         {
             return Some((Priority::Backlog(store.options.l0_files_max), work));
         }
-        let levels = state.levels.metas();
+        let levels = levels_to_merge(state, &policy);
         let cleanup = store.cleanup.next_job(store, state, &policy);
         let to_free_space = || match garbage::pick(&levels, &policy) {
             Some((goal, plan)) => Some(Work::Compact(goal, plan)),
@@ -267,8 +272,13 @@ pub(crate) fn freeze_if_cold(store: &Store) {
 /// Returns true if a compaction is due for which writers can wait. A long merge takes too long for that.
 pub(crate) fn has_short_compaction(store: &Store, state: &State) -> bool {
     let policy = picker_policy(store, state);
-    let levels = state.levels.metas();
+    let levels = levels_to_merge(state, &policy);
     tiers::pick(&levels, &policy).is_some_and(|due| !due.is_long) || garbage::pick(&levels, &policy).is_some()
+}
+
+/// Returns the levels from which merges are picked. A manual compaction includes even a run that is being filled.
+fn levels_to_merge<'a>(state: &'a State, policy: &PickerPolicy) -> Vec<Vec<&'a TableMeta>> {
+    if policy.manual_merge.is_some() { state.levels.metas() } else { state.levels.metas_to_merge() }
 }
 
 /// Returns true if a job is due that frees space in blob files. That is a garbage collection or, if most of the data is
@@ -299,7 +309,7 @@ pub(super) fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let blob_factors = upper_levels.filter(|totals| totals.tables > 0).map(blob_factor);
     PickerPolicy {
         step_tables: store.shared.tunables.merge_step_tables,
-        runs_max: store.shared.tunables.runs_max,
+        runs_max: store.shared.tunables.runs_max - usize::from(state.levels.is_oldest_run_filling()),
         manual_merge: store.manual_compaction.merging_runs(&state.levels),
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),

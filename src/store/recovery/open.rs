@@ -19,6 +19,7 @@ use crate::store::blob::live::LiveBlobs;
 use crate::store::cached_rows::CachedRows;
 use crate::store::compaction::cleanup::Cleanup;
 use crate::store::compaction::in_flight::InFlight;
+use crate::store::compaction::ingestion::InstallQueue;
 use crate::store::compaction::manual::ManualCompaction;
 use crate::store::compaction::reclaim::Reclaimer;
 use crate::store::compaction::scheduler::Scheduler;
@@ -109,6 +110,7 @@ impl Store {
             cached_rows: CachedRows::new(shared.cache()),
             cleanup: Cleanup::default(),
             manual_compaction: ManualCompaction::new(next_table_id),
+            install_queue: InstallQueue::default(),
             reclaimer: Reclaimer::default(),
             repair_file,
             next_table_id: Cell::new(next_table_id),
@@ -137,6 +139,7 @@ impl State {
             active: Rc::new(RefCell::new(Memtable::default())),
             frozen: VecDeque::new(),
             sealed_max: contents.sealed_max.max(in_tables.unwrap_or(Version::ZERO)),
+            is_ingesting: false,
             levels: Rc::new(levels),
             gaps,
             wal_bytes_before: 0,

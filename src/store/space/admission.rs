@@ -217,7 +217,8 @@ impl Admission {
     fn compute_backlog(&self, levels: &Levels) -> usize {
         // A table takes at least a page, however small the memtable is.
         let table_bytes = disk_space::table_bytes(&self.options).max(DISK_PAGE_BYTES as u64);
-        let of_runs = tiers::backlog(&levels.metas(), LEAD_TABLES * table_bytes) * self.throttle_threshold() as f64;
+        let of_runs =
+            tiers::backlog(&levels.metas_to_merge(), LEAD_TABLES * table_bytes) * self.throttle_threshold() as f64;
         levels.level(0).len() + of_runs as usize
     }
 

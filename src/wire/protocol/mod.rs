@@ -11,6 +11,7 @@
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
 //! 0a to 0c                                    8b, 8c: see `history`
 //!                                             8d FullShards  count varint, shard u16*
+//! 0d, 0e                                      8e: see `moving`
 //! 10 to 15, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -35,11 +36,13 @@ pub(crate) mod cas;
 pub(crate) mod epochs;
 pub(crate) mod frame;
 pub(crate) mod history;
+pub(crate) mod moving;
 pub(crate) mod paxos;
 pub(crate) mod scan;
 pub(crate) mod watch;
 
 use self::epochs::EpochMessage;
+use self::moving::{MoveRequest, PullStatus};
 use self::paxos::PaxosMessage;
 use self::scan::{SCAN, SCAN_WITH_OPTIONS, Scan};
 use self::watch::WatchMessage;
@@ -120,6 +123,11 @@ pub(crate) enum Message<'a> {
     /// The shards of the responder's core that refuse puts for lack of space. It is sent under an id of no request
     /// whenever they change, and holds for as long as the link is open.
     FullShards(Vec<u16>),
+
+    /// Requests rows for a joining member, or its progress.
+    Move(Box<MoveRequest>),
+    /// The reply to a request for that progress.
+    PullStatus(PullStatus),
 
     /// A message that moves history, or refuses a read of the past.
     History(HistoryMessage),
@@ -289,6 +297,8 @@ impl<'a> Message<'a> {
             Message::FullShards(_) => FULL_SHARDS,
             Message::Same => SAME,
             Message::KeyVersions { .. } => KEY_VERSIONS,
+            Message::Move(request) => request.kind(),
+            Message::PullStatus(_) => moving::STATUS,
             Message::History(history) => history.kind(),
             Message::Paxos(paxos) => paxos.kind(),
             Message::Watch(watch) => watch.kind(),
@@ -314,6 +324,8 @@ impl<'a> Message<'a> {
                 put_prefixed(out, key);
             }
             Message::Scan(scan) => scan.put(out),
+            Message::Move(request) => request.put(out),
+            Message::PullStatus(status) => status.put(out),
             Message::History(history) => history.put(out),
             Message::Paxos(paxos) => paxos.put(out),
             Message::Watch(watch) => watch.put(out),
@@ -401,6 +413,8 @@ impl<'a> Message<'a> {
                 }
                 .ending_at(cursor)
             }
+            moving::PROGRESS | moving::PULL => Message::Move(MoveRequest::read(kind, cursor)?).ending_at(cursor),
+            moving::STATUS => Message::PullStatus(PullStatus::read(cursor)?).ending_at(cursor),
             0x0a..=0x0c | 0x8b | 0x8c => Message::History(HistoryMessage::read(kind, cursor)?).ending_at(cursor),
             0x18..=0x1f | 0x98..=0x9f => match WatchMessage::read(kind, cursor)? {
                 Some(watch) => Message::Watch(watch).ending_at(cursor),

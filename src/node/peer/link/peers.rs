@@ -51,6 +51,7 @@ use crate::rt::net::{Net, Token};
 use crate::rt::reload::Latest;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
+use crate::wire::protocol::moving::MoveRequest;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::secrets::Secrets;
 
@@ -218,6 +219,20 @@ impl Peers {
         let (ticket, response) = self.task_requests.begin();
         if self.send(node, hash, RequestKind::Task.tag(ticket), message).is_err() {
             self.task_requests.finish(ticket, PeerResponse::Lost);
+        }
+        response
+    }
+
+    /// Like [`Peers::ask`], on the link to the core that owns the shard of the request.
+    pub(crate) fn ask_shard(&mut self, node: NodeId, request: MoveRequest) -> Oneshot<PeerResponse> {
+        let (ticket, response) = self.task_requests.begin();
+        let core = self.peers[node.index()].core_for_shard(Some(request.shard.shard)).ok_or(NotSent::Down);
+        let message = Message::Move(Box::new(request));
+        let tag = RequestKind::Task.tag(ticket);
+        match core.and_then(|core| self.send_on(self.rt.now(), LinkId { node, core: core as u16 }, tag, &message)) {
+            Ok(()) => {}
+            Err(NotSent::Busy) => self.task_requests.finish(ticket, PeerResponse::Refused(RefusalReason::Busy)),
+            Err(NotSent::Down) => self.task_requests.finish(ticket, PeerResponse::Lost),
         }
         response
     }

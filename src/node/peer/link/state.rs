@@ -21,6 +21,7 @@ use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
 use crate::wire::protocol::history::HistoryMessage;
+use crate::wire::protocol::moving::PullStatus;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -199,6 +200,7 @@ pub(crate) enum PeerResponse {
     },
     /// The timeline of one of the peer's shards.
     Timeline(Timeline),
+    PullStatus(PullStatus),
     /// The response to a quorum query: a version that none of the keys exceeds, and whether the replica is incomplete.
     Bound {
         version: Version,
@@ -279,10 +281,14 @@ impl Peer {
     /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
     /// link is not open, any open link. An owner's link that was not needed before is scheduled to connect.
     pub(super) fn core_for(&mut self, hash: Option<PlacementHash>) -> Option<usize> {
-        let cores = self.links.len();
-        if let Some(hash) = hash.filter(|_| self.shards > 0) {
-            let shard = usize::from(hash.shard(self.shards));
-            let core = shard * cores / usize::from(self.shards);
+        self.core_for_shard(hash.map(|hash| hash.shard(self.shards)))
+    }
+
+    /// Like [`Peer::core_for`], for one of the peer's shards.
+    #[inline]
+    pub(super) fn core_for_shard(&mut self, shard: Option<u16>) -> Option<usize> {
+        if let Some(shard) = shard.filter(|shard| *shard < self.shards) {
+            let core = usize::from(shard) * self.links.len() / usize::from(self.shards);
             let link = &mut self.links[core];
             if link.is_open() {
                 return Some(core);
@@ -339,6 +345,7 @@ impl PeerResponse {
             Message::History(HistoryMessage::NotCovered { since_ms }) => PeerResponse::NotCovered { since_ms },
             Message::History(HistoryMessage::Page(ref page)) => PeerResponse::Displaced(page.clone()),
             Message::Same => PeerResponse::Same,
+            Message::PullStatus(ref status) => PeerResponse::PullStatus(status.clone()),
             Message::Timeline(ref mut timeline) => PeerResponse::Timeline(std::mem::take(timeline)),
             Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {
                 PeerResponse::Changes(Box::new(std::mem::take(response.to_mut())))

@@ -51,7 +51,8 @@ pub(crate) struct EpochFile {
     /// The slices that this node no longer replicates, and whose rows it still has to remove.
     #[serde(rename = "unclean")]
     pub to_clean: Slices,
-    /// The progress of streaming in this epoch, by shard.
+    /// The progress of streaming in this epoch, by shard. A member that has joined empty has an entry for each of its
+    /// shards from the start, with what it has pulled.
     #[serde(rename = "handed")]
     pub streamed: BTreeMap<u16, StreamProgress>,
     /// The names of former members. Hints for them may still exist.

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{PAGE_ROWS, Streaming};
+use super::Streaming;
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER, PageEnd};
 use crate::base::member::NodeId;
@@ -21,6 +21,7 @@ use crate::cluster::ring::Ring;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
+use crate::node::reconfig::transfer::PAGE_ROWS;
 use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shards::Shards;
 use crate::node::shared::task::Oneshot;
@@ -84,8 +85,8 @@ impl OldReplicas {
 impl Streaming {
     /// Sends the past that other replicas have of a local shard, if it reaches back beyond `own`. Returns the reach of
     /// all that has been sent, or `None` if the streaming was stopped.
-    pub(super) async fn relay_past(&self, shard_index: usize, shard: u16, own: KeyTimes) -> Option<Reach> {
-        let store = self.retry(async || self.store(shard_index).await).await?;
+    pub(super) async fn relay_past(&self, shard: u16, own: KeyTimes) -> Option<Reach> {
+        let store = self.transfer.retry(async || self.store(shard).await).await?;
         let others = self.old_replicas.others.borrow().clone();
         let mut sent = Reach::from([(self.old_replicas.me, own.clone())]);
         let mut offered = sent.clone();
@@ -109,12 +110,13 @@ impl Streaming {
                 sent.insert(node, since);
                 continue;
             }
-            if self.is_stopped.get() || self.rt.stop().is_raised() {
+            if self.transfer.is_over() {
                 return None;
             }
             self.old_replicas.others.borrow_mut().remove(&node);
             let name = self.calls.call(move |(_, parts)| parts.members.peers.member_table.name(node).to_owned()).await;
-            self.logger
+            self.transfer
+                .logger
                 .warn(&format!("{name} does not send the history that this node lacks, so receivers may lose it"));
         }
         Some(sent)
@@ -161,7 +163,7 @@ impl Streaming {
     async fn relay_current_rows(&self, source: &Source, shard: u16) -> Option<()> {
         let mut after: Option<Box<[u8]>> = None;
         loop {
-            let began = self.rt.now();
+            let began = self.transfer.rt.now();
             let source = source.clone();
             let request = move |peers: &mut Peers| {
                 let scan = Scan {
@@ -179,7 +181,7 @@ impl Streaming {
                 return None;
             };
             let rows: Rows = page.rows.iter().filter(|row| self.is_in_shard(row.key, shard)).collect();
-            let bytes = self.send(&rows).await?;
+            let bytes = self.send(&rows, |_| true).await?;
             self.finish_page(shard, began, bytes).await;
             after = page.resume;
             if after.is_none() {
@@ -191,7 +193,7 @@ impl Streaming {
     async fn relay_displaced_rows(&self, source: &Source, shard: u16) -> Option<KeyTimes> {
         let mut after = Vec::new();
         loop {
-            let began = self.rt.now();
+            let began = self.transfer.rt.now();
             let page = self.fetch_displaced(source.clone(), after, PAGE_TIMEOUT).await?;
             let bytes = self.send_displaced_rows(&page.filtered(|key| self.is_in_shard(key, shard))).await?;
             self.finish_page(shard, began, bytes).await;
@@ -225,7 +227,7 @@ impl Streaming {
         let attempt = async || {
             let send = send.clone();
             let response = self.calls.call(move |(_, parts)| send(&mut parts.members.peers)).await;
-            let response = response.until(&self.rt, self.rt.now() + PAGE_TIMEOUT).await;
+            let response = response.until(&self.transfer.rt, self.transfer.rt.now() + PAGE_TIMEOUT).await;
             response.filter(|response| !matches!(response, PeerResponse::Refused(_) | PeerResponse::Lost))
         };
         self.retry_for(timeout, attempt).await
@@ -233,11 +235,11 @@ impl Streaming {
 
     /// Like [`Streaming::retry`], but gives up with the first failure after `timeout`.
     async fn retry_for<T>(&self, timeout: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
-        let deadline = self.rt.now() + timeout;
+        let deadline = self.transfer.rt.now() + timeout;
         let attempt = async || match work().await {
-            None if self.rt.now() < deadline => Err(String::new()),
+            None if self.transfer.rt.now() < deadline => Err(String::new()),
             result => Ok(result),
         };
-        self.retry(attempt).await?
+        self.transfer.retry(attempt).await?
     }
 }

@@ -178,6 +178,7 @@ impl TestCluster {
             gc_grace: config.store.gc_grace,
             secrets: self.secret.clone().map(|secret| Latest::new(secret.into())),
             accept: setup.accept.borrow().clone(),
+            is_move_rate_given: false,
             changes: ReconfigOptions {
                 copies: self.replication_factor as u16,
                 waits,
