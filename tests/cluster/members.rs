@@ -199,6 +199,8 @@ fn one_member_is_restored_from_its_backup_after_a_membership_change() {
     cluster.start_node(2);
     cluster.assert_command(0, "replace @2", 1, "of its own");
     cluster.assert_command(0, "replace @2 -force", 0, "done after ");
+    let (_, metrics) = get(cluster.node(2), "/metrics");
+    assert!(metrics.contains("\"pulled_bytes\":0,"), "a member that has data is sent writes");
     cluster.assert_all_keys(&[0, 1, 2]);
 }
 

@@ -29,6 +29,7 @@ mod purge;
 mod quorum;
 mod recipes;
 mod reconfig_faults;
+mod refill;
 mod relisted;
 mod repair;
 mod reshard;

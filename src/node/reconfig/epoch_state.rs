@@ -496,12 +496,12 @@ impl EpochState {
         }
     }
 
-    /// Divides `MOVE_RATE` among the cores that have shards left to stream in the epoch `number`.
+    /// Divides `MOVE_RATE` among the cores that are sending rows in the epoch `number`.
     fn share_move_rate(self: &Rc<Self>, number: u64) {
         if !self.all_cores(|status| status.streaming_epoch == Some(number)) {
             return;
         }
-        let cores = self.sum(|status| u64::from(status.streamed.values().any(|shard| !shard.is_done))) as usize;
+        let cores = self.sum(|status| status.is_sending.into()) as usize;
         let announced = self.core_progress.borrow_mut().streaming_cores.replace(cores);
         if cores > 0 && announced != Some(cores) {
             self.broadcast(EpochMsg::StreamingCores(cores));

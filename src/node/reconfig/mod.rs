@@ -295,6 +295,7 @@ impl Reconfig {
             }
         }
         status.streamed = self.streaming.as_ref().map(|streaming| streaming.progress()).unwrap_or_default();
+        status.is_sending = self.streaming.as_ref().is_some_and(|streaming| streaming.is_sending());
         status.streamed.extend(self.pulling.iter().flat_map(|pulling| pulling.progress()));
         if let Some(to_clean) = self.to_clean.take_if(|_| shards.closed().next().is_none()) {
             shards.shared.start_cleanup(&to_clean);

@@ -159,6 +159,11 @@ impl Streaming {
         self.transfers.iter().map(|(transfer, _)| transfer.slices.len()).sum()
     }
 
+    /// True if this core needs a share of `MOVE_RATE`.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.pulls.is_idle.get() && self.progress.borrow().values().any(|shard| !shard.is_done)
+    }
+
     pub(super) fn share_rate_among(&self, cores: usize) {
         self.sharing_cores.set(cores.max(1));
     }

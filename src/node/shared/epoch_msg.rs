@@ -20,7 +20,7 @@ pub(crate) enum EpochMsg {
     /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in
     /// `streamed`, and clean up the slices in `to_clean`.
     StartStreaming { number: u64, streamed: BTreeMap<u16, StreamProgress>, to_clean: Box<Slices> },
-    /// From core 0: this many cores have shards left to stream, and share `MOVE_RATE`.
+    /// From core 0: this many cores are sending rows, and share `MOVE_RATE`.
     StreamingCores(usize),
     /// From core 0: the node is about to leave, so begin this step.
     Drain(DrainStep),
@@ -52,6 +52,8 @@ pub(crate) struct CoreEpochStatus {
     /// `CoreEpochStatus::cleanup_bytes` belong.
     pub streaming_epoch: Option<u64>,
     pub streamed: BTreeMap<u16, StreamProgress>,
+    /// True if the core needs a share of `MOVE_RATE`.
+    pub is_sending: bool,
     /// The bytes of the tables that await cleanup, because they may hold rows of slices that the node no longer
     /// replicates.
     pub cleanup_bytes: u64,

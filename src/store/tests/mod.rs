@@ -30,6 +30,7 @@ mod disk_faults;
 mod disk_footprint;
 mod full_disk;
 mod history;
+mod ingestion;
 mod large_values;
 mod long_groups;
 mod malformed_files;

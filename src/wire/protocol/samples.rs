@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::moving::{Pull, ShardOf};
 use super::scan::ScanOptions;
 use super::*;
 use crate::base::changefeed::durable::{
@@ -218,6 +219,8 @@ pub(crate) fn all() -> Vec<Message<'static>> {
 pub(crate) fn since_version_5() -> Vec<Message<'static>> {
     let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version(5), result)));
     let [catch_up, catch_up_page, _] = catch_up_messages();
+    let shard = ShardOf { shard: 1, shards: 2 };
+    let pull = Pull { part: shard, bytes_max: 7, slices: Slices::ALL, after: vec![1] };
     vec![
         catch_up,
         catch_up_page,
@@ -256,6 +259,9 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::FullShards(vec![3, 258]),
+        Message::Move(Box::new(MoveRequest { epoch: 5, shard, pull: None })),
+        Message::Move(Box::new(MoveRequest { epoch: 5, shard, pull: Some(pull) })),
+        Message::PullStatus(PullStatus::Pulling(vec![1])),
         Message::Watch(WatchMessage::SizesRequest(Box::new(Slices::ALL))),
         Message::Watch(WatchMessage::TopRequest),
         Message::Watch(WatchMessage::Top { json: b"{}" }),

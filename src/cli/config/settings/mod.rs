@@ -126,7 +126,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "MOVE_RATE",
         flag: None,
         default: "64MB",
-        help: "maximum data per second that a node streams during a membership change",
+        help: "maximum data per second that a node streams during a membership change; for an empty member, only if set",
         set: |settings, text| store_valid(&mut settings.move_rate, size(text, 1 << 10, 1 << 40)),
     },
     Setting {

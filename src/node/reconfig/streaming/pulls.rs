@@ -22,6 +22,8 @@ use crate::wire::protocol::moving::{MoveRequest, Pull, PullStatus, ShardOf};
 
 /// How often the receivers are asked for their progress. A long pause looks for the end of the epoch as often.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A core is idle if no page has been requested for this long since one was allowed.
+const IDLE_AFTER: Duration = Duration::from_millis(100);
 
 /// The state of the pulls from one core.
 pub(super) struct Pulls {
@@ -36,6 +38,8 @@ pub(super) struct Pulls {
     /// Pages are read one at a time.
     turn: Semaphore,
     next_page_at: Cell<Instant>,
+    /// True while the receivers are busy with the shards of other cores, which then get this one's share of the rate.
+    pub is_idle: Cell<bool>,
 }
 
 /// The rows of a shard that no receiver pulls.
@@ -48,8 +52,8 @@ pub(super) struct Remainder {
 
 impl Pulls {
     pub(super) fn new(joiners: Vec<NodeId>, rate: Option<u64>) -> Pulls {
-        let (offered, shares, next_page_at) = Default::default();
-        Pulls { joiners, rate, offered, shares, turn: Semaphore::new(1), next_page_at }
+        let (offered, shares, next_page_at, is_idle) = Default::default();
+        Pulls { joiners, rate, offered, shares, turn: Semaphore::new(1), next_page_at, is_idle }
     }
 
     pub(super) fn share_of(&self, shard: u16) -> f64 {
@@ -73,6 +77,7 @@ impl Streaming {
         if !pulls.offered.borrow().contains(&shard) {
             return Err(Failure::Busy);
         }
+        self.set_idle(false);
         let _turn = pulls.turn.acquire(1).await;
         while transfer.rt.now() < pulls.next_page_at.get() && !transfer.is_over() {
             transfer.rt.sleep(pulls.next_page_at.get().since(transfer.rt.now()).min(POLL_INTERVAL)).await;
@@ -118,10 +123,18 @@ impl Streaming {
                     waiting.remove(&shard);
                 }
             }
+            let is_overdue = self.transfer.rt.now() > self.pulls.next_page_at.get() + IDLE_AFTER;
+            self.set_idle(is_overdue && !waiting.is_empty());
             if waiting.is_empty() {
                 return Some(remainders);
             }
             self.transfer.rt.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn set_idle(&self, is_idle: bool) {
+        if self.pulls.is_idle.replace(is_idle) != is_idle {
+            self.calls.push(|(reconfig, _)| reconfig.poll_soon());
         }
     }
 

@@ -5,6 +5,7 @@ mod drain;
 mod full_disks;
 mod injected_bugs;
 mod new_member;
+mod pulls;
 mod secrets;
 
 use std::path::PathBuf;

@@ -42,7 +42,7 @@ fn a_new_member_knows_n_before_it_serves_and_can_abort_transactions_for_a_backup
         kill_c(&cluster);
         cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"}]}"#, "200");
         cluster.request_change(A, REPLACE_B);
-        cluster.world.run_for(Duration::from_millis(600));
+        cluster.world.run_for(Duration::from_millis(900));
         if cluster.metric(D, "epoch") < 2 {
             continue;
         }
