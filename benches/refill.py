@@ -41,7 +41,8 @@ from ycsb import VALUE_BYTES
 from ycsb_client import TIMEOUT_S, Client
 
 HOST = "127.0.0.1"
-SETTINGS = ["MEMORY_LIMIT=2GB", "CLUSTER_CONSISTENCY=quorum", "KVSTORE_JOIN=true"]
+# Anti-entropy would keep the members from being idle between the runs.
+SETTINGS = ["MEMORY_LIMIT=2GB", "REPAIR_INTERVAL=0s", "CLUSTER_CONSISTENCY=quorum", "KVSTORE_JOIN=true"]
 READ_PERCENT = 50
 # Even an idle member writes its clock once a second.
 QUIET_S = 0.5
@@ -94,7 +95,8 @@ class Cluster:
             members = [self.start(program, at, stack) for at in range(1 if self.args.add else len(self.ports))]
             wait_for_all_replicas(self.ports[0], TIMEOUT_S)
             self.client.load()
-            wait_until_idle([member.process for member in members], QUIET_S)
+            for member in members:
+                wait_until_idle([member.process], QUIET_S)
             for member in members:
                 member.stop()
 
@@ -102,7 +104,8 @@ class Cluster:
         shutil.rmtree(self.folders[-1] / str(self.ports[-1]), ignore_errors=True)
         with contextlib.ExitStack() as stack:
             *senders, receiver = [self.start(program, at, stack) for at in range(len(self.ports))]
-            wait_until_idle([sender.process for sender in senders], QUIET_S)
+            for sender in senders:
+                wait_until_idle([sender.process], QUIET_S)
             seconds, p99_ms, retries = self.time_change(program, has_clients)
             wait_until_idle([receiver.process], QUIET_S)
             table_mb = json.loads(receiver.metrics())["sstable_bytes"] / 1e6

@@ -35,6 +35,14 @@ enum Kind {
 }
 
 impl Rows {
+    /// Copies rows into a buffer of just their size.
+    pub(crate) fn copy_of(rows: &[Row<'_>]) -> Rows {
+        let mut copy = Rows::default();
+        copy.reserve(rows.len(), rows.iter().map(|row| row.key.len() + row.entry.value().map_or(0, <[u8]>::len)).sum());
+        rows.iter().for_each(|row| copy.push(*row));
+        copy
+    }
+
     /// Reserves capacity for `rows` more rows whose keys and values have `bytes` bytes in total.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
         self.spans.reserve(rows);

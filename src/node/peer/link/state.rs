@@ -10,6 +10,7 @@ use crate::base::history::DisplacedPage;
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::OwnedEntry;
+use crate::base::rows::Rows;
 use crate::base::scan::Page;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -338,7 +339,7 @@ impl PeerResponse {
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
             Message::Page { ref rows, resume, omits_dead_rows } => PeerResponse::Page(Page {
-                rows: rows.iter().copied().collect(),
+                rows: Rows::copy_of(rows),
                 resume: resume.map(Box::from),
                 omits_dead_rows,
             }),
