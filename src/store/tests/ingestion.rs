@@ -15,6 +15,7 @@ use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
 use crate::store::compaction::ingestion::{Ingestion, IngestionError, Piece, StoredRows};
 use crate::store::options::Options;
+use crate::store::shared::Shared;
 
 fn row<'a>(key: &'a str, hlc: u64, value: &'a str) -> Row<'a> {
     Row { key: key.as_bytes(), entry: Entry { version: Version { hlc, origin: 0 }, state: State::text(value) } }
@@ -122,7 +123,8 @@ fn read_a_cached_row_after_an_ingestion() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let mut shard = TestShard::open(&rt, options(), 0).await;
+        let shared = Shared::new(&rt, 1 << 20, Rc::new(|_: &str| {}));
+        let mut shard = TestShard::open_on(&shared, &rt, options(), 0).await;
         let cache_old_row = async |shard: &mut TestShard| {
             shard.write_at("k", 10, Some("old")).await;
             shard.store.flush().await;

@@ -287,7 +287,7 @@ fn a_cancelled_refill_leaves_no_unlisted_table() {
             .filter(|(path, _)| path.starts_with("/data/shards") && path.to_string_lossy().contains(".sst"))
             .count()
     };
-    assert_eq!(tables(), 1);
+    assert!(tables() > 0 && cluster.metric(C, "pulled_bytes") == 0);
     cluster.expect(A, "DELETE /cluster", "", "202");
     cluster.world.run_for(SETTLE_TIME);
     assert_eq!(tables(), 0);
