@@ -44,6 +44,8 @@ HOST = "127.0.0.1"
 # Anti-entropy would keep the members from being idle between the runs.
 SETTINGS = ["MEMORY_LIMIT=2GB", "REPAIR_INTERVAL=0s", "CLUSTER_CONSISTENCY=quorum", "KVSTORE_JOIN=true"]
 READ_PERCENT = 50
+# A member that has just started creates its log segments, which would decide the p99 of a short run.
+WARM_UP_S = 10
 # Even an idle member writes its clock once a second.
 QUIET_S = 0.5
 # The size of a modelled volume, in bytes for each key.
@@ -106,6 +108,8 @@ class Cluster:
             *senders, receiver = [self.start(program, at, stack) for at in range(len(self.ports))]
             for sender in senders:
                 wait_until_idle([sender.process], QUIET_S)
+            if has_clients:
+                self.client.run(READ_PERCENT, f"{self.args.rate} uniform", WARM_UP_S)
             seconds, p99_ms, retries = self.time_change(program, has_clients)
             wait_until_idle([receiver.process], QUIET_S)
             table_mb = json.loads(receiver.metrics())["sstable_bytes"] / 1e6
