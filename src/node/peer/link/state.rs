@@ -338,11 +338,9 @@ impl PeerResponse {
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page { ref rows, resume, omits_dead_rows } => PeerResponse::Page(Page {
-                rows: Rows::copy_of(rows),
-                resume: resume.map(Box::from),
-                omits_dead_rows,
-            }),
+            Message::Page { ref rows, resume, omits_dead_rows } => {
+                PeerResponse::Page(Page { rows: Rows::copy_of(rows), resume: resume.map(Box::from), omits_dead_rows })
+            }
             Message::History(HistoryMessage::NotCovered { since_ms }) => PeerResponse::NotCovered { since_ms },
             Message::History(HistoryMessage::Page(ref page)) => PeerResponse::Displaced(page.clone()),
             Message::Same => PeerResponse::Same,

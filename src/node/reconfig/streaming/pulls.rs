@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Streaming;
 use crate::base::member::NodeId;
 use crate::base::scan::{Page, ScanRange};
-use crate::base::time::Instant;
+use crate::base::time::{DutyCycle, Instant};
 use crate::cluster::placement::SliceTransfer;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::reconfig::transfer::{PAGE_BYTES, PAGE_ROWS};
@@ -24,6 +24,8 @@ use crate::wire::protocol::moving::{MoveRequest, Pull, PullStatus, ShardOf};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A core is idle if no page has been requested for this long since one was allowed.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
+/// A scan reads ahead, so its time leaves out most of the time for which it keeps a slow disk from clients.
+const SLOW_DISK_DUTY_CYCLE: DutyCycle = DutyCycle { pause_per_work: 20, ..TRANSFER_DUTY_CYCLE };
 
 /// The state of the pulls from one core.
 pub(super) struct Pulls {
@@ -106,8 +108,8 @@ impl Streaming {
         let bytes = page.rows.byte_len() as u64;
         self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
         let now = transfer.rt.now();
-        let pause =
-            if transfer.has_clients() { TRANSFER_DUTY_CYCLE.pause_after(now.since(began)) } else { Duration::ZERO };
+        let duty_cycle = if transfer.rt.disk().is_slow() { SLOW_DISK_DUTY_CYCLE } else { TRANSFER_DUTY_CYCLE };
+        let pause = if transfer.has_clients() { duty_cycle.pause_after(now.since(began)) } else { Duration::ZERO };
         pulls.next_page_at.set((now + pause).max(began + Duration::from_secs_f64(bytes as f64 / rate as f64)));
         Ok(page)
     }
