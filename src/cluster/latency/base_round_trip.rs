@@ -72,8 +72,8 @@ impl BaseRoundTrip {
         }
     }
 
-    /// Takes the present round trip for the length of the path, if it has stopped changing. A queue that begins later is
-    /// still recognised at once.
+    /// Takes the present round trip for the length of the path, if it has stopped changing. A queue that begins later
+    /// is still recognised at once.
     pub(super) fn forget_queue(&mut self) {
         if self.repeats >= REPEATS_AFTER_QUEUE {
             self.steady = self.took;

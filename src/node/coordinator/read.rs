@@ -178,6 +178,11 @@ impl ReadRequest {
     fn of_client(options: ReadOptions) -> ReadRequest {
         ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0 }
     }
+
+    /// A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
+    fn must_ask_all(&self) -> bool {
+        self.repeats > 0
+    }
 }
 
 impl Coordinator {
@@ -369,14 +374,12 @@ impl Coordinator {
         if needed == Required::LocalQuorum {
             confine_to_zone(targets, quorum, after, std::mem::take(&mut bootstrapping));
         }
-        // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
-        // all replicas.
+        // A read that the local replica could answer alone gets here only if it was sampled to compare all replicas.
         let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
         let latencies = &mut members.peers.latencies;
         let (_, replies) = quorum.progress(0);
         let may_check = quorum.is_one() || latencies.has_slow(targets);
-        // A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
-        let check_all = read.repeats > 0
+        let check_all = read.must_ask_all()
             || quorum.is_one() && is_sampled
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);

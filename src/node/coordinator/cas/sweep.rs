@@ -68,7 +68,7 @@ impl Coordinator {
         }
     }
 
-    /// Starts the next round. After a failure, which the next round would probably share, that waits for the event loop.
+    /// Starts the next round. After a failure, which it would probably share, that is left to the event loop.
     pub(in crate::node::coordinator) fn on_promise_swept(&mut self, reply: &Reply) {
         self.cas.sweep.closing -= 1;
         if matches!(reply, Reply::Got(Ok(_))) {

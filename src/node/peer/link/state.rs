@@ -10,6 +10,7 @@ use crate::base::history::DisplacedPage;
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::OwnedEntry;
+use crate::base::rows::Rows;
 use crate::base::scan::Page;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -21,6 +22,7 @@ use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
 use crate::wire::protocol::history::HistoryMessage;
+use crate::wire::protocol::moving::PullStatus;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -199,6 +201,7 @@ pub(crate) enum PeerResponse {
     },
     /// The timeline of one of the peer's shards.
     Timeline(Timeline),
+    PullStatus(PullStatus),
     /// The response to a quorum query: a version that none of the keys exceeds, and whether the replica is incomplete.
     Bound {
         version: Version,
@@ -279,10 +282,14 @@ impl Peer {
     /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
     /// link is not open, any open link. An owner's link that was not needed before is scheduled to connect.
     pub(super) fn core_for(&mut self, hash: Option<PlacementHash>) -> Option<usize> {
-        let cores = self.links.len();
-        if let Some(hash) = hash.filter(|_| self.shards > 0) {
-            let shard = usize::from(hash.shard(self.shards));
-            let core = shard * cores / usize::from(self.shards);
+        self.core_for_shard(hash.map(|hash| hash.shard(self.shards)))
+    }
+
+    /// Like [`Peer::core_for`], for one of the peer's shards.
+    #[inline]
+    pub(super) fn core_for_shard(&mut self, shard: Option<u16>) -> Option<usize> {
+        if let Some(shard) = shard.filter(|shard| *shard < self.shards) {
+            let core = usize::from(shard) * self.links.len() / usize::from(self.shards);
             let link = &mut self.links[core];
             if link.is_open() {
                 return Some(core);
@@ -331,14 +338,13 @@ impl PeerResponse {
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page { ref rows, resume, omits_dead_rows } => PeerResponse::Page(Page {
-                rows: rows.iter().copied().collect(),
-                resume: resume.map(Box::from),
-                omits_dead_rows,
-            }),
+            Message::Page { ref rows, resume, omits_dead_rows } => {
+                PeerResponse::Page(Page { rows: Rows::copy_of(rows), resume: resume.map(Box::from), omits_dead_rows })
+            }
             Message::History(HistoryMessage::NotCovered { since_ms }) => PeerResponse::NotCovered { since_ms },
             Message::History(HistoryMessage::Page(ref page)) => PeerResponse::Displaced(page.clone()),
             Message::Same => PeerResponse::Same,
+            Message::PullStatus(ref status) => PeerResponse::PullStatus(status.clone()),
             Message::Timeline(ref mut timeline) => PeerResponse::Timeline(std::mem::take(timeline)),
             Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {
                 PeerResponse::Changes(Box::new(std::mem::take(response.to_mut())))
