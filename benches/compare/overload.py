@@ -58,7 +58,7 @@ ROWS = {
     "scan": Row("scans of 10 rows", 2500, f"-workload scan -scan-len 10 {DATA}"),
     "put": Row("PUTs of 10 KB", 4500, f"-m PUT -d={LARGE_VALUE}", "/kv/{{uuid}}", has_data=False),
     "quorum": Row("quorum GETs, three members on one volume", 1200, f"-workload get {DATA}", members=3),
-    "txn": Row("transactions that share one key", 50, f"-m POST -d {ORDER}", "/txn", members=3, has_data=False),
+    "txn": Row("transactions that share one key", 1500, f"-m POST -d {ORDER}", "/txn", members=3, has_data=False),
 }
 
 

@@ -142,6 +142,7 @@ fn run_recorded(
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
     recorder.excuses.has_slow_replicas.set(variation.has_slow_replicas(&plan));
+    recorder.excuses.forces_merges.set(!variation.merges_as_usual);
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);
@@ -196,6 +197,9 @@ fn run_phases(
     cas_client::start(cluster, plan, recorder);
     counter_client::start(cluster, plan, recorder);
     transaction_client::start(cluster, plan, recorder, added.transaction_clients);
+    if added.has_crowd {
+        transaction_client::start_crowd(cluster, plan, recorder, added.transaction_clients);
+    }
     past_client::start(cluster, plan, recorder);
     let watcher = watcher::start(cluster, plan, recorder, watcher::MIRRORS);
     let deleted = deleter::start(cluster, plan, recorder);

@@ -45,13 +45,17 @@ struct TransactionClient {
     is_in_crowd: bool,
 }
 
-/// Starts `count` clients that use any node, and a crowd that writes one key through one node.
+/// Starts `count` clients that use any node.
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
     for id in 1..=count {
         let client = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);
         client.client.rt.clone().spawn(client.work(Workload::next));
     }
-    for id in (count + 1..).take(if count > 0 { CROWD_CLIENTS.into() } else { 0 }) {
+}
+
+/// Adds a crowd to `count` such clients. It writes one key through one node, so its transactions form groups.
+pub(super) fn start_crowd(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
+    for id in (count + 1..).take(CROWD_CLIENTS.into()) {
         let client =
             TransactionClient { is_in_crowd: true, ..TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder) };
         client.client.rt.clone().spawn(client.work(Workload::next_on_popular_key));

@@ -251,8 +251,9 @@ fn a_port_that_is_soon_free_is_waited_for() {
     };
     assert!(ended.success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
-    let reported = format!("INFO port {port} is in use by pid {} (", std::process::id());
-    assert!(log.contains(&reported) && log.contains("): waited until it was free\n"), "{log}");
+    // The holder may be a child that another test has just forked, which shares the socket until its `exec`.
+    let reported = format!("INFO port {port} is in use by pid ");
+    assert!(log.contains(&reported) && log.contains(": waited until it was free\n"), "{log}");
 }
 
 /// The holder's main thread has ended, as that of a killed node has while another thread frees the memory.

@@ -164,6 +164,7 @@ impl Scenario {
         }
         cas_client::start(&self.cluster, &self.plan, &self.recorder);
         transaction_client::start(&self.cluster, &self.plan, &self.recorder, 2);
+        transaction_client::start_crowd(&self.cluster, &self.plan, &self.recorder, 2);
         let last_number = self.fill()?;
         self.put_to_few_replicas(last_number)?;
         self.check_reads()?;

@@ -12,6 +12,7 @@ use crate::wire::hello::{
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::sim) struct Scenarios {
     pub transaction_clients: u16,
+    pub has_crowd: bool,
     pub has_prefix_client: bool,
     pub has_retries: bool,
     pub has_mistakes: bool,
@@ -56,6 +57,7 @@ impl Scenarios {
         };
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),
+            has_crowd: transaction_clients(plan.seed) > 0,
             has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
             has_retries: !faults.are_none() && !has_upgrade && is_drawn(plan, 0x6964_656d, 5),
             has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),

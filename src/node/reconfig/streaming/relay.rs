@@ -233,7 +233,7 @@ impl Streaming {
         self.retry_for(timeout, attempt).await
     }
 
-    /// Like [`Streaming::retry`], but gives up with the first failure after `timeout`.
+    /// Like `Transfer::retry`, but gives up with the first failure after `timeout`.
     async fn retry_for<T>(&self, timeout: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
         let deadline = self.transfer.rt.now() + timeout;
         let attempt = async || match work().await {

@@ -1,6 +1,7 @@
 //! Tests of an overloaded standalone node.
 
 use super::*;
+use crate::base::limits::GROUP_VALUE_BYTES_MAX;
 use crate::cluster::ring::Member;
 use crate::node::Credentials;
 use crate::node::api::auth::tokens::{Right, Tokens};
@@ -52,6 +53,12 @@ pub(super) fn overload(
     offer(&rush, per_second, SETTLING + span, TIMEOUT, request);
     node.world.run_for(SETTLING);
     rush
+}
+
+/// An order whose value is too large to share its turn with others.
+fn large_popular_order(number: u64) -> String {
+    let value = "v".repeat(GROUP_VALUE_BYTES_MAX + 1);
+    post("/txn", &format!(r#"{{"items":[{{"key":"popular","by":1}},{{"key":"popular/{number}","value":"{value}"}}]}}"#))
 }
 
 fn popular_order(number: u64) -> String {
@@ -198,7 +205,7 @@ fn a_popular_key_does_not_get_the_writes_of_other_keys_refused() {
     let node = slow_node_with(1, |config| config.store.wal_records_per_group_max = 512);
     node.world.disk(ip_of(A)).set_limits(None);
     node.world.disk(ip_of(A)).slow_down(Duration::from_millis(4));
-    let popular = overload(&node, 120, 2 * SECOND, popular_order);
+    let popular = overload(&node, 120, 2 * SECOND, large_popular_order);
     let others = clients(&node);
     offer(&others, 150, 2 * SECOND, TIMEOUT, |number| order(&format!("other{number}"), 0));
     offer(&others, 150, 2 * SECOND, TIMEOUT, |_| post("/incr?key=counter", ""));
@@ -270,7 +277,7 @@ fn a_pause_of_the_disk_gets_requests_refused_only_while_its_backlog_lasts() {
 #[test]
 #[ignore = "long run"]
 fn requests_whose_clients_have_left_are_cancelled_with_an_answer() {
-    let cases = [(3000, cold_get as fn(u64) -> String), (600, cold_mget), (600, cold_scan), (200, popular_order)];
+    let cases = [(3000, cold_get as fn(u64) -> String), (600, cold_mget), (600, cold_scan), (200, large_popular_order)];
     for (per_second, request) in cases {
         let node = slow_node(1);
         let rush = clients(&node);

@@ -11,8 +11,8 @@ const SPELL_SPAN: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_secs(2);
 /// The time for which a property is observed after the cluster has settled.
 const OBSERVATION: Duration = Duration::from_secs(6);
-/// The time over which a rush is judged if that observation falls short. A few seconds can hold the creation of a log
-/// segment, or too few answers of slow requests for a ratio.
+/// The time over which a rush and the capacity are measured again if that observation falls short. A few seconds can
+/// hold the creation of a log segment, or too few answers of slow requests for a ratio.
 const LONG_OBSERVATION: Duration = Duration::from_secs(30);
 /// With fewer answers than this, chance decides their ratio.
 const ANSWERS_MIN: usize = 200;
@@ -77,7 +77,7 @@ fn plan(machines: Machines, groups: &[Group]) -> Vec<Offer> {
     let bursting = groups.iter().filter(|group| matches!(group.load, Load::Bursts(_))).count();
     let mut offers = Vec::new();
     for (index, &group) in groups.iter().enumerate() {
-        let measured = || testbed.capacity(group.work, index);
+        let measured = || testbed.capacity(group.work, index, 2 * SECOND);
         offers.push(match group.load {
             Load::Rate(per_second) => Offer { group, burst: 1, per_second, lone_wait: Duration::ZERO },
             Load::Share(share) => {
@@ -202,12 +202,13 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
     }
     offers.iter_mut().for_each(|offer| offer.group.timeout = timeout);
     let share = promised_share(machines, groups[0].work);
-    let is_enough = |found: &Tally, span: Duration| found.answered as f64 >= share * capacity * span.as_secs_f64();
-    if is_enough(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) {
+    let rate = |found: &Tally, span: Duration| found.answered as f64 / span.as_secs_f64();
+    if rate(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) >= share * capacity {
         return Ok(Verdict::Holds);
     }
     let found = rush(machines, groups, &offers, LONG_OBSERVATION);
-    if is_enough(&found, LONG_OBSERVATION) {
+    let (capacity, _) = start(machines, groups, false).capacity(groups[0].work, 0, LONG_OBSERVATION);
+    if rate(&found, LONG_OBSERVATION) >= share * capacity {
         return Ok(Verdict::HoldsOnAverage);
     }
     Err(format!("too few answers in {LONG_OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"))

@@ -216,14 +216,14 @@ impl Testbed {
         rush
     }
 
-    /// Returns the most requests a second that some number of patient clients get answered, and the longest wait of
-    /// a lone one.
-    pub(super) fn capacity(&self, work: Work, group: usize) -> (f64, Duration) {
+    /// Returns the most requests a second that some number of patient clients get answered during `span`, and the
+    /// longest wait of a lone one.
+    pub(super) fn capacity(&self, work: Work, group: usize, span: Duration) -> (f64, Duration) {
         // Members with unequal shares of the keys sustain only the writes that the busiest can follow.
         let must_sustain = work.kind >= Kind::Put && self.machines.members > 3 && self.machines.flaw == Flaw::None;
         let work = if must_sustain { Work { level: "all", ..work } } else { work };
         let rush = self.clients(100 + group, true);
-        let span = 2 * SECOND + 8 * self.machines.distance;
+        let span = span + 8 * self.machines.distance;
         let mut most = 0.0;
         let mut lone_wait = None;
         for clients in [1, 4, 16, 64] {
