@@ -237,3 +237,15 @@ fn requests_beyond_the_budget_are_hedged_late_but_not_never() {
     (0..20).for_each(|_| fixture.latencies.on_hedge());
     assert_eq!(fixture.delay(), Duration::from_millis(20));
 }
+
+#[test]
+fn requests_beyond_the_budget_are_not_hedged_while_reads_are_overloaded() {
+    let mut fixture = Fixture::new();
+    fixture.request(FAST);
+    fixture.latencies.set_reads_overloaded(true);
+    assert_eq!(fixture.delay(), Duration::from_millis(1));
+    (0..20).for_each(|_| fixture.latencies.on_hedge());
+    assert_eq!(fixture.delay(), Duration::from_nanos(u64::MAX));
+    fixture.latencies.set_reads_overloaded(false);
+    assert_eq!(fixture.delay(), Duration::from_millis(20));
+}

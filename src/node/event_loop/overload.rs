@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::EventLoop;
 use crate::base::consistency::ConsistencyLevel;
+use crate::cluster::quorum::Required;
 use crate::node::api::overload::class::Class;
 use crate::node::api::overload::{ClusterTimes, Overload};
 use crate::node::coordinator::Coordinator;
@@ -35,8 +36,10 @@ fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
 }
 
 /// True for reads of keys that leave some replica out. A limit on the others may be due to one slow member.
-fn is_hedged(class: Class) -> bool {
-    matches!(class.kind, RequestKind::Get | RequestKind::MultiGet) && class.level != ConsistencyLevel::All
+fn is_hedged(class: Class, coordinator: &Coordinator) -> bool {
+    let needed = coordinator.admission().read_quorum(class.level);
+    let asks_all = matches!(needed, Ok(Required::Global(acks)) if acks.count == acks.of);
+    matches!(class.kind, RequestKind::Get | RequestKind::MultiGet) && !asks_all
 }
 
 impl EventLoop<'_> {
@@ -56,9 +59,11 @@ impl EventLoop<'_> {
             self.clients.overload.review(self.now, is_stalled, |class| round_trip_of(class, self.coordinator));
         self.counters.limits.set(self.clients.overload.reports());
         self.coordinator.writable.extend(changes.probed);
+        let limits_hedged_reads =
+            self.clients.overload.limited_classes().any(|class| is_hedged(class, self.coordinator));
         if let Some(cluster) = &mut self.coordinator.cluster {
             let latencies = &mut cluster.members.peers.latencies;
-            latencies.set_reads_overloaded(self.clients.overload.limited_classes().any(is_hedged));
+            latencies.set_reads_overloaded(limits_hedged_reads);
             if changes.doubts_distance {
                 latencies.forget_queues();
             }

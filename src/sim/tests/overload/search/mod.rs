@@ -188,6 +188,15 @@ fn a_slow_member_does_not_get_the_requests_refused_that_do_not_need_it() {
 
 #[test]
 #[ignore = "long run"]
+fn a_distant_proposer_is_not_taken_for_a_queue() {
+    let work = Work { kind: Kind::Conditional, level: "quorum", is_cached: false };
+    let groups = [Group { work, ..puts("quorum", Load::Rate(40.0), ms(300)) }];
+    let machines = Machines { flaw: Flaw::Distant(ms(1200)), ..THREE_MEMBERS };
+    assert_eq!(no_needless_refusal(machines, &groups, None), Ok(Verdict::Holds));
+}
+
+#[test]
+#[ignore = "long run"]
 fn the_promises_that_a_rush_leaves_open_do_not_keep_the_disks_overloaded() {
     let work = Work { kind: Kind::Conditional, level: "all", is_cached: false };
     let groups = [Group { work, ..puts("all", Load::Share(2.0), 2 * SECOND) }];
