@@ -239,6 +239,8 @@ pub(crate) enum Bug {
     CancelledPieceInstalled,
     /// The install of a piece leaves the shard's cached rows.
     IngestionKeepsCachedRows,
+    /// A read that is repeated after a preempted repair asks no more replicas than before.
+    RepeatedReadAsksFew,
     /// The merge of pulled rows leaves out tombstones.
     MergeDropsTombstones,
     /// A member pulls its rows from only one of its senders.

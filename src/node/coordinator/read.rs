@@ -19,6 +19,7 @@ use super::replicas::Replicas;
 use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::member::NodeId;
@@ -181,7 +182,7 @@ impl ReadRequest {
 
     /// A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
     fn must_ask_all(&self) -> bool {
-        self.repeats > 0
+        self.repeats > 0 && !bugs::is_active(Bug::RepeatedReadAsksFew)
     }
 }
 

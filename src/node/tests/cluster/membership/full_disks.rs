@@ -64,21 +64,28 @@ fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
 
 #[test]
 fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
-    let cluster = three_members(0);
-    cluster.restart_with_reserves();
-    cluster.make_full(A);
-    assert_eq!(cluster.request(B, &put("k", "new")), "200 OK");
-    assert!(cluster.request(B, &put_all("", keys("later"))).starts_with("200 "));
-    // After a restart, a replica must assume that it has promised every ballot up to its newest row.
-    for node in [B, C] {
-        cluster.boot(node);
-    }
-    cluster.world.run_for(SETTLE_TIME);
-    let syncs = || cluster.metric(B, "wal_syncs") + cluster.metric(C, "wal_syncs");
-    let before = syncs();
-    assert_eq!(cluster.request(A, &get("/kv/k")), "200 new");
-    let synced = syncs() - before;
-    assert!(synced < 4, "{synced} syncs are more than one repair needs");
+    assert_broken_only_by(Bug::RepeatedReadAsksFew, |seed| {
+        let cluster = three_members(seed);
+        cluster.restart_with_reserves();
+        cluster.make_full(A);
+        assert_eq!(cluster.request(B, &put("k", "new")), "200 OK");
+        for key in 0..20 {
+            assert_eq!(cluster.request(B, &put_with("if=absent", &format!("later{key}"), "v")), "200 OK");
+        }
+        // After a restart, a replica must assume that it has promised the ballots of these writes for every key.
+        for node in [B, C] {
+            cluster.boot(node);
+        }
+        cluster.world.run_for(SETTLE_TIME);
+        let syncs = || [B, C].map(|node| cluster.metric(node, "wal_syncs"));
+        (0..20).all(|_| {
+            let before = syncs();
+            assert_eq!(cluster.request(A, &get("/kv/k")), "200 new");
+            let after = syncs();
+            // A repair goes to one of them, but a round needs the promises of both.
+            before[0] == after[0] || before[1] == after[1]
+        })
+    });
 }
 
 #[test]
