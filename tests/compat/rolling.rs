@@ -19,6 +19,7 @@ use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until};
 
 mod groups;
+mod refill;
 mod transactions;
 
 /// Commits whose programs may still be members of a cluster, oldest first. `.ci/steps` reads this list.

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use self::sources::{Sender, Sources};
 use super::Reconfig;
-use super::transfer::{PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
+use super::transfer::{Delay, PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
 use crate::base::bugs::{self, Bug};
 use crate::base::rows::Rows;
 use crate::node::peer::membership::Membership;
@@ -126,8 +126,8 @@ impl Pulling {
                 self.transfer.logger.info(&format!("shard {shard} gets its remaining rows as writes: {why}"));
                 Ok(PullStatus::Declined(self.durable_key(shard)))
             }
-            Err(Interruption::Failed(why)) => Err(why),
-            Err(Interruption::Over) => Err(String::new()),
+            Err(Interruption::Failed(why)) => Err(Delay::Failed(why)),
+            Err(Interruption::Over) => Err(Delay::Expected),
         };
         let status = self.transfer.retry(attempt).await?;
         self.progress.borrow_mut().entry(shard).or_default().is_done = status == PullStatus::Done;

@@ -28,7 +28,7 @@ use std::time::Duration;
 use self::pulls::{Pulls, Remainder};
 use self::relay::OldReplicas;
 use super::Reconfig;
-use super::transfer::{PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
+use super::transfer::{Delay, PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -99,7 +99,6 @@ impl Streaming {
         if slices.is_empty() {
             return None;
         }
-        let joiners = member_table.epoch.joining_members().filter_map(|member| member_table.find(&member.name));
         let own = shards.owners.shards_of(shards.rt.core());
         let streaming = Rc::new(Streaming {
             transfer: Transfer::new(shards, placement.number),
@@ -117,7 +116,7 @@ impl Streaming {
             ),
             history_positions: RefCell::default(),
             replicated_slices: placement.slices_of(members.config.me).len(),
-            pulls: Pulls::new(joiners.collect(), members.config.pull_rate()),
+            pulls: Pulls::new(member_table.joiners(), members.config.pull_rate()),
         });
         let task = Rc::clone(&streaming);
         shards.rt.spawn(async move {
@@ -329,8 +328,7 @@ impl Streaming {
             let hash = self.partitioner.hash(&key);
             let is_settled = async || match store.version_from_disk(&key, hash.whole_key()).await {
                 Ok(Some(version)) if version >= ballot => Ok(()),
-                // Waiting for some seconds is normal here, so nothing is logged.
-                _ => Err(String::new()),
+                _ => Err(Delay::Expected),
             };
             if self.paxos_slices.contains(hash.slice()) {
                 self.transfer.retry(is_settled).await?;

@@ -34,6 +34,19 @@ pub(super) struct Transfer {
     last_requests: Cell<(u64, Option<Instant>)>,
 }
 
+/// The reason why a step of a transfer must be tried again.
+pub(super) enum Delay {
+    /// Waiting is normal here, so nothing is logged.
+    Expected,
+    Failed(String),
+}
+
+impl From<String> for Delay {
+    fn from(why: String) -> Delay {
+        Delay::Failed(why)
+    }
+}
+
 impl Transfer {
     pub(super) fn new(shards: &Shards, epoch: u64) -> Transfer {
         Transfer {
@@ -51,14 +64,13 @@ impl Transfer {
         self.is_stopped.get() || self.rt.stop().is_raised()
     }
 
-    /// Retries `work` with exponential backoff until it succeeds. Returns `None` if the transfer is over first. Errors
-    /// with an empty text are not logged.
-    pub(super) async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, String>) -> Option<T> {
+    /// Retries `work` with exponential backoff until it succeeds. Returns `None` if the transfer is over first.
+    pub(super) async fn retry<T, E: Into<Delay>>(&self, mut work: impl AsyncFnMut() -> Result<T, E>) -> Option<T> {
         let mut pause = RETRY_MIN;
         while !self.is_over() {
-            match work().await {
+            match work().await.map_err(E::into) {
                 Ok(done) => return Some(done),
-                Err(why) if pause == RETRY_MAX && !why.is_empty() => {
+                Err(Delay::Failed(why)) if pause == RETRY_MAX => {
                     let line = format!("streaming to the new replicas is waiting: {why}");
                     self.logger.warn_once_a_minute(&line, &line);
                 }

@@ -154,7 +154,10 @@ impl ReplicaRepair {
     /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
     /// slices and restarts range repair and the refill of history.
     pub(crate) fn on_placement_change(&mut self, members: &Membership) {
-        self.hints.iter_mut().for_each(|hints| hints.drop_obsolete_dirty_slices(members));
+        for hints in &mut self.hints {
+            hints.drop_obsolete_dirty_slices(members);
+            hints.drop_streamed_dirty_slices(members);
+        }
         self.placement += 1;
     }
 

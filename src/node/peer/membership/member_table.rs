@@ -115,6 +115,11 @@ impl MemberTable {
         self.epoch.next.is_some() && self.own_member().is_some_and(|own| own.since == self.epoch.number)
     }
 
+    /// Returns the members that the running change adds.
+    pub(crate) fn joiners(&self) -> Vec<NodeId> {
+        self.epoch.joining_members().filter_map(|member| self.find(&member.name)).collect()
+    }
+
     /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
         let me = self.name(self.me);

@@ -16,7 +16,7 @@ use crate::cluster::PeerState;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
-use crate::node::reconfig::transfer::PAGE_BYTES;
+use crate::node::reconfig::transfer::{Delay, PAGE_BYTES};
 use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shared::task::Oneshot;
 use crate::wire::hello::PROTOCOL_VERSION_PULLS;
@@ -202,8 +202,10 @@ impl<'a> Sources<'a> {
         let name = &self.list[at].sender.name;
         let attempt = async || match ahead.take().unwrap_or_else(|| self.request_page(at)).await.await {
             PeerResponse::Page(page) => Ok(Ok(page)),
-            PeerResponse::Refused(RefusalReason::Busy) => Err(String::new()),
-            PeerResponse::Refused(RefusalReason::Unreadable) => Err(format!("{name} cannot read some of its rows")),
+            PeerResponse::Refused(RefusalReason::Busy) => Err(Delay::Expected),
+            PeerResponse::Refused(RefusalReason::Unreadable) => {
+                Err(Delay::Failed(format!("{name} cannot read some of its rows")))
+            }
             // The sender may return with another version, or with other shards.
             _ => Ok(Err(Interruption::Failed(format!("{name} cannot be reached")))),
         };

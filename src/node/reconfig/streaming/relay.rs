@@ -21,6 +21,7 @@ use crate::cluster::ring::Ring;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
+use crate::node::reconfig::transfer::Delay;
 use crate::node::reconfig::transfer::PAGE_ROWS;
 use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shards::Shards;
@@ -237,7 +238,7 @@ impl Streaming {
     async fn retry_for<T>(&self, timeout: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
         let deadline = self.transfer.rt.now() + timeout;
         let attempt = async || match work().await {
-            None if self.transfer.rt.now() < deadline => Err(String::new()),
+            None if self.transfer.rt.now() < deadline => Err(Delay::Expected),
             result => Ok(result),
         };
         self.transfer.retry(attempt).await?

@@ -46,6 +46,21 @@ impl ShardHints {
             target.unsaved |= target.state.dirty_slices().len() != dirty_before;
         }
     }
+
+    /// Drops the dirty slices that this node is about to stream to a member that rejoins under its old name. It must be
+    /// called before that streaming begins, which then sends every row that a pass would.
+    pub(crate) fn drop_streamed_dirty_slices(&mut self, members: &Membership) {
+        let joiners = members.peers.member_table.joiners();
+        for transfer in members.placement.transfers() {
+            if transfer.from == members.config.me && joiners.contains(&transfer.to) {
+                let target = &mut self.targets[transfer.to.index()];
+                let mut kept = target.state.dirty_slices().clone();
+                kept.subtract(&transfer.slices);
+                target.unsaved |= kept.len() != target.state.dirty_slices().len();
+                target.state.retain_dirty(&kept);
+            }
+        }
+    }
 }
 
 /// True if the hints for `node` can be processed now. This node must be a member, and `node` must either be reachable

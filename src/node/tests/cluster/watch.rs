@@ -14,7 +14,7 @@ use crate::rt::memory_pool::MemoryPool;
 const MOMENT: Duration = Duration::from_millis(400);
 
 /// An open request whose response is read later.
-struct OpenRequest<'t> {
+pub(super) struct OpenRequest<'t> {
     cluster: &'t TestCluster,
     client: Client,
     input: Vec<u8>,
@@ -28,7 +28,7 @@ struct OpenRequest<'t> {
 
 impl TestCluster {
     /// Sends a GET with the extra header lines `fields`. It uses HTTP/1.0, so that the response is not chunked.
-    fn open(&self, node: u16, target: &str, fields: &str) -> OpenRequest<'_> {
+    pub(super) fn open(&self, node: u16, target: &str, fields: &str) -> OpenRequest<'_> {
         let mut client = Client::connect(&self.client, address(node), self.world.seed());
         let request = format!("GET {target} HTTP/1.0\r\n{fields}\r\n");
         self.world.run(&self.client, client.send(request.as_bytes()));
@@ -51,7 +51,7 @@ impl TestCluster {
 
 impl OpenRequest<'_> {
     /// Returns a summary of each line that arrives within `span`. Lines that carry only a resume token are omitted.
-    fn events(&mut self, span: Duration) -> Vec<String> {
+    pub(super) fn events(&mut self, span: Duration) -> Vec<String> {
         let cluster = self.cluster;
         self.input.extend(cluster.world.run(&cluster.client, self.client.receive_for(span)));
         let complete_len = memchr::memrchr(b'\n', &self.input).map_or(0, |at| at + 1);

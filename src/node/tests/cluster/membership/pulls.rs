@@ -140,6 +140,50 @@ fn a_row_that_loses_the_merge_stays_in_history() {
     });
 }
 
+#[test]
+fn a_watch_on_a_member_that_is_filled_ends_up_with_its_rows() {
+    let (cluster, mut model, _) = with_lost_member(0, 500);
+    cluster.request_change(A, REPLACE_C);
+    cluster.run_until_c_has_pulled();
+    let mut watch = cluster.open(C, "/watch?prefix=k", "");
+    let mut events = watch.events(Duration::from_secs(1));
+    cluster.expect(A, "DELETE /kv/k20?w=2", "", "200");
+    model.insert("k20".to_owned(), None);
+    cluster.wait_for_epoch(2);
+    (A..=B).for_each(|node| cluster.world.kill(ip_of(node)));
+    events.extend(watch.events(SETTLE_TIME));
+
+    let mut mirror = Model::new();
+    for event in &events {
+        if event == "begin" {
+            mirror.clear();
+        } else if let Some((key, value)) = event.split_once('=') {
+            mirror.insert(key.to_owned(), Some(value.to_owned()));
+        } else if let Some(key) = event.strip_prefix('-') {
+            mirror.remove(key);
+        }
+    }
+    model.retain(|_, value| value.is_some());
+    assert_eq!(mirror, model, "{events:?}");
+}
+
+#[test]
+fn rows_that_were_written_since_the_loss_of_a_disk_are_sent_only_in_bulk() {
+    let cluster = three_members(0);
+    cluster.wipe(C, 202);
+    cluster.boot(C);
+    cluster.world.run_for(Duration::from_secs(5));
+    fill(&cluster, A, "w=2", KEYS);
+    assert!(cluster.metric(A, "dirty_slices") > 0);
+    cluster.apply_change(A, REPLACE_C);
+    cluster.world.run_for(SETTLE_TIME);
+    assert_eq!(cluster.metric(A, "dirty_slices"), 0);
+    assert_eq!(cluster.metric(C, "memtable_bytes"), 0, "no row has gone through the log");
+    (A..=B).for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.wait_for_health(C, "\"state\":\"down\"");
+    cluster.assert_has_all_keys(C, "r=1");
+}
+
 /// The long run crashes the receiver at each of its disk operations during the change, and the default run at some.
 #[test]
 fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
