@@ -65,7 +65,6 @@ impl ConditionalClient {
                 .for_refusal(node, invoke, &reply)
                 .or((has_timed_out && self.may_time_out).then_some(Excuse::ShortTimeout))
                 .or_else(|| excuses.for_slow_replicas(&reply).filter(|_| has_timed_out))
-                .or_else(|| excuses.for_forced_merges(&reply).filter(|_| has_timed_out))
                 .or_else(|| excuses.for_preemption(&self.plan, invoke, &reply))
         };
         let allowed = if must_succeed { self.recorder.require(is_done, excuse) } else { Ok(()) };

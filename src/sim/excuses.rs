@@ -18,7 +18,6 @@ pub(super) enum Excuse {
     MembershipChange,
     ForgottenPromise,
     SlowProposer,
-    ForcedMerge,
 }
 
 impl Excuse {
@@ -30,20 +29,18 @@ impl Excuse {
             Excuse::MembershipChange => &mut report.excused_membership_change,
             Excuse::ForgottenPromise => &mut report.excused_forgotten_promise,
             Excuse::SlowProposer => &mut report.excused_slow_proposer,
-            Excuse::ForcedMerge => &mut report.excused_forced_merge,
         }
     }
 }
 
 /// How often each excuse may be used in 10,000 requests.
-const CEILINGS: [(Excuse, u64); 7] = [
+const CEILINGS: [(Excuse, u64); 6] = [
     (Excuse::NotMember, 400),
     (Excuse::NoLocalReplica, 400),
     (Excuse::ShortTimeout, 200),
     (Excuse::MembershipChange, 15),
     (Excuse::ForgottenPromise, 10),
     (Excuse::SlowProposer, 3),
-    (Excuse::ForcedMerge, 10),
 ];
 
 /// Describes the first excuse whose count in `sum` exceeds its ceiling by more than `margin`.
@@ -66,8 +63,6 @@ pub(super) struct Excuses {
     pub(super) forgets_promises: Cell<bool>,
     /// True if writes may wait for compactions for so long that a few in a row outlast the timeout.
     pub(super) has_slow_replicas: Cell<bool>,
-    /// True if transactions merge although they differ in their popular keys, which makes deadlocks common.
-    pub(super) forces_merges: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }
@@ -86,12 +81,6 @@ impl Excuses {
         let is_contended = reply.error_code().as_deref() == Some("contended");
         let is_unanswered = reply.show().contains("did not answer in time");
         ((is_contended || is_unanswered) && self.has_slow_replicas.get()).then_some(Excuse::ShortTimeout)
-    }
-
-    /// Excuses a request that has outlasted the timeout, if it is `contended` and merges are forced.
-    pub(super) fn for_forced_merges(&self, reply: &Reply) -> Option<Excuse> {
-        let is_contended = reply.error_code().as_deref() == Some("contended");
-        (is_contended && self.forces_merges.get()).then_some(Excuse::ForcedMerge)
     }
 
     /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
@@ -148,9 +137,8 @@ mod tests {
         let drawn = (0..).map(variation::draw);
         let fault_free = drawn.filter(|(plan, _)| plan.faults.are_none() && plan.nodes > 1 && !plan.has_shortage());
         let mut sum = Report::default();
-        for (mut plan, mut variation) in fault_free.take(20) {
+        for (mut plan, variation) in fault_free.take(20) {
             plan.rolling = false;
-            variation.merges_as_usual = true;
             if plan.changes.is_none() && plan.seed % 2 == 0 {
                 let mut rng = fastrand::Rng::with_seed(plan.seed);
                 plan = plan.changing(&mut rng);

@@ -142,7 +142,6 @@ fn run_recorded(
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
     recorder.excuses.has_slow_replicas.set(variation.has_slow_replicas(&plan));
-    recorder.excuses.forces_merges.set(!variation.merges_as_usual);
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);

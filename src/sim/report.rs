@@ -124,8 +124,6 @@ pub struct Report {
     pub excused_forgotten_promise: u64,
     /// Writes whose consensus was interrupted at any other time, as when a slow proposer is skipped.
     pub excused_slow_proposer: u64,
-    /// Requests that were contended until the timeout, because the variation forced transactions to merge.
-    pub excused_forced_merge: u64,
     /// The runs whose last membership changes were late only by the time that `MOVE_RATE` required.
     pub excused_move_rate: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
@@ -205,6 +203,5 @@ impl Report {
         self.excused_forgotten_promise += other.excused_forgotten_promise;
         self.excused_move_rate += other.excused_move_rate;
         self.excused_slow_proposer += other.excused_slow_proposer;
-        self.excused_forced_merge += other.excused_forced_merge;
     }
 }

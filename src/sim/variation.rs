@@ -28,7 +28,7 @@ pub(super) struct Variation {
     /// A node that has a cache and no blob files, whatever the others have, so that it caches rows.
     row_caching_node: Option<u16>,
     /// If false, transactions merge even if they differ in their popular keys, as they do only under a heavy load.
-    pub(super) merges_as_usual: bool,
+    merges_as_usual: bool,
 }
 
 /// A limit, size or time that can be shrunk.

@@ -77,6 +77,40 @@ fn a_revert_outlasts_its_window() {
     assert_eq!(get(node, "/scan?start=s/y").1.trim(), r#"{"s/y":"good","s/z":"good"}"#);
 }
 
+/// Places an order, and returns the number of orders up to it and its version.
+fn place_order(node: &Node, receipt: &str) -> (usize, String) {
+    let body = json!({"items": [{"key": "s/sold", "by": 1}, {"key": receipt, "value": "1"}]}).to_string();
+    let answer = node.connect().post("/txn", body.as_bytes()).expect("an answer");
+    let answer: Value = serde_json::from_str(&answer.text()).expect("JSON");
+    let counter = &answer["items"][0];
+    let sold = counter["value"].to_string().trim_matches('"').parse().expect("the counter has a number");
+    (sold, counter["version"].as_str().expect("a version").to_owned())
+}
+
+#[test]
+fn a_revert_goes_back_to_any_transaction_of_a_group() {
+    const BUYERS: usize = 8;
+    let dir = scratch();
+    let node = &start_with_rules(dir.path(), "");
+    now(node);
+    let mut orders = Vec::new();
+    while get(node, "/metrics").1.contains(r#""merged_transactions":0"#) {
+        let placed = orders.len();
+        orders.extend(std::thread::scope(|scope| {
+            let buy = |buyer| scope.spawn(move || place_order(node, &format!("s/order/{placed}-{buyer}")));
+            let buyers: Vec<_> = (0..BUYERS).map(buy).collect();
+            buyers.into_iter().map(|buyer| buyer.join().unwrap()).collect::<Vec<_>>()
+        }));
+    }
+    orders.sort();
+    assert!(orders.len() >= BUYERS);
+    for (sold, version) in orders.iter().rev().take(BUYERS) {
+        run(node, &format!("revert -prefix s/ -to {version}"), 0);
+        assert_eq!(stdout(node, "get s/sold"), sold.to_string());
+        assert_eq!(stdout(node, "scan -keys s/order/").lines().count(), *sold);
+    }
+}
+
 fn revert_growth(node: &Node) {
     write(node, ["s/deleted", "s/grown", "s/shrunk"].map(|key| set(key, "good")));
     let good = stdout(node, "scan -consistency all s/");

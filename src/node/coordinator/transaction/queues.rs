@@ -12,6 +12,7 @@ use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::{Declined, Item, TransactionResult};
 use crate::base::limits::TRANSACTION_HOLD_WAIT_MAX;
+use crate::base::time::Instant;
 use crate::cluster::transaction::group::pack;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::mailbox::ReplyTo;
@@ -44,6 +45,8 @@ pub(super) struct Queue {
     awaited: Option<(usize, Oneshot<()>)>,
     /// Why the last group has failed, if it has.
     failure: Option<Failure>,
+    /// When the last group was taken.
+    advanced_at: Instant,
 }
 
 struct Member {
@@ -106,7 +109,10 @@ impl Coordinator {
         }
         let (count, items) = pack(waiting.iter().map(|member| &member.transaction.items[..]));
         let mut members: Vec<Member> = waiting.drain(..count).collect();
-        let merged = Transaction::merge(self, items, members.iter_mut().map(|member| &mut member.transaction));
+        let now = self.now();
+        let advanced_at = std::mem::replace(&mut self.queue(id).advanced_at, now);
+        let transactions = members.iter_mut().map(|member| &mut member.transaction);
+        let merged = Transaction::merge(self, items, transactions, advanced_at);
         Next::Attempt(Box::new(merged), members)
     }
 

@@ -13,7 +13,7 @@ use crate::base::condition::transaction::{Declined, Item, ItemResult, Transactio
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_HOLD_WAIT_MAX};
 use crate::base::record::OwnedEntry;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, millis};
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::RecentExpiry;
 use crate::cluster::transaction::items::Evaluated;
@@ -93,12 +93,17 @@ impl Transaction {
     }
 
     /// Returns the transaction that locks and reads `items` for a group. It has the age and the failures of the member
-    /// that has tried longest. The time in the queue does not count, or groups would abort each other under load.
+    /// that has tried longest.
+    ///
+    /// Of the time in the queue, only that since `advanced_at` counts, which a member has spent behind the last group.
+    /// With all of it, groups would abort each other whenever their queues are long.
     pub(super) fn merge<'a>(
         coordinator: &mut Coordinator,
         items: Vec<Item>,
         members: impl Iterator<Item = &'a mut Transaction>,
+        advanced_at: Instant,
     ) -> Transaction {
+        let now = coordinator.now();
         let now_ms = coordinator.shards.now_ms();
         let request = TransactionRequest {
             items,
@@ -109,7 +114,8 @@ impl Transaction {
         let mut merged = Transaction::new(coordinator, request);
         let mut oldest_ms = now_ms;
         for member in members {
-            oldest_ms = oldest_ms.min(*member.first_attempt_ms.get_or_insert(now_ms));
+            let waited_ms = millis(now.since(member.began.max(advanced_at)));
+            oldest_ms = oldest_ms.min(*member.first_attempt_ms.get_or_insert(now_ms.saturating_sub(waited_ms)));
             merged.needed = merged.needed.max(member.needed);
             merged.failed_attempts = merged.failed_attempts.max(member.failed_attempts);
             merged.conflicts = merged.conflicts.max(member.conflicts);
