@@ -129,8 +129,7 @@ mod tests {
         assert!(common_excuse(report(9), 2).unwrap().contains("SlowProposer"));
     }
 
-    /// All of these clusters have transactions, and most have membership changes. A crowd beside their five clients
-    /// would overload the few keys.
+    /// All of these clusters have transactions, and most have membership changes.
     #[test]
     #[ignore = "long run"]
     fn every_excuse_stays_under_its_ceiling() {

@@ -28,6 +28,13 @@ fn transaction_clients(seed: u64) -> u16 {
     [0, 0, 3, 5][fastrand::Rng::with_seed(seed ^ 0x7478_6e73).usize(..4)]
 }
 
+/// Without faults, every transaction must succeed. Beside five clients or constant changes, a crowd can take the disks
+/// past the capacity at which that is possible.
+fn has_crowd(plan: &Plan) -> bool {
+    let clients = transaction_clients(plan.seed);
+    clients > 0 && (!plan.faults.are_none() || clients < 5 && plan.changes.is_none())
+}
+
 fn is_drawn(plan: &Plan, stream: u64, one_in: u8) -> bool {
     fastrand::Rng::with_seed(plan.seed ^ stream).u8(..one_in) == 0
 }
@@ -57,7 +64,7 @@ impl Scenarios {
         };
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),
-            has_crowd: transaction_clients(plan.seed) > 0,
+            has_crowd: has_crowd(plan),
             has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
             has_retries: !faults.are_none() && !has_upgrade && is_drawn(plan, 0x6964_656d, 5),
             has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),
