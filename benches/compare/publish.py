@@ -33,6 +33,7 @@ class SeparatePart:
 SEPARATE_PARTS = [
     SeparatePart(LOCAL_DISK, published.YCSB_ROWS, published.local_disk, "The table of the local disk was measured"),
     SeparatePart(LARGE_STORE, published.DEEP_ROWS, published.large_store, "The tables of a large store were measured"),
+    SeparatePart(REQUESTS, published.MEMORY_ROWS, published.requests, "The tables of data in memory were measured"),
 ]
 
 

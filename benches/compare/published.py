@@ -57,7 +57,8 @@ CLOUD_LINES = {
 
 YCSB_ROWS = ["ycsbload", *sorted(ycsb.WORKLOADS)]
 DEEP_ROWS = expanded(["deep"])
-ROWS = [*REQUESTS, "scaling", *YCSB_ROWS, *DEEP_ROWS, *expanded(["cloud"])]
+MEMORY_ROWS = [*REQUESTS, "scaling"]
+ROWS = [*MEMORY_ROWS, *YCSB_ROWS, *DEEP_ROWS, *expanded(["cloud"])]
 
 
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:

@@ -19,6 +19,7 @@ GROUPS = {
     "deep": ["deepbytes", "deeprate"],
     "reads": ["get64", "get16x", "mget1", "scan", "get3", "defaultget"],
     "writes": ["put64", "put1", "batch", "put3", "if3", "txn3", "txn3one", "defaultput"],
+    "memory": ["reads", "writes", "scaling"],
     "queue": ["queue1", "queue3"],
     "newest": ["newest1", "newest3"],
     "large": ["large4k", "large32k", "large64k", "large1m"],
@@ -159,7 +160,7 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
         parser.exit(EXIT_USAGE, parser.format_help())
     if flags.jobs < JOBS_MIN:
         parser.error(f"-jobs must be at least {JOBS_MIN}")
-    if flags.publish and flags.only not in (None, "ycsb", "deep") and not flags.results:
+    if flags.publish and flags.only not in (None, "ycsb", "deep", "memory") and not flags.results:
         parser.error("-publish with -only needs -results, a file with the samples of the other rows")
     if flags.publish and not os.access(flags.publish / "docs/performance.md", os.W_OK):
         parser.error(f"cannot write {flags.publish}/docs/performance.md")

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::super::*;
-use super::testbed::{Flaw, Kind, Machines, Testbed, Work};
+use super::testbed::{Capacity, Flaw, Kind, Machines, Testbed, Work};
 use crate::node::tests::cluster::fixture::NETWORK_TIMEOUT;
 
 const SPELL_SPAN: Duration = Duration::from_secs(5);
@@ -81,11 +81,11 @@ fn plan(machines: Machines, groups: &[Group]) -> Vec<Offer> {
         offers.push(match group.load {
             Load::Rate(per_second) => Offer { group, burst: 1, per_second, lone_wait: Duration::ZERO },
             Load::Share(share) => {
-                let (capacity, lone_wait) = measured();
+                let Capacity { per_second: capacity, lone_wait, .. } = measured();
                 Offer { group, burst: 1, per_second: share * capacity, lone_wait }
             }
             Load::Bursts(share) => {
-                let (capacity, lone_wait) = measured();
+                let Capacity { per_second: capacity, lone_wait, .. } = measured();
                 // Bursts may coincide, and the other groups take up to half of the capacity meanwhile.
                 let shortest = groups.iter().map(|group| group.timeout).min().expect("there is this one");
                 let burst = capacity * shortest.as_secs_f64() / 8.0 / bursting as f64;
@@ -207,9 +207,15 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
         return Ok(Verdict::Holds);
     }
     let found = rush(machines, groups, &offers, LONG_OBSERVATION);
-    let (capacity, _) = start(machines, groups, false).capacity(groups[0].work, 0, LONG_OBSERVATION);
+    let Capacity { per_second: capacity, mean_wait, .. } =
+        start(machines, groups, false).capacity(groups[0].work, 0, LONG_OBSERVATION);
     if rate(&found, LONG_OBSERVATION) >= share * capacity {
         return Ok(Verdict::HoldsOnAverage);
+    }
+    // Orders reach their capacity only in groups, and a large group can take longer than these clients allow.
+    let needs_longer_waits = groups[0].work.kind == Kind::Order && mean_wait > timeout / 2;
+    if needs_longer_waits && rate(&found, LONG_OBSERVATION) >= capacity / 2.0 {
+        return Ok(Verdict::Excluded);
     }
     Err(format!("too few answers in {LONG_OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"))
 }

@@ -117,6 +117,15 @@ impl Work {
     }
 }
 
+pub(super) struct Capacity {
+    /// The most requests a second that some number of patient clients get answered.
+    pub per_second: f64,
+    /// How long those clients wait on average.
+    pub mean_wait: Duration,
+    /// The longest wait of a lone client.
+    pub lone_wait: Duration,
+}
+
 impl Testbed {
     /// Starts the machines. Storing the keys takes a while, so most are left out unless some client `reads`.
     pub(super) fn start(machines: Machines, controls_overload: bool, reads: bool) -> Testbed {
@@ -216,15 +225,15 @@ impl Testbed {
         rush
     }
 
-    /// Returns the most requests a second that some number of patient clients get answered during `span`, and the
-    /// longest wait of a lone one.
-    pub(super) fn capacity(&self, work: Work, group: usize, span: Duration) -> (f64, Duration) {
+    /// Measures the capacity with more and more patient clients, each number of them for `span`.
+    pub(super) fn capacity(&self, work: Work, group: usize, span: Duration) -> Capacity {
         // Members with unequal shares of the keys sustain only the writes that the busiest can follow.
         let must_sustain = work.kind >= Kind::Put && self.machines.members > 3 && self.machines.flaw == Flaw::None;
         let work = if must_sustain { Work { level: "all", ..work } } else { work };
         let rush = self.clients(100 + group, true);
         let span = span + 8 * self.machines.distance;
         let mut most = 0.0;
+        let mut mean_wait = Duration::ZERO;
         let mut lone_wait = None;
         for clients in [1, 4, 16, 64] {
             let began = self.world().now();
@@ -237,13 +246,16 @@ impl Testbed {
             let rate = answers.count() as f64 / span.as_secs_f64();
             lone_wait.get_or_insert(found.longest_answer);
             let has_grown = clients <= 4 || rate > 1.2 * most;
-            most = rate.max(most);
+            if rate > most {
+                most = rate;
+                mean_wait = SECOND.mul_f64(clients as f64 / rate);
+            }
             if !has_grown || clients > 1 && found.longest_answer > SECOND / 2 + 16 * self.machines.distance {
                 break;
             }
         }
         self.wait_until_drained();
-        (most, lone_wait.expect("one client has run"))
+        Capacity { per_second: most, mean_wait, lone_wait: lone_wait.expect("one client has run") }
     }
 
     /// Waits until no healthy disk is near its limit.
