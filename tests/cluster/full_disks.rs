@@ -92,6 +92,21 @@ fn wait_until_puts_work(client: &mut Connection, count: u64) {
     }
 }
 
+/// Plans a replacement by the fourth node while another file takes a part of its disk. A full member's rows may just
+/// fit on an empty disk of the same size, because its log takes a varying share.
+fn plan_for_too_small_a_disk(nodes: &Nodes) {
+    let wait_for_plan = |change: String, is_too_small: bool| {
+        wait_until("the plan knows the free space", || {
+            let plan = run(nodes, &format!("cluster {change} -dry-run -force")).exits(0).text();
+            if plan.contains("will be full afterwards") == is_too_small { Ok(()) } else { Err(plan) }
+        });
+    };
+    run_on_disk(nodes, 3, "fallocate -l 8m", "data/other");
+    wait_for_plan(format!("replace {} {}", nodes.name(0), nodes.name(3)), true);
+    run_on_disk(nodes, 3, "rm", "data/other");
+    wait_for_plan(format!("add {}", nodes.name(3)), false);
+}
+
 /// Adds the fourth node while a client goes on putting. The client stops early rather than fill the new room.
 fn add_amid_puts(nodes: &Nodes, puts: &mut Puts) {
     let mut client = nodes.node(1).connect();
@@ -127,9 +142,7 @@ fn a_full_cluster_grows_and_accepts_puts_again() {
     assert_eq!(run(&nodes, "export -q -prefix 10 -end 10").exits(0).out().lines().count(), 2, "a row and the end");
 
     start(&mut nodes, 3);
-    let replace = format!("cluster replace {} {} -dry-run -force", nodes.name(0), nodes.name(3));
-    let plan = run(&nodes, &replace).exits(0).text();
-    assert!(plan.contains("will be full afterwards"), "{plan}");
+    plan_for_too_small_a_disk(&nodes);
     add_amid_puts(&nodes, &mut puts);
     wait_until("no disk is full", || {
         let status = run(&nodes, &format!("status {}", urls(&nodes, 4))).text();
