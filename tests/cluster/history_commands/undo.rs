@@ -96,6 +96,7 @@ fn a_revert_goes_back_to_any_transaction_of_a_group() {
     let mut orders = Vec::new();
     while get(node, "/metrics").1.contains(r#""merged_transactions":0"#) {
         let placed = orders.len();
+        assert!(placed < 1000 * BUYERS, "no group has formed");
         orders.extend(std::thread::scope(|scope| {
             let buy = |buyer| scope.spawn(move || place_order(node, &format!("s/order/{placed}-{buyer}")));
             let buyers: Vec<_> = (0..BUYERS).map(buy).collect();
@@ -103,7 +104,7 @@ fn a_revert_goes_back_to_any_transaction_of_a_group() {
         }));
     }
     orders.sort();
-    assert!(orders.len() >= BUYERS);
+    assert!(orders.len() >= BUYERS, "the metric was found");
     for (sold, version) in orders.iter().rev().take(BUYERS) {
         run(node, &format!("revert -prefix s/ -to {version}"), 0);
         assert_eq!(stdout(node, "get s/sold"), sold.to_string());
