@@ -208,6 +208,12 @@ impl Latencies {
         estimates.iter().any(Estimate::is_persistently_slow)
     }
 
+    /// True if the peer is persistently slow even for requests that need no disk.
+    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
+        let [round_trip, ..] = &self.peers[node.index()].estimates;
+        round_trip.is_persistently_slow()
+    }
+
     pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
         self.peers[node.index()].is_in_other_zone
     }

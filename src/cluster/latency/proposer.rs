@@ -2,6 +2,7 @@
 //! preempt each other, so all nodes should make the same choice.
 //!
 //! The proposer is the first replica in ring order that is up. Slow replicas are skipped if the others are a majority.
+//! If too many are slow for that, as overloaded disks make them, the distant ones are still skipped in the same way.
 //!
 //! A node cannot measure that it is slow itself, so it learns that from its peers. While it gets requests to propose,
 //! it periodically asks the later replicas of a key whether they have taken over. A replica that regards itself as the
@@ -28,6 +29,8 @@ pub(crate) struct Candidate {
     pub node: NodeId,
     pub is_up: bool,
     pub is_slow: bool,
+    /// True if it is slow even for requests that need no disk.
+    pub is_distant: bool,
     /// True if the replica has recently confirmed that it proposes in place of this node.
     pub is_successor: bool,
 }
@@ -49,9 +52,19 @@ pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Propose
     if replicas.iter().take(from).any(|replica| replica.node == me) {
         return Proposer::Local;
     }
-    let fast = replicas.iter().filter(|replica| replica.is_up && !replica.is_slow).count();
-    let skips_slow = 2 * fast > replicas.len();
-    let is_usable = |replica: &Candidate| replica.is_up && !(skips_slow && replica.is_slow);
+    let is_fast = |replica: &Candidate| replica.is_up && !replica.is_slow;
+    let is_near = |replica: &Candidate| replica.is_up && !replica.is_distant;
+    let skips_slow = 2 * replicas.iter().filter(|replica| is_fast(replica)).count() > replicas.len();
+    let skips_distant = 2 * replicas.iter().filter(|replica| is_near(replica)).count() > replicas.len();
+    let is_usable = |replica: &Candidate| {
+        if skips_slow {
+            is_fast(replica)
+        } else if skips_distant {
+            is_near(replica)
+        } else {
+            replica.is_up
+        }
+    };
     let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, replica)| is_usable(replica));
     match usable.next() {
         Some((at, first)) if first.node != me => Proposer::Peer(at),
@@ -134,12 +147,13 @@ mod tests {
         choose_for_forwarded(replicas, me, sender) == Proposer::Local
     }
 
-    /// Parses replicas such as `0s,1!,2+`: `s` is slow, `!` is not up, and `+` is a successor.
+    /// Parses replicas such as `0s,1!,2+`: `s` is slow, `d` is also distant, `!` is not up, and `+` is a successor.
     fn replicas(list: &str) -> Vec<Candidate> {
         let candidate = |word: &str| Candidate {
             node: NodeId(word[..1].parse().expect("a digit")),
             is_up: !word.contains('!'),
-            is_slow: word.contains('s'),
+            is_slow: word.contains(['s', 'd']),
+            is_distant: word.contains('d'),
             is_successor: word.contains('+'),
         };
         list.split(',').map(candidate).collect()
@@ -153,6 +167,8 @@ mod tests {
             ("0s,1,2", 2, 0, Proposer::Peer(1)),
             ("0s,1,2", 1, 0, Proposer::Local),
             ("0s,1s,2", 2, 0, Proposer::Peer(0)),
+            ("0d,1s,2", 2, 0, Proposer::Peer(1)),
+            ("0d,1d,2", 2, 0, Proposer::Peer(0)),
             ("0s,1!,2", 2, 0, Proposer::Peer(0)),
             ("0,1,2", 9, 2, Proposer::Peer(2)),
             ("0,1,2", 9, 3, Proposer::Local),
@@ -222,6 +238,7 @@ mod tests {
                     node: *node,
                     is_up: true,
                     is_slow: sites[node.index()] != sites[me.index()],
+                    is_distant: sites[node.index()] != sites[me.index()],
                     is_successor: successors.contains(&(me, *node)),
                 };
                 ring.iter().map(candidate).collect()

@@ -50,6 +50,7 @@ impl Cas {
             node,
             is_up: peers.state(node) == PeerState::Up,
             is_slow: uses_latency && peers.latencies.is_persistently_slow(node),
+            is_distant: uses_latency && peers.latencies.is_distant(node),
             is_successor: successor == Some(node),
         };
         let mut replicas = [candidate(me); REPLICAS_MAX];
