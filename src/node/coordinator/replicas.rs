@@ -55,6 +55,18 @@ impl Replicas<'_> {
         self.members.map_or(Duration::ZERO, |members| members.peers.base_round_trip(spare))
     }
 
+    /// Returns the longest that a round trip to the proposer of any key takes without a queue.
+    pub(crate) fn base_round_trip_to_proposer(self) -> Duration {
+        let copies = self.replication_factor();
+        let minority = usize::from(copies - RequiredAcks::majority(copies).count);
+        self.members.map_or(Duration::ZERO, |members| members.peers.base_round_trip_to_proposer(minority))
+    }
+
+    /// Returns the round trip to each other member, without any queue.
+    pub(super) fn base_round_trips(self) -> impl Iterator<Item = Duration> {
+        self.members.into_iter().flat_map(|members| members.peers.base_round_trips())
+    }
+
     /// True if this node may write rows of its own accord.
     pub(super) fn may_propose(self) -> bool {
         self.members.is_none_or(Membership::may_propose)

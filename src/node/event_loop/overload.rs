@@ -18,6 +18,16 @@ pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
     Overload::new(coordinator.controls_overload, times)
 }
 
+/// Returns the time that the requests of a class take without any queue.
+fn distance_of(class: Class, coordinator: &Coordinator) -> Duration {
+    let round_trips = round_trip_of(class, coordinator) * class.round_trips();
+    match class.kind {
+        // A transaction also joins a group if only those of other cores write its key.
+        RequestKind::Transaction | RequestKind::ContendedTransaction => round_trips.max(coordinator.group_wait()),
+        _ => round_trips,
+    }
+}
+
 /// Returns the time of a round trip to the members that the requests of a class need.
 fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
     let admission = coordinator.admission();
@@ -29,9 +39,10 @@ fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
     };
     // A request that is denied asks nobody.
     let to_replicas = needed.map_or(Duration::ZERO, |needed| coordinator.replicas().base_round_trip(needed));
-    match &coordinator.cluster {
-        Some(cluster) if class.has_proposer() => to_replicas.max(cluster.members.peers.base_round_trip_to_proposer()),
-        _ => to_replicas,
+    if class.has_proposer() {
+        to_replicas.max(coordinator.replicas().base_round_trip_to_proposer())
+    } else {
+        to_replicas
     }
 }
 
@@ -55,8 +66,7 @@ impl EventLoop<'_> {
     #[cold]
     fn review_overload(&mut self) {
         let is_stalled = !std::mem::take(&mut self.coordinator.has_replied);
-        let changes =
-            self.clients.overload.review(self.now, is_stalled, |class| round_trip_of(class, self.coordinator));
+        let changes = self.clients.overload.review(self.now, is_stalled, |class| distance_of(class, self.coordinator));
         self.counters.limits.set(self.clients.overload.reports());
         self.coordinator.writable.extend(changes.probed);
         let limits_hedged_reads =

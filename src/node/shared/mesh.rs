@@ -8,6 +8,7 @@
 //! what one core has learned about the other members.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::backup_files::{BackupRequest, BackupResult};
 use super::cluster_view::{ClusterView, Connectivity, RollbackState};
@@ -181,6 +182,13 @@ pub(crate) struct TransactionRequest {
     pub cancellation: Stop,
 }
 
+/// What the queue for a popular key answers.
+pub(crate) struct TransactionReply {
+    pub result: Result<TransactionResult, Failure>,
+    /// How long the queue's transactions take even without an overload. It is known only to the members of a group.
+    pub group_wait: Option<Duration>,
+}
+
 /// A compare-and-set request on its way to the proposer's queue for its key.
 #[derive(Clone)]
 pub(crate) struct CasRequest {
@@ -262,7 +270,7 @@ pub(crate) enum Reply {
     Written(Result<Version, Failure>),
     /// The proposer's decision on a conditional write.
     Verdict(Verdict),
-    Transaction(Box<Result<TransactionResult, Failure>>),
+    Transaction(Box<TransactionReply>),
     /// Whether rows that already had their versions are durable on this node.
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),

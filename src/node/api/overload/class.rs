@@ -72,6 +72,10 @@ impl Class {
         matches!(self.kind, Conditional | ContendedConditional | Transaction | ContendedTransaction)
     }
 
+    pub(crate) fn is_contended(self) -> bool {
+        matches!(self.kind, RequestKind::ContendedConditional | RequestKind::ContendedTransaction)
+    }
+
     /// Returns the most round trips between members that a request of this class usually makes, one after the other.
     pub(crate) fn round_trips(self) -> u32 {
         match self.kind {

@@ -7,10 +7,11 @@
 //!    └───────the queue stays short, or the clients have become patient───────┘
 //! ```
 //!
-//! A request is *queued* for as long as it waits beyond its *distance*, the time that its round trips between the
-//! members take. Its *position* is the number of requests of its class that are in progress when it arrives, including
-//! itself. In a queue, the wait grows in proportion to the position. The limit is the position at which a request is
-//! queued for just its *budget*, which is half of what its distance leaves of the timeout.
+//! A request is *queued* for as long as it waits beyond its *distance*: the time of its round trips between the
+//! members or, on a popular key, of two groups. Its *position* is the number of requests of its class that are in
+//! progress when it arrives, including itself. In a queue, the wait grows in proportion to the position. The limit is
+//! the position at which a request is queued for just its *budget*, which is half of what its distance leaves of the
+//! timeout.
 
 use std::time::Duration;
 

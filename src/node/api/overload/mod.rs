@@ -5,6 +5,7 @@
 //! behind it belong to a client that already waits.
 
 pub(crate) mod class;
+mod held_distance;
 mod limit;
 mod patience;
 mod probe;
@@ -12,6 +13,7 @@ mod probe;
 use std::time::Duration;
 
 use self::class::{Class, Demand};
+use self::held_distance::HeldDistance;
 use self::limit::{Bounds, Limit, Situation, Wait};
 use self::patience::Timeout;
 use crate::base::hash::Map;
@@ -50,6 +52,8 @@ struct Queue {
     limit: Limit,
     /// The distance at the last review, or 0 while no client gives up.
     distance_ms: u16,
+    /// Used only for contended keys.
+    held_distance: HeldDistance,
     total: u32,
     /// Those that come from the holders of locks.
     holders: u32,
@@ -138,7 +142,15 @@ impl Queue {
             RequestKind::MultiGet => Bounds { positions_max: FREE_READS, timeout_max },
             _ => Bounds { positions_max: u32::MAX, timeout_max: Duration::MAX },
         };
-        Queue { class, limit: Limit::new(bounds), distance_ms: 0, total: 0, holders: 0, by_token: [0; 256] }
+        Queue {
+            class,
+            limit: Limit::new(bounds),
+            distance_ms: 0,
+            held_distance: HeldDistance::default(),
+            total: 0,
+            holders: 0,
+            by_token: [0; 256],
+        }
     }
 
     /// True if a token has fewer than half of the requests that the busy tokens have on average.
@@ -260,6 +272,7 @@ impl Overload {
         if !queue.limit.is_observing() {
             return None;
         }
+        queue.held_distance.on_request_ended(waiter.since);
         let wait = Wait { was_served: !ending.has_failed, ..waiter.wait_until(now) };
         queue.limit.measure(wait);
         if ending.has_failed || ending.has_client_left {
@@ -338,23 +351,33 @@ impl Overload {
         self.queue_mut(id).limit.on_probe_given_up(now, connection);
     }
 
-    /// Reviews all limits; see [`Situation`]. `round_trip` returns the time of one round trip to the members that a
-    /// class needs.
-    pub(crate) fn review(&mut self, now: Instant, is_stalled: bool, round_trip: impl Fn(Class) -> Duration) -> Changes {
+    /// Reviews all limits; see [`Situation`]. `distance_of` returns the time that the requests of a class take now
+    /// without any queue.
+    pub(crate) fn review(
+        &mut self,
+        now: Instant,
+        is_stalled: bool,
+        distance_of: impl Fn(Class) -> Duration,
+    ) -> Changes {
         let mut changes = Changes::default();
         self.review_at = None;
         for queue in self.queues.iter_mut().flatten().filter(|queue| queue.limit.is_observing()) {
-            let distance = round_trip(queue.class) * queue.class.round_trips();
+            let mut distance = distance_of(queue.class);
+            if queue.class.is_contended() {
+                distance = queue.held_distance.review(now, distance, queue.total);
+            }
             let was_backlogged = queue.limit.is_backlogged();
             let review = queue.limit.review(Situation { now, in_progress: queue.total, distance, is_stalled });
             changes.begun.extend(review.begun.map(|timeout| (queue.class.kind, timeout)));
             changes.probed.extend(review.probed);
             changes.has_new_backlog |= queue.limit.is_backlogged() && !was_backlogged;
             changes.doubts_distance |= review.doubts_distance;
-            queue.distance_ms = 0;
             if queue.limit.is_observing() {
                 queue.distance_ms = saturated(distance.as_millis());
                 self.review_at = Some(now + OVERLOAD_REVIEW_INTERVAL);
+            } else {
+                queue.distance_ms = 0;
+                queue.held_distance = HeldDistance::default();
             }
         }
         let limits_gets = self.limited_classes().any(|class| class.kind == RequestKind::Get);

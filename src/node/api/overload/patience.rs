@@ -34,9 +34,11 @@ impl Patience {
             self.recent.pop_front();
         }
         self.recent.push_back(timeout);
-        let mut sorted = Vec::from_iter(&self.recent);
+        let mut sorted = [timeout; GIVEN_UP_MIN as usize];
+        let sorted = &mut sorted[..self.recent.len()];
+        sorted.copy_from_slice(self.recent.make_contiguous());
         sorted.sort_by_key(|timeout| timeout.wait);
-        self.median = Some(*sorted[sorted.len() / 2]);
+        self.median = Some(sorted[sorted.len() / 2]);
     }
 
     pub(super) fn on_answered(&mut self, waited: Duration) {

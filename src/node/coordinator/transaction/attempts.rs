@@ -8,6 +8,8 @@
 
 pub(super) mod group;
 
+use std::time::Duration;
+
 use super::intents::{Intents, Sizes};
 use super::record_pool::RecordSlot;
 use super::registers::Registers;
@@ -46,6 +48,8 @@ pub(super) struct Attempt<'a> {
     read_memory: Vec<Grant>,
     /// The items at whose keys a step has failed. A group goes on without the members that have them.
     failed_items: Vec<usize>,
+    /// How long the commit of a group has taken.
+    pub commit_time: Option<Duration>,
 }
 
 /// Why an attempt has not succeeded.
@@ -118,6 +122,7 @@ impl<'a> Attempt<'a> {
             may_reuse_record: true,
             read_memory: Vec::new(),
             failed_items: Vec::new(),
+            commit_time: None,
         }
     }
 

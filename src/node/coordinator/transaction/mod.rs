@@ -2,6 +2,7 @@
 //!
 //! - `attempts` takes a client's transaction through the protocol, and `retries` repeats that after conflicts.
 //! - `popular` finds the keys that many transactions write, and `queues` lets those commit in groups.
+//!   `group_wait` tells overload control how long those take.
 //! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
 //! - `registers` gives access to keys and records, and `intents` to many locked keys.
@@ -11,6 +12,7 @@
 //! its code can thus follow the protocol step by step.
 
 mod attempts;
+mod group_wait;
 mod intents;
 mod popular;
 mod queues;
@@ -23,7 +25,9 @@ mod retries;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use self::group_wait::GroupWaits;
 use self::popular::PopularKeys;
 use self::queues::{Queue, QueueId};
 use self::record_pool::{RecordPool, RecordSlot};
@@ -58,6 +62,7 @@ pub(super) struct Transactions {
     finisher: Finisher,
     popular: PopularKeys,
     queues: BTreeMap<QueueId, Queue>,
+    group_waits: GroupWaits,
     /// The number of running tasks, of clients, of recovery and of history.
     tasks: usize,
     /// The running transactions of clients.
@@ -75,6 +80,7 @@ impl Transactions {
             finisher: Finisher::default(),
             popular: PopularKeys::default(),
             queues: BTreeMap::new(),
+            group_waits: GroupWaits::new(timeout),
             tasks: 0,
             quota: Quota::new(QuotaLimits {
                 shared: TRANSACTIONS_PER_CORE_MAX,
@@ -171,9 +177,21 @@ impl Coordinator {
         let Some(owner) = owner else {
             return self.run_alone(Transaction::new(self, request), done);
         };
-        let queued =
-            async move |registers: &Registers| registers.queue(owner, request, popular).transaction_result().await;
-        self.transactions.spawn(queued, done);
+        let key = popular[0];
+        self.transactions.spawn(
+            async move |registers| registers.queue(owner, request, popular).transaction_reply().await,
+            move |coordinator, reply| {
+                if let Some(wait) = reply.group_wait {
+                    coordinator.transactions.group_waits.on_report(coordinator.now(), key, wait);
+                }
+                done(coordinator, reply.result);
+            },
+        );
+    }
+
+    /// Returns the longest [group wait](group_wait) of the popular keys that this core's clients have written lately.
+    pub(crate) fn group_wait(&self) -> Duration {
+        self.transactions.group_waits.longest(self.now())
     }
 
     /// Runs a transaction outside any group, and then `done` with its result.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::attempts::group::Fate;
+use super::group_wait::{GroupTime, GroupTimes};
 use super::record_pool::RecordSlot;
 use super::registers::{RETRY_PAUSE, Registers};
 use super::retries::Transaction;
@@ -16,7 +17,7 @@ use crate::base::time::Instant;
 use crate::cluster::transaction::group::pack;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{Failure, Reply, TransactionRequest};
+use crate::node::shared::mesh::{Failure, Reply, TransactionReply, TransactionRequest};
 use crate::node::shared::task::Oneshot;
 
 /// After a group, its queue waits for the next transactions of the clients that it has answered. They would otherwise
@@ -47,6 +48,7 @@ pub(super) struct Queue {
     failure: Option<Failure>,
     /// When the last group was taken.
     advanced_at: Instant,
+    times: GroupTimes,
 }
 
 struct Member {
@@ -135,7 +137,7 @@ impl Coordinator {
             } else {
                 return true;
             };
-            self.reply(*reply_to, Reply::Transaction(Box::new(Err(failure))));
+            self.reply_from_queue(*reply_to, Err(failure), None);
             false
         });
         self.queue(id).waiting = waiting;
@@ -146,11 +148,12 @@ impl Coordinator {
         let mut again = Vec::new();
         let mut answered = 0;
         let failure = shared_failure(&fates);
+        let group_wait = self.transactions.queues[id].times.group_wait(self.replicas().base_round_trips());
         for (mut member, fate) in members.into_iter().zip(fates) {
             match fate {
                 Fate::Answered(result) => {
                     answered += 1;
-                    self.answer_member(member, result);
+                    self.answer_member(member, result, group_wait);
                 }
                 Fate::Again(why) => {
                     member.transaction.count_failure(why);
@@ -173,24 +176,36 @@ impl Coordinator {
         queue.awaited.as_ref().map(|(_, signal)| signal.clone())
     }
 
-    fn answer_member(&mut self, member: Member, mut result: Result<TransactionResult, Failure>) {
+    fn answer_member(
+        &mut self,
+        member: Member,
+        mut result: Result<TransactionResult, Failure>,
+        group_wait: Option<Duration>,
+    ) {
         if let Ok(Err(Declined::Rejected { all, .. })) = &mut result
             && !member.transaction.lists_rejections
         {
             all.clear();
         }
-        self.reply(member.reply_to, Reply::Transaction(Box::new(result)));
+        self.reply_from_queue(member.reply_to, result, group_wait);
+    }
+
+    fn reply_from_queue(
+        &mut self,
+        to: ReplyTo,
+        result: Result<TransactionResult, Failure>,
+        group_wait: Option<Duration>,
+    ) {
+        self.reply(to, Reply::Transaction(Box::new(TransactionReply { result, group_wait })));
     }
 
     /// Lets a transaction go on alone, or fail with `why` if its time is up.
     fn release_member(&mut self, member: Member, why: Failure) {
         if !self.transactions.registers.may_retry(Failure::Contended, self.now().since(member.transaction.began)) {
-            return self.answer_member(member, Err(why));
+            return self.reply_from_queue(member.reply_to, Err(why), None);
         }
         let Member { transaction, reply_to } = member;
-        self.run_alone(transaction, move |coordinator, result| {
-            coordinator.reply(reply_to, Reply::Transaction(Box::new(result)))
-        });
+        self.run_alone(transaction, move |coordinator, result| coordinator.reply_from_queue(reply_to, result, None));
     }
 }
 
@@ -210,10 +225,14 @@ async fn serve(registers: &Registers, id: &QueueId) {
 async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction, mut members: Vec<Member>) {
     let rt = &registers.rt;
     let began = rt.now();
-    let (fates, record) = attempt(registers, id, &mut merged, &mut members).await;
+    let (fates, commit, record) = attempt(registers, id, &mut merged, &mut members).await;
     let failure = shared_failure(&fates);
     let queue = id.clone();
+    let time = commit.map(|commit| GroupTime { attempt: rt.now().since(began), commit });
     let end = move |coordinator: &mut Coordinator| {
+        if let Some(time) = time {
+            coordinator.queue(&queue).times.add(time);
+        }
         coordinator.transactions.records.put_back(record);
         coordinator.end_group(&queue, members, fates)
     };
@@ -226,13 +245,13 @@ async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction,
     }
 }
 
-/// Returns the fates of the members, and the record key if it may be reused.
+/// Returns the fates of the members, the time that a commit has taken, and the record key if it may be reused.
 async fn attempt(
     registers: &Registers,
     id: &QueueId,
     merged: &mut Transaction,
     members: &mut Vec<Member>,
-) -> (Vec<Fate>, Option<RecordSlot>) {
+) -> (Vec<Fate>, Option<Duration>, Option<RecordSlot>) {
     let locks = (0..merged.items.len()).filter(|at| merged.items[*at].write.is_some()).collect();
     let mut attempt = merged.new_attempt(registers, locks).await;
     let validated = attempt.prepare_group().await;
@@ -243,7 +262,7 @@ async fn attempt(
     let items: Vec<&[Item]> = members.iter().map(|member| &member.transaction.items[..]).collect();
     let fates = attempt.decide_group(validated, &items).await;
     // A client's next write must not race with the removal of the intents, which could undo it.
-    (fates, attempt.clean_up().await)
+    (fates, attempt.commit_time, attempt.clean_up().await)
 }
 
 /// Returns why members must try again, if none has been answered.

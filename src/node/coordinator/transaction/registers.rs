@@ -12,7 +12,6 @@ use std::time::Duration;
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
 use crate::base::condition::record::{Record, record_key};
-use crate::base::condition::transaction::TransactionResult;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
@@ -26,7 +25,7 @@ use crate::node::coordinator::context::{Purpose, RequestContext};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply, TransactionRequest};
+use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply, TransactionReply, TransactionRequest};
 use crate::node::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
@@ -300,10 +299,10 @@ impl Registers {
 
 impl Operation<'_> {
     /// Waits for a queued transaction.
-    pub(super) async fn transaction_result(mut self) -> Result<TransactionResult, Failure> {
+    pub(super) async fn transaction_reply(mut self) -> TransactionReply {
         match (&mut self.reply).await {
-            Reply::Transaction(result) => *result,
-            _ => Err(Failure::Undecided),
+            Reply::Transaction(reply) => *reply,
+            _ => TransactionReply { result: Err(Failure::Undecided), group_wait: None },
         }
     }
 

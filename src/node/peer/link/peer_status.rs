@@ -31,31 +31,35 @@ impl Peers {
         if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
     }
 
-    /// Returns the round trip, without any queue, to the furthest member that a request may wait for if it can do
-    /// without `spare` ones. One that is down counts as so far away that requests time out.
-    pub(crate) fn base_round_trip(&self, spare: usize) -> Duration {
+    /// Returns the round trip to each other member, without any queue. One that is down counts as so far away that
+    /// requests time out.
+    pub(crate) fn base_round_trips(&self) -> impl Iterator<Item = Duration> {
         let now = self.rt.now();
-        let round_trip = |node| match self.state(node) {
+        self.others().map(move |node| match self.state(node) {
             PeerState::Down => self.config.timeout,
             PeerState::Up | PeerState::Suspect => self.latencies.base_round_trip(now, node),
-        };
-        let mut round_trips: Vec<Duration> = self.others().map(round_trip).collect();
+        })
+    }
+
+    /// Returns the round trip, without any queue, to the furthest member that a request may wait for if it can do
+    /// without `spare` ones.
+    pub(crate) fn base_round_trip(&self, spare: usize) -> Duration {
+        let mut round_trips: Vec<Duration> = self.base_round_trips().collect();
         round_trips.sort_unstable();
         let needed = round_trips.iter().nth_back(spare).copied().unwrap_or_default();
         // Requests avoid only a member that is more than twice as slow as the others.
         round_trips.into_iter().rfind(|round_trip| *round_trip <= 2 * needed).unwrap_or_default()
     }
 
-    /// Returns the round trip, without any queue, to the furthest member that is asked to propose.
-    pub(crate) fn base_round_trip_to_proposer(&self) -> Duration {
-        let may_propose =
-            |node: &NodeId| self.state(*node) == PeerState::Up && !self.latencies.is_persistently_slow(*node);
+    /// Returns the round trip, without any queue, to the furthest member that is asked to propose. Distant members are
+    /// skipped only if they and those that are not up are at most a `minority` of any key's replicas.
+    pub(crate) fn base_round_trip_to_proposer(&self, minority: usize) -> Duration {
+        let is_up = |node: &NodeId| self.state(*node) == PeerState::Up;
+        let is_near = |node: &NodeId| is_up(node) && !self.latencies.is_distant(*node);
+        let skips_distant = self.others().filter(|node| !is_near(node)).count() <= minority;
+        let proposers = self.others().filter(|node| if skips_distant { is_near(node) } else { is_up(node) });
         let now = self.rt.now();
-        self.others()
-            .filter(may_propose)
-            .map(|node| self.latencies.base_round_trip(now, node))
-            .max()
-            .unwrap_or_default()
+        proposers.map(|node| self.latencies.base_round_trip(now, node)).max().unwrap_or_default()
     }
 
     /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
