@@ -18,6 +18,8 @@ use crate::sim::tests::seeds;
 const KINDS: [Kind; 8] =
     [Kind::Get, Kind::MultiGet, Kind::Scan, Kind::Put, Kind::Batch, Kind::Conditional, Kind::Transaction, Kind::Order];
 
+const FAST_DISK_OPERATIONS: u64 = 20_000;
+
 const THREE_MEMBERS: Machines = Machines {
     seed: 1,
     members: 3,
@@ -82,6 +84,15 @@ fn add_cache_hits(rng: &mut Rng, machines: Machines, groups: &mut Vec<Group>) {
     }
 }
 
+/// Often gives fast disks to a cluster that serves only a popular key. Its groups then take as long whatever their
+/// size. Any other work would be too quick to simulate on such disks.
+fn vary_for_orders(rng: &mut Rng, machines: Machines, groups: &[Group]) -> Machines {
+    if groups.iter().all(|group| group.work.kind == Kind::Order) && machines.members > 1 && rng.bool() {
+        return Machines { disk_operations: FAST_DISK_OPERATIONS, distance: ms(rng.u64(5..40)), ..machines };
+    }
+    machines
+}
+
 fn look_for_needless_refusals(rng: &mut Rng, seed: u64) -> Result<Verdict, String> {
     let machines = draw_machines(rng, seed, &[0, 2, 40, 200, 400]);
     let load = 0.1 + 0.3 * rng.f64();
@@ -102,6 +113,7 @@ fn look_for_needless_refusals(rng: &mut Rng, seed: u64) -> Result<Verdict, Strin
     let delay = ms(rng.u64(200..900));
     let spells = [None, Some(Spell::SlowLinks(delay)), Some(Spell::SlowDisks(delay)), Some(Spell::ThrottledDisks)];
     let spell = pick(rng, &spells);
+    let machines = vary_for_orders(rng, machines, &groups);
     no_needless_refusal(machines, &groups, spell).map_err(|why| format!("{machines:?}, {spell:?}: {why}"))
 }
 
@@ -110,6 +122,7 @@ fn look_for_harm(rng: &mut Rng, seed: u64) -> Result<Verdict, String> {
     let load = pick(rng, &[0.6, 0.9, 1.1, 1.5, 3.0]);
     let mut groups = draw_groups(rng, machines, load, &[150, 300, 1000, 2000]);
     add_cache_hits(rng, machines, &mut groups);
+    let machines = vary_for_orders(rng, machines, &groups);
     no_harm(machines, &groups).map_err(|why| format!("{machines:?}: {why}"))
 }
 
@@ -124,6 +137,7 @@ fn look_for_collapse(rng: &mut Rng, seed: u64) -> Result<Verdict, String> {
     let timeout = ms(pick(rng, &[500, 1000, 2000]));
     let mut groups = vec![Group { work, load: Load::Share(2.0), timeout, reuses_connections: rng.bool() }];
     add_cache_hits(rng, machines, &mut groups);
+    let machines = vary_for_orders(rng, machines, &groups);
     it_works(machines, &groups).map_err(|why| format!("{machines:?}: {why}"))
 }
 
@@ -193,6 +207,25 @@ fn a_distant_proposer_is_not_taken_for_a_queue() {
     let groups = [Group { work, ..puts("quorum", Load::Rate(40.0), ms(300)) }];
     let machines = Machines { flaw: Flaw::Distant(ms(1200)), ..THREE_MEMBERS };
     assert_eq!(no_needless_refusal(machines, &groups, None), Ok(Verdict::Holds));
+}
+
+/// In 534, orders wait behind one that a distant member has held up. In 942, a slow disk lets that member propose.
+#[test]
+#[ignore = "long run"]
+fn the_wait_behind_a_distant_proposer_is_not_taken_for_a_queue() {
+    for seed in [534, 942] {
+        assert_eq!(run_seed(seed), Ok(Verdict::Holds), "{seed}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn groups_are_not_made_smaller_if_that_makes_them_no_quicker() {
+    let work = Work { kind: Kind::Order, level: "quorum", is_cached: false };
+    let groups = [Group { work, ..puts("quorum", Load::Rate(150.0), ms(700)) }];
+    let machines = Machines { disk_operations: FAST_DISK_OPERATIONS, distance: ms(20), ..THREE_MEMBERS };
+    let verdict = no_harm(machines, &groups);
+    assert!(verdict.is_ok(), "{verdict:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::super::*;
 use super::testbed::{Capacity, Flaw, Kind, Machines, Testbed, Work};
+use crate::cluster::failure_detector::PING_INTERVAL;
 use crate::node::tests::cluster::fixture::NETWORK_TIMEOUT;
 
 const SPELL_SPAN: Duration = Duration::from_secs(5);
@@ -14,14 +15,24 @@ const OBSERVATION: Duration = Duration::from_secs(6);
 /// The time over which a rush and the capacity are measured again if that observation falls short. A few seconds can
 /// hold the creation of a log segment, or too few answers of slow requests for a ratio.
 const LONG_OBSERVATION: Duration = Duration::from_secs(30);
+/// The share of the capacity that a rush must get answered, and the share in the known cases that fall short of it.
+const PROMISED_SHARE: f64 = 0.8;
+const EXCUSED_SHARE: f64 = 0.65;
 /// With fewer answers than this, chance decides their ratio.
 const ANSWERS_MIN: usize = 200;
+/// The runs whose answers are added up if the first shows harm. Near the capacity, chance decides when a queue builds
+/// up, and two runs without the control can differ by a factor of two.
+const HARM_RUNS: u64 = 25;
+
+type Answers = BTreeMap<Kind, usize>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Holds,
-    /// The property holds only over `LONG_OBSERVATION`.
+    /// The property holds only over `LONG_OBSERVATION`, or over `HARM_RUNS`.
     HoldsOnAverage,
+    /// A rush gets only the `EXCUSED_SHARE` answered, for a reason that the manual names.
+    Excused,
     /// The manual does not promise the property for this load.
     Excluded,
 }
@@ -169,25 +180,33 @@ pub(super) fn no_needless_refusal(
 /// Checks that under a steady load, each kind gets nearly as many answers in time as without the control.
 pub(super) fn no_harm(machines: Machines, groups: &[Group]) -> Result<Verdict, String> {
     let offers = plan(machines, groups);
-    let longest_timeout = groups.iter().map(|group| group.timeout).max().expect("a group");
-    let [with, without] = [true, false].map(|controls_overload| {
-        let testbed = start(machines, groups, controls_overload);
-        let rushes = begin(&testbed, &offers);
-        testbed.world().run_for(10 * longest_timeout);
-        rushes.iter().for_each(|rush| rush.stop());
-        let mut answers = BTreeMap::<Kind, usize>::new();
-        for (group, rush) in groups.iter().zip(&rushes) {
-            let found = tally(testbed.world(), rush, ..);
-            // A node cannot know what other members have in memory.
-            let is_exempt = group.work.is_cached && machines.members > 3;
-            *answers.entry(group.work.kind).or_default() += if is_exempt { 0 } else { found.answered };
+    let mut with = Answers::new();
+    let mut without = Answers::new();
+    for (runs, verdict) in [(0..1, Verdict::Holds), (1..HARM_RUNS, Verdict::HoldsOnAverage)] {
+        for run in runs {
+            let machines = Machines { seed: machines.seed + run, ..machines };
+            count_answers(start(machines, groups, true), &offers, &mut with);
+            count_answers(start(machines, groups, false), &offers, &mut without);
         }
-        answers
-    });
-    if without.iter().any(|(kind, answers)| *answers >= ANSWERS_MIN && 10 * with[kind] < 9 * answers) {
-        return Err(format!("the control does harm: {with:?} answers instead of {without:?}\n{offers:?}"));
+        if without.iter().all(|(kind, answers)| *answers < ANSWERS_MIN || 10 * with[kind] >= 9 * answers) {
+            return Ok(verdict);
+        }
     }
-    Ok(Verdict::Holds)
+    Err(format!("the control does harm: {with:?} answers instead of {without:?}\n{offers:?}"))
+}
+
+/// Runs the offers for ten of their longest timeouts, and adds the answers in time to `answers`.
+fn count_answers(testbed: Testbed, offers: &[Offer], answers: &mut Answers) {
+    let longest_timeout = offers.iter().map(|offer| offer.group.timeout).max().expect("a group");
+    let rushes = begin(&testbed, offers);
+    testbed.world().run_for(10 * longest_timeout);
+    rushes.iter().for_each(|rush| rush.stop());
+    for (Offer { group, .. }, rush) in offers.iter().zip(&rushes) {
+        let found = tally(testbed.world(), rush, ..);
+        // A node cannot know what other members have in memory.
+        let is_exempt = group.work.is_cached && testbed.machines.members > 3;
+        *answers.entry(group.work.kind).or_default() += if is_exempt { 0 } else { found.answered };
+    }
 }
 
 /// Checks that the first group, which offers twice the capacity, gets most of that capacity answered in time.
@@ -196,39 +215,41 @@ pub(super) fn it_works(machines: Machines, groups: &[Group]) -> Result<Verdict, 
     let capacity = offers[0].per_second / 2.0;
     // Each core admits two requests in any case, and its next step is three. Those must fit into half of the timeout.
     let timeout = groups[0].timeout.max(Duration::from_secs_f64(6.0 * machines.all_cores() / capacity.max(1.0)));
-    let timeout = timeout.max(2 * offers[0].lone_wait);
+    // A transaction on a popular key waits for up to two groups of each member.
+    let lone_waits = if groups[0].work.kind == Kind::Order { 3 * u32::from(machines.members) } else { 2 };
+    let timeout = timeout.max(lone_waits * offers[0].lone_wait);
     if timeout > NETWORK_TIMEOUT {
         return Ok(Verdict::Excluded);
     }
     offers.iter_mut().for_each(|offer| offer.group.timeout = timeout);
-    let share = promised_share(machines, groups[0].work);
     let rate = |found: &Tally, span: Duration| found.answered as f64 / span.as_secs_f64();
-    if rate(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) >= share * capacity {
+    let first_share = rate(&rush(machines, groups, &offers, OBSERVATION), OBSERVATION) / capacity;
+    if first_share >= PROMISED_SHARE {
         return Ok(Verdict::Holds);
     }
     let found = rush(machines, groups, &offers, LONG_OBSERVATION);
     let Capacity { per_second: capacity, mean_wait, .. } =
         start(machines, groups, false).capacity(groups[0].work, 0, LONG_OBSERVATION);
-    if rate(&found, LONG_OBSERVATION) >= share * capacity {
+    let share = rate(&found, LONG_OBSERVATION) / capacity;
+    if share >= PROMISED_SHARE {
         return Ok(Verdict::HoldsOnAverage);
     }
-    // Orders reach their capacity only in groups, and a large group can take longer than these clients allow.
-    let needs_longer_waits = groups[0].work.kind == Kind::Order && mean_wait > timeout / 2;
-    if needs_longer_waits && rate(&found, LONG_OBSERVATION) >= capacity / 2.0 {
-        return Ok(Verdict::Excluded);
+    if share.max(first_share) >= EXCUSED_SHARE && has_excuse(machines, offers[0].group, mean_wait) {
+        return Ok(Verdict::Excused);
     }
     Err(format!("too few answers in {LONG_OBSERVATION:?} at {capacity:.0} a second: {found:?}\n{offers:?}"))
 }
 
-/// Returns the share of the capacity that a rush must get answered. The manual names the exceptions.
-fn promised_share(machines: Machines, work: Work) -> f64 {
+/// True for the rushes that the manual allows to get only the `EXCUSED_SHARE` answered. `mean_wait` is that of
+/// the clients that have reached the capacity.
+fn has_excuse(machines: Machines, Group { work, timeout, .. }: Group, mean_wait: Duration) -> bool {
     // Replies queue behind data and arrive in bunches, so each direction of a full link is idle now and then.
     let is_bunched = machines.flaw == Flaw::NarrowLinks;
     // The wait depends on the members that have the key, and adds up over the phases of a round.
     let is_uneven = machines.members > 3 && work.kind >= Kind::Conditional;
-    // The hints for a member that cannot follow take a growing part of the disks.
-    let stores_hints = matches!(machines.flaw, Flaw::SlowDisk(_)) && work.kind >= Kind::Put;
-    if is_bunched || is_uneven || stores_hints { 0.65 } else { 0.8 }
+    // Orders reach their capacity only in groups, and a large group can take longer than these clients allow.
+    let needs_longer_waits = work.kind == Kind::Order && mean_wait > timeout / 2;
+    is_bunched || is_uneven || needs_longer_waits
 }
 
 /// Lets a rush settle, and then counts the requests of its first group for `span`.
@@ -237,6 +258,10 @@ fn rush(machines: Machines, groups: &[Group], offers: &[Offer], span: Duration) 
     let capacity = offers[0].per_second / 2.0;
     let testbed = start(machines, groups, true);
     let world = testbed.world();
+    if let Flaw::Distant(round_trip) = machines.flaw {
+        // The member proposes until eight pings have shown its distance. A rush in that time would leave a backlog.
+        world.run_for(round_trip + 10 * PING_INTERVAL);
+    }
     let rushes = begin(&testbed, offers);
     // The queue takes two timeouts to outlast the first client, and the work that is then queued takes as long again.
     // A core also needs to see some clients leave.

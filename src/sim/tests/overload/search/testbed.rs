@@ -258,10 +258,12 @@ impl Testbed {
         Capacity { per_second: most, mean_wait, lone_wait: lone_wait.expect("one client has run") }
     }
 
-    /// Waits until no healthy disk is near its limit.
+    /// Waits until no healthy disk is near its limit, or for a minute. Small groups of orders can keep a disk busy at
+    /// less than half of the capacity, which large ones reach.
     pub(super) fn wait_until_drained(&self) {
         let operations = || self.healthy_members().map(|member| self.world().disk(member).ops()).collect::<Vec<_>>();
-        loop {
+        let until = self.world().now() + 60 * SECOND;
+        while self.world().now() < until {
             let before = operations();
             self.world().run_for(SECOND / 2);
             let busiest = operations().iter().zip(before).map(|(now, before)| now - before).max();
