@@ -49,12 +49,12 @@ impl GroupTimes {
             }
         }
         let small_turns = members * small_group;
-        if attempt <= small_turns {
-            return Some(2 * attempt);
-        }
-        // The many keys of the groups queue at the disks, or other transactions compete for the key. A limit helps
-        // against both, so the longer the attempts are, the less of them is excused.
-        Some(2 * small_turns.mul_f64(small_turns.div_duration_f64(attempt)))
+        // In a longer attempt, the many keys of the groups queue at the disks, or other transactions compete for the
+        // key. A limit helps against both, so the longer the attempts are, the less of them counts.
+        let counted =
+            if attempt <= small_turns { attempt } else { small_turns.mul_f64(small_turns.div_duration_f64(attempt)) };
+        // A transaction waits for one to two attempts, and a limit gives the longer waits more weight.
+        Some(counted.mul_f64(1.75))
     }
 }
 
@@ -96,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn two_attempts_count_unless_they_outlast_a_small_group_of_each_member() {
+    fn attempts_count_unless_they_outlast_a_small_group_of_each_member() {
         for (attempt_ms, round_trips_ms, expected_ms) in [
-            (90, [10, 10], 180),
-            (240, [10, 10], 480),
-            (480, [10, 10], 240),
-            (480, [10, 30], 960),
-            (480, [10, 300], 240),
+            (80, [10, 10], 140),
+            (240, [10, 10], 420),
+            (480, [10, 10], 210),
+            (480, [10, 30], 840),
+            (480, [10, 300], 210),
         ] {
             let mut times = GroupTimes::default();
             for commit_ms in [70, 20, 50] {
@@ -121,7 +121,7 @@ mod tests {
         for _ in 0..RECENT_GROUPS {
             times.add(GroupTime { attempt: ms(400), commit: ms(100) });
         }
-        assert_eq!(times.group_wait(std::iter::empty()), Some(ms(800)));
+        assert_eq!(times.group_wait(std::iter::empty()), Some(ms(700)));
     }
 
     #[test]
