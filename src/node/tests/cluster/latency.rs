@@ -348,6 +348,21 @@ fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and
     }
 }
 
+/// Every round needs the distant member. A write takes two round trips to it, and a third if that member proposes.
+#[test]
+#[ignore = "long run"]
+fn a_distant_member_does_not_propose_while_the_disk_of_another_is_slower_still() {
+    let mut scene = Scene::new(2, false);
+    scene.allows_unknown = true;
+    scene.set_slow(Some((C, Cause::Distance)));
+    scene.cluster.world.disk(ip_of(B)).slow_down(10 * DELAY);
+    let load = || scene.load(&[A; 4], create, 3 * NOTICE_TIME, Duration::from_millis(60)).concat();
+    load();
+    let times = load();
+    let quick = times.iter().filter(|time| **time < 3 * DELAY).count();
+    assert!(3 * quick > 2 * times.len(), "{quick} of {}", times.len());
+}
+
 #[test]
 fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
     let mut cluster = with_majorities(1);
