@@ -9,6 +9,7 @@ pub mod checksummed;
 pub mod codec;
 pub mod condition;
 pub mod consistency;
+pub(crate) mod counts;
 pub mod hash;
 pub mod histogram;
 pub(crate) mod history;

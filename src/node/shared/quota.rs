@@ -1,9 +1,9 @@
 //! Pure. The limit on the watches or the scans of a core, with a reserve so that one token cannot lock the others out.
 
-use std::collections::BTreeMap;
+use crate::base::counts::Counts;
 
 /// Identifies the clients that present the same bearer token. The default stands for those without one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Tenant(pub u64);
 
 #[derive(Clone, Copy)]
@@ -19,12 +19,12 @@ pub(crate) struct QuotaLimits {
 pub(crate) struct Quota {
     limits: QuotaLimits,
     total: usize,
-    held: BTreeMap<Tenant, usize>,
+    held: Counts<Tenant>,
 }
 
 impl Quota {
     pub(crate) fn new(limits: QuotaLimits) -> Quota {
-        Quota { limits, total: 0, held: BTreeMap::new() }
+        Quota { limits, total: 0, held: Counts::default() }
     }
 
     pub(crate) fn admits(&self, tenant: Tenant) -> bool {
@@ -35,22 +35,17 @@ impl Quota {
     pub(crate) fn admits_to_reserve(&self, tenant: Tenant) -> bool {
         let limits = self.limits;
         (limits.shared..limits.shared + limits.reserved).contains(&self.total)
-            && self.held.get(&tenant).is_none_or(|held| *held < limits.per_tenant)
+            && (self.held.of(tenant) as usize) < limits.per_tenant
     }
 
     pub(crate) fn acquire(&mut self, tenant: Tenant) {
         self.total += 1;
-        *self.held.entry(tenant).or_default() += 1;
+        self.held.increment(tenant);
     }
 
     pub(crate) fn release(&mut self, tenant: Tenant) {
         self.total -= 1;
-        match self.held.get_mut(&tenant) {
-            Some(held) if *held > 1 => *held -= 1,
-            _ => {
-                self.held.remove(&tenant);
-            }
-        }
+        self.held.decrement(tenant);
     }
 }
 
@@ -72,6 +67,6 @@ mod tests {
         for (tenant, count) in places {
             (0..count).for_each(|_| quota.release(tenant));
         }
-        assert_eq!((quota.total, quota.held.len()), (0, 0));
+        assert!(quota.total == 0 && quota.held.is_empty());
     }
 }

@@ -16,6 +16,7 @@ use self::class::{Class, Demand};
 use self::held_distance::HeldDistance;
 use self::limit::{Bounds, Limit, Situation, Wait};
 use self::patience::Timeout;
+use crate::base::counts::Counts;
 use crate::base::hash::Map;
 use crate::base::limits::{OVERLOAD_REVIEW_INTERVAL, READS_WAITING_MAX, RESERVED_HOLDERS_MIN};
 use crate::base::time::Instant;
@@ -36,7 +37,7 @@ pub(crate) struct Overload {
     /// True if some class of gets has a limit.
     limits_gets: bool,
     /// The number of conditional writes and transactions in progress for each key, by its fingerprint.
-    writers: Map<u64, u32>,
+    writers: Counts<u64>,
     /// The keys for which the request of a connection counts in `writers`.
     keys: Map<Token, Vec<u64>>,
     /// The requests that are still in progress although their connections have ended, each with the number of outcomes
@@ -172,7 +173,7 @@ impl Overload {
             cluster,
             queues: Box::default(),
             limits_gets: false,
-            writers: Map::default(),
+            writers: Counts::default(),
             keys: Map::default(),
             orphans: Map::default(),
             review_at: None,
@@ -220,7 +221,7 @@ impl Overload {
     /// Admits a request, or returns the queue whose limit it exceeds.
     pub(crate) fn admit(&mut self, now: Instant, client: Client, demand: Demand) -> Result<Waiter, QueueId> {
         let Demand { mut class, keys, is_of_holder } = demand;
-        let writers = keys.iter().filter_map(|key| self.writers.get(key)).max().copied();
+        let writers = keys.iter().map(|key| self.writers.of(*key)).max().filter(|writers| *writers > 0);
         class.kind = match (class.kind, writers) {
             (RequestKind::Conditional, Some(_)) => RequestKind::ContendedConditional,
             (RequestKind::Transaction, Some(_)) => RequestKind::ContendedTransaction,
@@ -238,7 +239,7 @@ impl Overload {
         queue.holders += u32::from(is_of_holder);
         if !keys.is_empty() {
             for key in &keys {
-                *self.writers.entry(*key).or_default() += 1;
+                self.writers.increment(*key);
             }
             let earlier = self.keys.insert(client.connection, keys);
             debug_assert!(earlier.is_none(), "only one request of a connection counts");
@@ -296,12 +297,7 @@ impl Overload {
 
     fn release_keys(&mut self, connection: Token) {
         for key in self.keys.remove(&connection).unwrap_or_default() {
-            match self.writers.get_mut(&key) {
-                Some(writers) if *writers > 1 => *writers -= 1,
-                _ => {
-                    self.writers.remove(&key);
-                }
-            }
+            self.writers.decrement(key);
         }
     }
 

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use crate::base::counts::Counts;
 use crate::base::hash::Map;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
@@ -18,7 +19,7 @@ const REMEMBERED_KEYS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct PopularKeys {
     /// For each key, the number of transactions of this core's clients that are writing it.
-    writers: Map<u64, u32>,
+    writers: Counts<u64>,
     /// For each key of this core, the last transaction of this node that has asked for its lock, until it lets go.
     lockers: Map<u64, TransactionId>,
     announced_at: Map<u64, Instant>,
@@ -34,11 +35,11 @@ impl PopularKeys {
         let mut popular = Vec::new();
         for key in keys {
             let is_announced = self.is_announced_within(*key, now, POPULAR_FOR);
-            let writers = self.writers.entry(*key).or_default();
-            if is_announced || *writers > 0 {
-                popular.push((Reverse(*writers), *key));
+            let writers = self.writers.of(*key);
+            if is_announced || writers > 0 {
+                popular.push((Reverse(writers), *key));
             }
-            *writers += 1;
+            self.writers.increment(*key);
         }
         popular.sort_unstable();
         if let [(Reverse(most), _), (Reverse(next), _), ..] = popular[..]
@@ -53,12 +54,7 @@ impl PopularKeys {
 
     pub(super) fn remove_writer(&mut self, keys: &[u64]) {
         for key in keys {
-            match self.writers.get_mut(key) {
-                Some(writers) if *writers > 1 => *writers -= 1,
-                _ => {
-                    self.writers.remove(key);
-                }
-            }
+            self.writers.decrement(*key);
         }
     }
 
