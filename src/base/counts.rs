@@ -13,8 +13,11 @@ impl<K: Eq + Hash> Counts<K> {
         self.0.get(&key).copied().unwrap_or(0)
     }
 
-    pub(crate) fn increment(&mut self, key: K) {
-        *self.0.entry(key).or_default() += 1;
+    /// Returns the new count.
+    pub(crate) fn increment(&mut self, key: K) -> u32 {
+        let count = self.0.entry(key).or_default();
+        *count += 1;
+        *count
     }
 
     pub(crate) fn decrement(&mut self, key: K) {

@@ -3,7 +3,7 @@
 use crate::base::counts::Counts;
 
 /// Identifies the clients that present the same bearer token. The default stands for those without one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Tenant(pub u64);
 
 #[derive(Clone, Copy)]

@@ -35,11 +35,10 @@ impl PopularKeys {
         let mut popular = Vec::new();
         for key in keys {
             let is_announced = self.is_announced_within(*key, now, POPULAR_FOR);
-            let writers = self.writers.of(*key);
-            if is_announced || writers > 0 {
-                popular.push((Reverse(writers), *key));
+            let other_writers = self.writers.increment(*key) - 1;
+            if is_announced || other_writers > 0 {
+                popular.push((Reverse(other_writers), *key));
             }
-            self.writers.increment(*key);
         }
         popular.sort_unstable();
         if let [(Reverse(most), _), (Reverse(next), _), ..] = popular[..]

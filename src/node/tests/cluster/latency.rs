@@ -356,9 +356,11 @@ fn a_distant_member_does_not_propose_while_the_disk_of_another_is_slower_still()
     scene.allows_unknown = true;
     scene.set_slow(Some((C, Cause::Distance)));
     scene.cluster.world.disk(ip_of(B)).slow_down(10 * DELAY);
-    let load = || scene.load(&[A; 4], create, 3 * NOTICE_TIME, Duration::from_millis(60)).concat();
-    load();
-    let times = load();
+    let load = |scene: &Scene| scene.load(&[A; 4], create, 3 * NOTICE_TIME, Duration::from_millis(60)).concat();
+    // The proposers change during this first load.
+    load(&scene);
+    scene.allows_unknown = false;
+    let times = load(&scene);
     let quick = times.iter().filter(|time| **time < 3 * DELAY).count();
     assert!(3 * quick > 2 * times.len(), "{quick} of {}", times.len());
 }
