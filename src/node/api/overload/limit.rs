@@ -11,7 +11,7 @@
 //! members or, on a popular key, of two groups. Its *position* is the number of requests of its class that are in
 //! progress when it arrives, including itself. In a queue, the wait grows in proportion to the position. The limit is
 //! the position at which a request is queued for just its *budget*, which is half of what its distance leaves of the
-//! timeout.
+//! timeout, but at least half of that distance.
 
 use std::time::Duration;
 
@@ -137,8 +137,9 @@ impl Samples {
         if self.weights == 0.0 {
             return (self.count > 0).then_some(Queue::EMPTY);
         }
-        // A timeout that the distance nearly uses up is no reason to take the work of a request itself for a queue.
-        let budget = (timeout - distance.min(timeout / 2)).as_secs_f64() / 2.0;
+        // Waits vary by a part of the distance even without a queue, and that must not use up the budget.
+        let timeout = timeout.max(2 * distance);
+        let budget = (timeout - distance).as_secs_f64() / 2.0;
         let distance = distance.as_secs_f64();
         let typical_wait = self.seconds / self.weights;
         let typical_position = self.positions / self.weights;

@@ -81,7 +81,7 @@ fn an_answer_that_crosses_its_clients_departure_shows_no_patience() {
 #[test]
 fn only_the_time_beyond_the_distance_begins_a_limit() {
     for (distance_ms, waited_ms, begins) in
-        [(0, 490, false), (0, 510, true), (400, 690, false), (400, 710, true), (2000, 2240, false), (2000, 2260, true)]
+        [(0, 490, false), (0, 510, true), (400, 690, false), (400, 710, true), (2000, 2990, false), (2000, 3010, true)]
     {
         let mut story = Story::after(GIVEN_UP_MIN);
         story.situation.distance = Duration::from_millis(distance_ms);

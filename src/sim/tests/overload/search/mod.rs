@@ -220,6 +220,14 @@ fn the_wait_behind_a_distant_proposer_is_not_taken_for_a_queue() {
 
 #[test]
 #[ignore = "long run"]
+fn a_timeout_of_less_than_twice_the_distance_gets_no_request_refused_needlessly() {
+    for seed in [2532, 2685, 2808] {
+        assert_eq!(run_seed(seed), Ok(Verdict::Holds), "{seed}");
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn groups_are_not_made_smaller_if_that_makes_them_no_quicker() {
     let work = Work { kind: Kind::Order, level: "quorum", is_cached: false };
     let groups = [Group { work, ..puts("quorum", Load::Rate(150.0), ms(700)) }];
