@@ -127,7 +127,7 @@ impl Rush {
                     let requests = [request(number).into_bytes()];
                     rush.spawn(async move |rush| rush.exchange(number, &requests, Patience::Closes(timeout)).await);
                 }
-                rush.rt.sleep(pause()).await;
+                rush.rt.sleep(pause().max(Duration::from_nanos(1))).await;
             }
         });
     }
