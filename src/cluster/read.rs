@@ -211,6 +211,11 @@ impl Read {
         self.newest.as_ref()
     }
 
+    /// True if the local replica has been asked, and has not replied yet.
+    pub(crate) fn waits_for_local_replica(&self) -> bool {
+        self.reading & self.local != 0
+    }
+
     /// Returns the answer after [`Outcome::Found`]. It is copied only if a repair may still need it.
     pub(crate) fn take_answer(&mut self) -> Option<OwnedEntry> {
         if self.finished { self.newest.take() } else { self.newest.clone() }

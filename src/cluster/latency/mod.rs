@@ -293,6 +293,10 @@ impl Latencies {
         self.budget.is_strict = is_overloaded;
     }
 
+    pub(crate) fn are_reads_overloaded(&self) -> bool {
+        self.budget.is_strict
+    }
+
     /// Counts a hedged request that has been sent.
     pub(crate) fn on_hedge(&mut self) {
         self.budget.spend();

@@ -439,6 +439,23 @@ impl Coordinator {
         self.start_read(pending.client, &pending.key, pending.hash, read_request);
     }
 
+    /// Hedges a read that is late. While reads are overloaded, one that still waits for this node's disk is hedged as
+    /// late as possible, because the other disks are likely to have a queue too. The budget does not protect them,
+    /// since reads from memory add to it.
+    pub(super) fn hedge_read(&mut self, ticket: u64, now: Instant) {
+        if let Some(cluster) = &mut self.cluster
+            && cluster.members.peers.latencies.are_reads_overloaded()
+            && let Some(Pending::Read(pending)) = self.pending.get(ticket)
+            && matches!(&pending.state_machine, ReadMachine::Newest(read) if read.waits_for_local_replica())
+        {
+            let latest = pending.started_at + cluster.members.config.hedge_delay_max();
+            if now < latest {
+                return cluster.schedule_hedge(latest, Timer::Request(ticket));
+            }
+        }
+        self.on_read_event(ticket, read::Event::Hedge);
+    }
+
     /// Passes an event to the state machine of a read, and executes the resulting actions.
     pub(super) fn on_read_event(&mut self, ticket: u64, event: read::Event) {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {

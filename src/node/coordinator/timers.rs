@@ -76,7 +76,7 @@ impl Coordinator {
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.hedges, now)) {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),
-                Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
+                Timer::Request(ticket) => self.hedge_read(ticket, now),
                 Timer::Scan(ticket) => {
                     let (scans, mut core) = self.scans();
                     scans.on_retry(&mut core, ticket);

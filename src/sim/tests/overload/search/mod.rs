@@ -226,6 +226,15 @@ fn a_timeout_of_less_than_twice_the_distance_gets_no_request_refused_needlessly(
     }
 }
 
+/// Both seeds have many reads from memory. In 3602, all disks are overloaded. In 654, only one member's disk is slow.
+#[test]
+#[ignore = "long run"]
+fn a_limit_allows_hedging_around_a_slow_member_but_not_among_overloaded_disks() {
+    for seed in [3602, 654] {
+        assert_eq!(run_seed(seed), Ok(Verdict::Holds), "{seed}");
+    }
+}
+
 #[test]
 #[ignore = "long run"]
 fn groups_are_not_made_smaller_if_that_makes_them_no_quicker() {
