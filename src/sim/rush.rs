@@ -127,6 +127,7 @@ impl Rush {
                     let requests = [request(number).into_bytes()];
                     rush.spawn(async move |rush| rush.exchange(number, &requests, Patience::Closes(timeout)).await);
                 }
+                // A random pause can round down to zero, and the runtime allows no such sleep.
                 rush.rt.sleep(pause().max(Duration::from_nanos(1))).await;
             }
         });

@@ -440,8 +440,8 @@ impl Coordinator {
     }
 
     /// Hedges a read that is late. While reads are overloaded, one that still waits for this node's disk is hedged as
-    /// late as possible, because the other disks are likely to have a queue too. The budget does not protect them,
-    /// since reads from memory add to it.
+    /// late as possible, because the other disks are likely to have a queue too. The budget of hedged requests does
+    /// not protect those disks, since reads from memory add to it.
     pub(super) fn hedge_read(&mut self, ticket: u64, now: Instant) {
         if let Some(cluster) = &mut self.cluster
             && cluster.members.peers.latencies.are_reads_overloaded()
