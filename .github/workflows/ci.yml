@@ -12,9 +12,9 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the compatibility tests build the released commits
+          fetch-depth: 0 # the compatibility tests build the previous release
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - name: Cache the newest release and the compiled dependencies
+      - name: Cache the previous release and the compiled dependencies
         uses: actions/cache@v6
         with:
           path: ~/.cache/kvstore-ci

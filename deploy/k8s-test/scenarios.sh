@@ -9,8 +9,8 @@
 cd "$root"
 
 image=$(sed -n 's/^  image: //p' deploy/docker/compose.yaml)
-# The last commit whose manifests needed io_uring and let members share a machine.
-released=83fb99f
+# The previous release.
+released=27602417
 
 # ---- namespaces, volumes and certificates
 
@@ -172,8 +172,7 @@ scenario_base() {
 scenario_upgrade() {
     git archive --prefix released/ "$released" deploy/k8s | tar -x -C "$WORK"
     check_that "the manifests of $released are applied" apply "$WORK/released/deploy/k8s"
-    # With those manifests a pod may be ready before it has found the other members.
-    check_that "a key is written" within 90 kv put greeting hello
+    check_that "a key is written" kv put greeting hello
     under_load "deploy/k8s is applied over them" 270 http apply deploy/k8s
     check "the key is still there" hello "$(kv get greeting)"
 }

@@ -318,11 +318,6 @@ tests:
         values: "4x20"
       - series: kvstore_compaction_backlog{instance="a:1"}
         values: "26x20"
-      # An older node reports only level 0.
-      - series: kvstore_shards{instance="b:1"}
-        values: "2x20"
-      - series: kvstore_l0_files{instance="b:1"}
-        values: "26x20"
       # One of eight shards is throttled all the time.
       - series: kvstore_shards{instance="c:1"}
         values: "8x20"
@@ -354,7 +349,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:1" }
             exp_annotations: { summary: "a:1 writes faster than it compacts; its writes are slowed" }
-          - exp_labels: { severity: warning, instance: "b:1" }
-            exp_annotations: { summary: "b:1 writes faster than it compacts; its writes are slowed" }
           - exp_labels: { severity: warning, instance: "c:1" }
             exp_annotations: { summary: "c:1 writes faster than it compacts; its writes are slowed" }

@@ -95,11 +95,11 @@ groups:
         annotations:
           summary: "the prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its max-size"
 
-      # Writers are slowed from a backlog of 8, if MAX_L0_FILES is 4, its default. Older nodes report only level 0.
+      # Writers are slowed from a backlog of 8, if MAX_L0_FILES is 4, its default.
       # The throttled time is a sum over the shards. It counts if one is always throttled, or all are for a tenth.
       - alert: KvstoreCompactionBehind
         expr: >-
-          (kvstore_compaction_backlog or kvstore_l0_files) / kvstore_shards > 12
+          kvstore_compaction_backlog / kvstore_shards > 12
           or rate(kvstore_throttled_seconds_total[5m]) > 0.5
           and (kvstore_shards_throttled > 0 or rate(kvstore_throttled_seconds_total[5m]) / kvstore_shards > 0.1)
         for: 10m
