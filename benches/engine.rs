@@ -38,14 +38,15 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use kvstore::base::hash::KeyHash;
 use kvstore::base::record::{Entry, Row, State};
+use kvstore::base::scan::ScanRange;
 use kvstore::base::version::Version;
 use kvstore::rt::stop::Stop;
-use kvstore::rt::{Rt, uring};
+use kvstore::rt::{Rt, linux};
 use kvstore::store::format::compress::Compression;
 use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
 use kvstore::store::shared::Shared;
-use kvstore::store::{Lookup, ScanRange, Store};
+use kvstore::store::{Lookup, Store};
 
 /// Bytes of the values of one batch.
 const BATCH_BYTES: usize = 100_000;
@@ -98,8 +99,8 @@ impl BenchOptions {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bench_options = BenchOptions::parse(std::env::args().skip(1))?;
-    uring::preflight()?;
-    let cpus = uring::available_cpus()?;
+    linux::preflight()?;
+    let cpus = linux::available_cpus()?;
     if bench_options.phases.iter().any(|phase| phase == "load") {
         std::fs::remove_dir_all(&bench_options.dir).unwrap_or_default();
     }
@@ -111,7 +112,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::fs::write(&initial_file, bytes)?;
     }
     let dir = bench_options.dir.clone();
-    uring::run(&cpus[..1], &dir, &Stop::default(), vec![bench_options], |rt, bench_options| async move {
+    linux::run(&cpus[..1], &dir, &Stop::default(), vec![bench_options], |rt, bench_options| async move {
         run_in_event_loop(&rt, measure(&rt, &bench_options)).await
     })
     .map_err(|error| error.to_string())?;
@@ -319,7 +320,7 @@ impl Bench<'_> {
             while self.rt.now() < end {
                 let range = ScanRange { from: Some(key(rng.u64(..keys), b'0').into()), ..ScanRange::default() };
                 let started = self.rt.now();
-                let page = self.store.scan(&range, rows, 1 << 20).await;
+                let page = self.store.scan_page(&range, rows, 1 << 20).await;
                 page.expect("readable");
                 meter.add(self.rt.now().since(started));
                 self.yield_if_due(meter.0.len()).await;

@@ -9,9 +9,9 @@
 use std::time::{Duration, Instant};
 
 use kvstore::rt::Rt;
+use kvstore::rt::linux::{available_cpus, preflight, run};
 use kvstore::rt::mesh::{Port, mesh};
 use kvstore::rt::stop::Stop;
-use kvstore::rt::uring::{available_cpus, preflight, run};
 
 const RUN: Duration = Duration::from_secs(3);
 

@@ -9,11 +9,11 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use kvstore::http::date::Date;
-use kvstore::http::parser::{Next, Parser};
 use kvstore::http::query;
-use kvstore::http::request::Request;
-use kvstore::http::response::{ContentType, Frame};
-use kvstore::http::status::Status;
+use kvstore::http::server::parser::{Next, Parser};
+use kvstore::http::server::request::Request;
+use kvstore::http::server::response::{ContentType, Frame};
+use kvstore::http::server::status::Status;
 use kvstore::node::api::request::body;
 
 const WRK_GET: &[u8] = b"GET /get?key=user:1001 HTTP/1.1\r\nHost: 127.0.0.1:8081\r\n\r\n";
@@ -36,7 +36,7 @@ fn main() {
     measure("parse: PUT, 140 B of JSON left alone", 1, |sink| parse(put.as_bytes(), sink, |_, _| ()));
     measure("parse, decode JSON: PUT of 140 B", 1, |sink| parse(put.as_bytes(), sink, decode));
     measure("decode JSON: 140 B", 1, |_| {
-        black_box(body::put(black_box(body.as_bytes())).is_ok());
+        black_box(body::parse_put(black_box(body.as_bytes())).is_ok());
     });
     let date = Date::new(1_700_000_000_000);
     let answer = |request: &Request<'_>, sink: &mut Vec<u8>| {
@@ -49,7 +49,7 @@ fn main() {
 }
 
 fn decode(request: &Request<'_>, _: &mut Vec<u8>) {
-    black_box(body::put(request.body).is_ok());
+    black_box(body::parse_put(request.body).is_ok());
 }
 
 fn parse(input: &[u8], sink: &mut Vec<u8>, then: impl Fn(&Request<'_>, &mut Vec<u8>)) {

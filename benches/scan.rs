@@ -11,14 +11,15 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use kvstore::base::record::{Entry, Row, State};
+use kvstore::base::scan::{Page, ScanRange};
 use kvstore::base::version::Version;
 use kvstore::cluster::merge::{Merge, Next};
 use kvstore::rt::Rt;
 use kvstore::rt::sim::World;
+use kvstore::store::Store;
 use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
 use kvstore::store::shared::Shared;
-use kvstore::store::{Page, ScanRange, Store};
 
 const KEYS: u64 = 100_000;
 const ROWS: usize = 100;
@@ -98,7 +99,7 @@ async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
         let start = Instant::now();
         let mut found: Vec<Page> = Vec::with_capacity(SCANS_PER_SAMPLE);
         for range in &ranges {
-            let page = store.scan(range, ROWS + 1, 1 << 20).await;
+            let page = store.scan_page(range, ROWS + 1, 1 << 20).await;
             found.push(page.expect("readable"));
         }
         pages.push(start.elapsed().as_secs_f64() * 1e6 / SCANS_PER_SAMPLE as f64);

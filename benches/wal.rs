@@ -22,7 +22,7 @@ use kvstore::base::record::{Entry, Row, State};
 use kvstore::base::version::Version;
 use kvstore::rt::file::Mode;
 use kvstore::rt::stop::Stop;
-use kvstore::rt::{Rt, uring};
+use kvstore::rt::{Rt, linux};
 use kvstore::store::format::Owner;
 use kvstore::store::wal::replay::replay;
 use kvstore::store::wal::{Wal, WalPolicy};
@@ -31,11 +31,11 @@ const ROUND: Duration = Duration::from_secs(4);
 const RAW_FILE_BYTES: usize = 16 << 20;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    uring::preflight()?;
-    let cpus = uring::available_cpus()?;
+    linux::preflight()?;
+    let cpus = linux::available_cpus()?;
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("bench-wal");
     let data = dir.clone();
-    uring::run(&cpus[..1], &dir, &Stop::default(), vec![()], move |rt, ()| {
+    linux::run(&cpus[..1], &dir, &Stop::default(), vec![()], move |rt, ()| {
         let dir = data.clone();
         async move { measure(&rt, &dir).await }
     })

@@ -9,7 +9,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use kvstore::http::request::Method;
+use kvstore::http::Method;
 use kvstore::sim::Violation;
 use kvstore::sim::scenarios::scale::ScaleCluster;
 

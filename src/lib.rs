@@ -3,8 +3,8 @@
 //! This crate is the server. **A Rust application uses the crate `kvstore-client` instead**, which is in the folder
 //! `clients/rust` of the same repository.
 //!
-//! The supported interfaces are the command line and the HTTP API. The library is public for the tests and benchmarks.
-//! Its released names keep working, through the aliases and frozen copies in `compat`.
+//! The supported interfaces are the command line and the HTTP API. The library shows only what the tests and benchmarks
+//! use, and may change with any release.
 //!
 //! # The modules
 //!
@@ -25,7 +25,6 @@
 //! | load    | base rt http remote checker |      | the load generator, which knows a server only through HTTP
 //! | sim     | base rt http wire store cluster node checker | | whole clusters in one thread, with seeded faults
 //! | cli     | base rt http wire store cluster node remote checker load sim | | flags, settings and commands
-//! | compat  | base rt http wire store cluster node remote checker load sim cli | | the released Rust API
 //! ```
 //!
 //! Only `rt` uses glommio, `std::fs`, `std::net`, `std::thread` or a clock, and only `rt` shares memory between cores.
@@ -105,15 +104,11 @@ pub mod base;
 pub mod checker;
 pub mod cli;
 pub mod cluster;
-mod compat;
 pub mod http;
-pub mod load;
+pub(crate) mod load;
 pub mod node;
-pub mod remote;
+pub(crate) mod remote;
 pub mod rt;
 pub mod sim;
 pub mod store;
-pub mod wire;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::checker::in_root::*;
+pub(crate) mod wire;

@@ -17,9 +17,6 @@ use std::collections::VecDeque;
 
 use super::limits::{CACHE_BYTES_PER_CORE, MEMORY_BYTES_MIN};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::base::in_budget::*;
-
 /// The ceiling of a shard's memtables, as a multiple of their size. A shard has one active memtable and up to three
 /// that wait for their flush. The fifth allows for their indexes.
 const MEMTABLES: u64 = 5;
@@ -60,7 +57,7 @@ pub(crate) fn countable_bytes(limit: u64, cores: usize, shards: u16) -> u64 {
 
 /// The size from which the ceilings of a node are derived, with the number of cores and shards that share them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// `MEMORY_LIMIT`, or else three quarters of the memory of the machine or container.
     pub limit: u64,
     pub cores: usize,
@@ -70,7 +67,7 @@ pub struct Budget {
 impl Budget {
     /// Returns the smallest memory limit that works with this many cores and shards.
     #[must_use]
-    pub fn min_limit(cores: usize, shards: u16) -> u64 {
+    pub(crate) fn min_limit(cores: usize, shards: u16) -> u64 {
         let cores = cores as u64 * CORE_BYTES_MIN;
         let shards = u64::from(shards) * SHARD_BYTES_MIN;
         MEMORY_BYTES_MIN.max(cores).max(shards)
@@ -79,33 +76,33 @@ impl Budget {
     /// Returns true if memory is so scarce that returning freed memory to the system at once is worth the time it
     /// takes.
     #[must_use]
-    pub fn is_small(self) -> bool {
+    pub(crate) fn is_small(self) -> bool {
         self.limit < SMALL_BYTES
     }
 
     /// Returns the maximum size of a shard's memtable.
     #[must_use]
-    pub fn memtable_bytes(self) -> u64 {
+    pub(crate) fn memtable_bytes(self) -> u64 {
         let each = self.limit * 2 / 5 / u64::from(self.shards.max(1)) / MEMTABLES;
         each / ROUND_BYTES * ROUND_BYTES
     }
 
     /// Returns the memory for all requests together.
     #[must_use]
-    pub fn request_bytes(self) -> u64 {
+    pub(crate) fn request_bytes(self) -> u64 {
         self.limit * 3 / 10
     }
 
     /// Returns the ceiling for one core's table indexes and filters, and for the base size of its cache.
     #[must_use]
-    pub fn table_bytes(self) -> u64 {
+    pub(crate) fn table_bytes(self) -> u64 {
         self.limit * 3 / 10 / self.cores.max(1) as u64
     }
 
     /// Returns the size that one core's block cache may have on a machine that is short of memory, before table indexes
     /// and filters are subtracted. `configured` is `CACHE_SIZE`, if that is set.
     #[must_use]
-    pub fn cache_bytes(self, configured: Option<u64>) -> u64 {
+    pub(crate) fn cache_bytes(self, configured: Option<u64>) -> u64 {
         let shared = configured.map(|all| all / self.cores.max(1) as u64);
         shared.unwrap_or(CACHE_BYTES_PER_CORE).min(self.table_bytes())
     }
@@ -113,7 +110,7 @@ impl Budget {
 
 /// Accounts for the memory of requests, and queues the large requests that wait for a reservation.
 #[derive(Debug)]
-pub struct WaitQueue {
+pub(crate) struct WaitQueue {
     /// The bytes available to all requests together.
     size: u64,
     /// The bytes reserved by large requests.
@@ -127,23 +124,23 @@ pub struct WaitQueue {
 
 impl WaitQueue {
     #[must_use]
-    pub fn new(size: u64) -> WaitQueue {
+    pub(crate) fn new(size: u64) -> WaitQueue {
         WaitQueue { size, reserved: 0, unreserved: 0, waiting: VecDeque::new(), last_ticket: 0 }
     }
 
-    pub fn resize(&mut self, size: u64) {
+    pub(crate) fn resize(&mut self, size: u64) {
         self.size = size;
     }
 
     /// Returns all bytes that requests hold, with or without a reservation.
     #[must_use]
-    pub fn held(&self) -> u64 {
+    pub(crate) fn held(&self) -> u64 {
         self.reserved + self.unreserved
     }
 
     /// Reserves `bytes` immediately, and returns true. Returns false if they do not fit or if other requests are
     /// waiting.
-    pub fn take(&mut self, bytes: u64) -> bool {
+    pub(crate) fn take(&mut self, bytes: u64) -> bool {
         let granted = self.waiting.is_empty() && self.fits(bytes);
         self.reserved += if granted { bytes } else { 0 };
         granted
@@ -151,7 +148,7 @@ impl WaitQueue {
 
     /// Grows an existing reservation if the bytes fit, and returns whether they did. It bypasses the queue, because the
     /// queued requests may be waiting for this reservation to be released.
-    pub fn extend(&mut self, bytes: u64) -> bool {
+    pub(crate) fn extend(&mut self, bytes: u64) -> bool {
         let fits = self.reserved + self.unreserved + bytes <= self.size;
         self.reserved += if fits { bytes } else { 0 };
         fits
@@ -159,29 +156,29 @@ impl WaitQueue {
 
     /// Joins the queue and returns a ticket. [`WaitQueue::grant_next`] returns the same ticket once the bytes have been
     /// reserved.
-    pub fn wait(&mut self, bytes: u64) -> u64 {
+    pub(crate) fn wait(&mut self, bytes: u64) -> u64 {
         self.last_ticket += 1;
         self.waiting.push_back((self.last_ticket, bytes));
         self.last_ticket
     }
 
     /// Removes a waiting request from the queue.
-    pub fn leave(&mut self, ticket: u64) {
+    pub(crate) fn leave(&mut self, ticket: u64) {
         self.waiting.retain(|(waiting, _)| *waiting != ticket);
     }
 
     /// Releases reserved bytes.
-    pub fn release(&mut self, bytes: u64) {
+    pub(crate) fn release(&mut self, bytes: u64) {
         self.reserved -= bytes;
     }
 
     /// Adds `delta`, which may be negative, to the bytes that are in use without a reservation.
-    pub fn add_unreserved(&mut self, delta: i64) {
+    pub(crate) fn add_unreserved(&mut self, delta: i64) {
         self.unreserved = self.unreserved.saturating_add_signed(delta);
     }
 
     /// Reserves memory for the first request in the queue if it fits, and returns the request's ticket.
-    pub fn grant_next(&mut self) -> Option<u64> {
+    pub(crate) fn grant_next(&mut self) -> Option<u64> {
         let (ticket, bytes) = *self.waiting.front()?;
         if !self.fits(bytes) {
             return None;

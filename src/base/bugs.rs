@@ -294,6 +294,7 @@ thread_local! {
 }
 
 /// Switches one bug on for this thread, or all bugs off with `None`. It has no effect in a release build.
+#[cfg(test)]
 pub(crate) fn inject(bug: Option<Bug>) {
     INJECTED.set(bug);
 }

@@ -16,7 +16,7 @@ use super::version::Version;
 
 /// The keys that a watch covers: all keys with a prefix, or a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchedKeys {
+pub(crate) struct WatchedKeys {
     pub prefix: Box<[u8]>,
     /// True if only the key that equals `prefix` is watched.
     pub exact: bool,
@@ -24,7 +24,7 @@ pub struct WatchedKeys {
 
 /// A position in the change feed of one shard. The default value belongs to no feed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FeedPosition {
+pub(crate) struct FeedPosition {
     /// The id of the feed. It is random and odd, and a new one is chosen whenever the shard starts recording changes.
     pub feed: u64,
     /// The sequence number of the next change.
@@ -33,7 +33,7 @@ pub struct FeedPosition {
 
 /// A request for the watched keys of one shard that have changed since a position, with their current rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FeedRequest {
+pub(crate) struct FeedRequest {
     pub shard: u16,
     pub keys: WatchedKeys,
     /// Restricts the request to keys in these slices. `None` means all slices.
@@ -46,7 +46,7 @@ pub struct FeedRequest {
 
 /// The response to a [`FeedRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FeedResponse {
+pub(crate) struct FeedResponse {
     /// The current rows of the changed keys, including tombstones. A purged tombstone has version zero.
     pub rows: Rows,
     /// The position at which the next request continues.

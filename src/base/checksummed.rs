@@ -51,7 +51,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], known: u32) -> Result<T, Invali
 }
 
 impl InvalidFile {
-    pub fn damaged(why: impl fmt::Display) -> InvalidFile {
+    pub(crate) fn damaged(why: impl fmt::Display) -> InvalidFile {
         InvalidFile::Damaged(why.to_string())
     }
 }

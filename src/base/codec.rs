@@ -7,32 +7,32 @@ use super::version::Version;
 
 /// The decoding error: the input ended before the value did, or a varint exceeded 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Short;
+pub(crate) struct Short;
 
 /// Reads values off the front of a byte slice.
 #[derive(Clone, Debug)]
-pub struct Cursor<'a> {
+pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Cursor<'a> {
     #[must_use]
-    pub fn new(bytes: &'a [u8]) -> Cursor<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Cursor<'a> {
         Cursor { rest: bytes }
     }
 
     /// Returns the bytes that have not been read yet.
     #[must_use]
-    pub fn rest(&self) -> &'a [u8] {
+    pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], Short> {
+    pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], Short> {
         let (head, rest) = self.rest.split_at_checked(len).ok_or(Short)?;
         self.rest = rest;
         Ok(head)
@@ -44,31 +44,31 @@ impl<'a> Cursor<'a> {
         Ok(*head)
     }
 
-    pub fn u8(&mut self) -> Result<u8, Short> {
+    pub(crate) fn u8(&mut self) -> Result<u8, Short> {
         Ok(self.array::<1>()?[0])
     }
 
-    pub fn u16(&mut self) -> Result<u16, Short> {
+    pub(crate) fn u16(&mut self) -> Result<u16, Short> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    pub fn u32(&mut self) -> Result<u32, Short> {
+    pub(crate) fn u32(&mut self) -> Result<u32, Short> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    pub fn u64(&mut self) -> Result<u64, Short> {
+    pub(crate) fn u64(&mut self) -> Result<u64, Short> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
     /// Reads a version that [`put_version`] wrote.
     #[inline]
-    pub fn version(&mut self) -> Result<Version, Short> {
+    pub(crate) fn version(&mut self) -> Result<Version, Short> {
         Ok(Version { hlc: self.u64()?, origin: self.u32()? })
     }
 
     /// Reads a LEB128 varint of at most ten bytes.
     #[inline(always)]
-    pub fn varint(&mut self) -> Result<u64, Short> {
+    pub(crate) fn varint(&mut self) -> Result<u64, Short> {
         match self.rest {
             [byte @ ..0x80, rest @ ..] => {
                 self.rest = rest;
@@ -103,7 +103,7 @@ impl<'a> Cursor<'a> {
 
     /// Skips a varint without decoding it, so a malformed one may pass.
     #[inline(always)]
-    pub fn skip_varint(&mut self) -> Result<(), Short> {
+    pub(crate) fn skip_varint(&mut self) -> Result<(), Short> {
         if let Some((_, len)) = self.varint_in_a_word() {
             self.rest = self.rest.get(len..).ok_or(Short)?;
             return Ok(());
@@ -123,7 +123,7 @@ impl<'a> Cursor<'a> {
 
     /// Reads a varint length, and then that many bytes.
     #[inline]
-    pub fn prefixed(&mut self) -> Result<&'a [u8], Short> {
+    pub(crate) fn prefixed(&mut self) -> Result<&'a [u8], Short> {
         let len = usize::try_from(self.varint()?).map_err(|_| Short)?;
         self.bytes(len)
     }
@@ -138,7 +138,7 @@ fn pack_varint_bits(word: u64) -> u64 {
 
 /// Appends a version: `hlc u64, origin u32`.
 #[inline]
-pub fn put_version(out: &mut Vec<u8>, version: Version) {
+pub(crate) fn put_version(out: &mut Vec<u8>, version: Version) {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&version.hlc.to_le_bytes());
     bytes[8..].copy_from_slice(&version.origin.to_le_bytes());
@@ -147,7 +147,7 @@ pub fn put_version(out: &mut Vec<u8>, version: Version) {
 
 /// Appends a LEB128 varint.
 #[inline]
-pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -157,13 +157,13 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 
 /// The number of bytes that [`put_prefixed`] appends.
 #[must_use]
-pub fn prefixed_len(bytes: &[u8]) -> usize {
+pub(crate) fn prefixed_len(bytes: &[u8]) -> usize {
     (bytes.len() | 1).ilog2() as usize / 7 + 1 + bytes.len()
 }
 
 /// Appends a varint length and the bytes.
 #[inline]
-pub fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }

@@ -8,8 +8,6 @@ use std::fmt;
 
 use super::version::Version;
 
-pub use crate::compat::cas::Proposal;
-
 /// The state that a key must be in for a conditional write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -23,15 +21,15 @@ pub enum Condition {
     Is(Version),
     /// True if a Paxos round has skipped the plain write with this version, which must then be written again. Only
     /// nodes use this condition, not clients.
-    Missed(Version),
-    /// Never true. No write has this condition: messages and the released API use it to express a read.
-    Never,
+    Skipped(Version),
+    /// Marks a proposal in a message between members as a read. It is never true, and no write has it.
+    Read,
 }
 
 impl Condition {
     /// Parses the value of the `if` parameter.
     #[must_use]
-    pub fn parse(text: &[u8]) -> Option<Condition> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Condition> {
         match text {
             b"any" => Some(Condition::Any),
             b"absent" => Some(Condition::Absent),
@@ -48,8 +46,8 @@ impl fmt::Display for Condition {
             Condition::Absent => f.write_str("absent"),
             Condition::Present => f.write_str("present"),
             Condition::Is(version) => version.fmt(f),
-            Condition::Missed(version) => write!(f, "missed {version}"),
-            Condition::Never => f.write_str("never"),
+            Condition::Skipped(version) => write!(f, "skipped {version}"),
+            Condition::Read => f.write_str("read"),
         }
     }
 }

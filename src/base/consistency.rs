@@ -1,10 +1,8 @@
 //! The consistency level of a request: how many replicas it waits for.
 
-pub use crate::compat::consistency::GlobalLevel;
-
 /// The consistency level that a request chooses with `?consistency=`, `?w=` or `?r=`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ConsistencyLevel {
+pub enum ConsistencyLevel {
     /// What is configured for the node.
     #[default]
     Default,

@@ -26,7 +26,7 @@ impl KeyHash {
     /// Returns the hash for Bloom filters. Within one shard the top bits of the low half are constant, so the low half
     /// is mixed again. The high half is unsuitable too, because a node owns only some tokens.
     #[must_use]
-    pub fn bloom(self) -> u64 {
+    pub(crate) fn bloom(self) -> u64 {
         (self.0 as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32)
     }
 }
@@ -34,7 +34,7 @@ impl KeyHash {
 /// ahash with fixed seeds. It is fast, and gives the same iteration order in every run, so that a simulation is
 /// reproducible.
 #[derive(Clone, Default)]
-pub struct FixedState;
+pub(crate) struct FixedState;
 
 impl std::hash::BuildHasher for FixedState {
     type Hasher = ahash::AHasher;
@@ -45,7 +45,7 @@ impl std::hash::BuildHasher for FixedState {
 
 /// A map for small trusted keys (tokens, file ids, offsets).
 #[expect(clippy::disallowed_types, reason = "the fixed hasher makes the order repeatable")]
-pub type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
+pub(crate) type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
 
 #[cfg(test)]
 mod tests {

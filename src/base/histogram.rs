@@ -22,13 +22,13 @@ pub struct LatencyHistogram {
 
 impl LatencyHistogram {
     /// Records one duration. This takes a few comparisons, and neither allocates nor reads a clock.
-    pub fn add(&mut self, duration: Duration) {
+    pub(crate) fn add(&mut self, duration: Duration) {
         let ns = nanos(duration);
         self.counts[BOUNDS_US.partition_point(|bound| bound * 1000 < ns)] += 1;
         self.sum_ns = self.sum_ns.saturating_add(ns);
     }
 
-    pub fn merge(&mut self, other: &LatencyHistogram) {
+    pub(crate) fn merge(&mut self, other: &LatencyHistogram) {
         for (mine, theirs) in self.counts.iter_mut().zip(other.counts) {
             *mine += theirs;
         }
@@ -37,7 +37,7 @@ impl LatencyHistogram {
 
     /// The upper bound of each bucket, in microseconds, and how many durations were at most that long. Durations
     /// beyond the last bound appear only in [`LatencyHistogram::count`].
-    pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut sum = 0;
         BOUNDS_US.iter().zip(self.counts).map(move |(bound, count)| {
             sum += count;
@@ -46,12 +46,12 @@ impl LatencyHistogram {
     }
 
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     #[must_use]
-    pub fn sum(&self) -> Duration {
+    pub(crate) fn sum(&self) -> Duration {
         Duration::from_nanos(self.sum_ns)
     }
 }

@@ -5,25 +5,22 @@ pub(crate) mod tunables;
 
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::base::in_limits::*;
-
 /// The maximum length of a key. A longer key gets 400.
 pub const KEY_BYTES_MAX: usize = 4096;
 /// The maximum length of a key in a store: a client's key, possibly with an internal prefix such as the one that the
 /// hint store adds. A longer key means that the file is corrupt.
-pub const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
+pub(crate) const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// The maximum length of a value. A longer value gets 413.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
 /// The maximum length of a client's value together with its row metadata (`base::row_meta`).
-pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
+pub(crate) const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
 /// The maximum length of the value of any row, which is that of a transaction record with its row metadata. A longer
 /// value means that the file is corrupt, or the message malformed.
 pub(crate) const ROW_VALUE_BYTES_MAX: usize = TRANSACTION_RECORD_BYTES_MAX + 64;
 /// The minimum time to live of a value. A shorter one gets 400.
-pub const TTL_MIN: Duration = Duration::from_millis(100);
+pub(crate) const TTL_MIN: Duration = Duration::from_millis(100);
 /// The maximum time to live of a value. A longer one gets 400.
-pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
 /// time gets 400.
 pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
@@ -40,25 +37,25 @@ pub(crate) const CORE_FULL_PERCENT_MIN: u64 = 90;
 /// A core that is without a CPU for this share of the time is reported as waiting, by its node and by `kvstore bench`.
 pub(crate) const CORE_WAITING_PERCENT_MIN: u64 = 25;
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
-pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
+pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.
-pub const WAITING_PER_KEY_MAX: usize = 256;
+pub(crate) const WAITING_PER_KEY_MAX: usize = 256;
 /// An increment gets 503 if this many requests are queued for its key. Increments share rounds, so they do not count
 /// towards `WAITING_PER_KEY_MAX`.
 pub(crate) const INCREMENTS_PER_KEY_MAX: usize = 4096;
 /// The maximum number of keys of one shard that have an open Paxos promise. Beyond it, the replica counts as busy.
-pub const PROMISES_OPEN_MAX: usize = 4096;
+pub(crate) const PROMISES_OPEN_MAX: usize = 4096;
 /// The maximum payload of a table block that is compressed, which takes about one time quantum. Longer payloads are
 /// stored uncompressed.
-pub const COMPRESSED_PAYLOAD_BYTES_MAX: usize = 256 << 10;
+pub(crate) const COMPRESSED_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of the body of `POST /batch`. A longer body gets 413.
-pub const BATCH_BODY_BYTES_MAX: usize = 64 << 20;
+pub(crate) const BATCH_BODY_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of items in one `POST /batch`, which one core parses and logs without yielding. A larger batch
 /// gets 413.
-pub const BATCH_ITEMS_MAX: usize = 65_536;
+pub(crate) const BATCH_ITEMS_MAX: usize = 65_536;
 /// The maximum length of the body of `POST /put`. It allows for the value, the key and the surrounding JSON, in which
 /// an escape (`\u00xx`) turns one byte into six.
-pub const PUT_BODY_BYTES_MAX: usize = 6 * (VALUE_BYTES_MAX + KEY_BYTES_MAX) + 4096;
+pub(crate) const PUT_BODY_BYTES_MAX: usize = 6 * (VALUE_BYTES_MAX + KEY_BYTES_MAX) + 4096;
 /// The maximum length of the body of `POST /txn`. It allows for all keys and new values with every byte escaped, and
 /// for the other fields of each item. A longer body gets 413.
 pub(crate) const TRANSACTION_BODY_BYTES_MAX: usize =
@@ -105,29 +102,29 @@ pub(crate) const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const TOMBSTONE_AGE_MIN: Duration = TRANSACTION_ATTEMPT_MAX.saturating_add(CLOCK_SKEW_MAX.saturating_mul(2));
 
 /// The maximum length of the request line and the header fields together. A longer head gets 431.
-pub const HEAD_BYTES_MAX: usize = 32 << 10;
+pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// The maximum length of a request target, which fits `/get?key=` and a 4 KiB key with every byte percent-encoded. A
 /// longer target gets 414.
-pub const TARGET_BYTES_MAX: usize = 16 << 10;
+pub(crate) const TARGET_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of header fields in one request. A request with more gets 431.
-pub const HEADER_FIELDS_MAX: usize = 100;
+pub(crate) const HEADER_FIELDS_MAX: usize = 100;
 /// The maximum length of all chunk extensions and trailers of one request. A request with more gets 400 or 431.
-pub const CHUNK_OVERHEAD_BYTES_MAX: usize = 4096;
+pub(crate) const CHUNK_OVERHEAD_BYTES_MAX: usize = 4096;
 
 /// The minimum length of a client token, which makes it too long to guess. With a shorter token, the node does not
 /// start.
-pub const CLIENT_TOKEN_BYTES_MIN: usize = 16;
+pub(crate) const CLIENT_TOKEN_BYTES_MIN: usize = 16;
 /// The maximum length of a client token, which must fit a header field. With a longer token, the node does not start.
-pub const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
+pub(crate) const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
 /// The interval at which token and certificate files are polled. A change takes effect at the second poll that sees it.
-pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node must run without a setting or a prefix rule before it discards the data that this has protected.
 pub(crate) const RETAINED_SETTINGS_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How long before a certificate expires the node starts to warn about it.
-pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+pub(crate) const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The maximum number of tokens of one kind, because each request is compared with all of them. With more, the node
 /// does not start.
-pub const CLIENT_TOKENS_MAX: usize = 64;
+pub(crate) const CLIENT_TOKENS_MAX: usize = 64;
 /// The maximum number of prefixes of one token, because each key of a request is compared with all of them. With more,
 /// the token file is refused.
 pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
@@ -160,16 +157,16 @@ pub(crate) const SIZE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.
-pub const PIPELINE_REQUESTS_MAX: usize = 128;
+pub(crate) const PIPELINE_REQUESTS_MAX: usize = 128;
 /// The number of unsent response bytes at which a connection is no longer read.
-pub const OUTPUT_BYTES_HIGH: usize = 1 << 20;
+pub(crate) const OUTPUT_BYTES_HIGH: usize = 1 << 20;
 /// The longest time for which finished responses wait for the answers of other cores, to leave together with them.
 pub(crate) const OUTPUT_HOLD_MAX: Duration = Duration::from_millis(2);
 /// The assumed response size of a read that waits for the disk or another core. Once a connection has read a value, the
 /// size of its last value is assumed instead. Parsing stops when these estimates add up to `OUTPUT_BYTES_HIGH`.
-pub const READ_BYTES_GUESS: usize = 64 << 10;
+pub(crate) const READ_BYTES_GUESS: usize = 64 << 10;
 /// The maximum number of reads on one core that wait for the disk or another core. Further reads are held.
-pub const READS_WAITING_MAX: usize = 1024;
+pub(crate) const READS_WAITING_MAX: usize = 1024;
 /// A client that closes its connection sooner after a request has not given up on it. It may be waiting for the
 /// response with its sending side closed.
 pub(crate) const GIVE_UP_WAIT_MIN: Duration = Duration::from_millis(100);
@@ -181,14 +178,14 @@ pub(crate) const RESERVED_HOLDERS_MIN: u32 = 16;
 pub(crate) const OVERLOAD_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
 /// for the memory that others hold, unless they are far over the budget.
-pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
+pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The number of copies of a request body that are in memory at once on its way to the WAL. This multiple of the body's
 /// size is reserved before the body is read.
-pub const BODY_COPIES: usize = 2;
+pub(crate) const BODY_COPIES: usize = 2;
 /// How long a large request waits for memory while no reservation is granted to any request. After that, it gets 503.
-pub const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate time for which one iteration of the event loop serves sockets before the core's other tasks run.
-pub const LOOP_ITERATION_BUDGET: Duration = Duration::from_millis(1);
+pub(crate) const LOOP_ITERATION_BUDGET: Duration = Duration::from_millis(1);
 /// The size from which a batch or an arriving request body is bulk work, which waits for small requests.
 pub(crate) const BULK_BYTES_MIN: usize = 8 << 10;
 /// The maximum number of steps in one time quantum of bulk work. `TIME_QUANTUM` usually ends the quantum sooner.
@@ -203,7 +200,7 @@ pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
 /// The size from which preparing a WAL group for the disk is not added to the last of several steps of insertion.
 pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
-pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
+pub(crate) const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
 /// The number of new connections per second for which a core looks for another that has fewer. Beyond it, the kernel's
 /// hash spreads them well enough, and clients that connect for each request must not pay for a move.
 pub(crate) const BALANCED_CONNECTIONS_PER_SECOND: u32 = 64;
@@ -216,34 +213,34 @@ pub(crate) const RESERVED_CONNECTION_TIMEOUT: Duration = Duration::from_millis(5
 /// The time after which a connection ends if the client's host acknowledges nothing.
 pub(crate) const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a core's read buffer, which all its connections share.
-pub const READ_BUFFER_BYTES: usize = 64 << 10;
+pub(crate) const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The time from the first byte of a request head within which the head must be complete. A slower request gets 408,
 /// and its connection is closed.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval within which a body must end or grow by `BODY_PROGRESS_BYTES_MIN`. A slower request gets 408, and its
 /// connection is closed.
-pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum progress of a body in each `BODY_TIMEOUT` or `LINGER_TIMEOUT`.
-pub const BODY_PROGRESS_BYTES_MIN: usize = 4096;
+pub(crate) const BODY_PROGRESS_BYTES_MIN: usize = 4096;
 /// The time after which a connection is closed if the client does not read its response.
-pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The keep-alive timeout of an idle connection. It is longer than the 90 s of Go's client, so that the client closes
 /// first.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of unread body bytes that are discarded after an early error response (RFC 9112 9.6). Most
 /// clients read the response only after they have sent the entire body. The limit is twice the longest valid body.
-pub const LINGER_BYTES_MAX: usize = 2 * BATCH_BODY_BYTES_MAX;
+pub(crate) const LINGER_BYTES_MAX: usize = 2 * BATCH_BODY_BYTES_MAX;
 /// The interval within which a discarded body must grow by `BODY_PROGRESS_BYTES_MIN`. Otherwise the connection is
 /// closed.
-pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node keeps accepting connections after it was asked to shut down. Meanwhile each response closes its
 /// connection, so that keep-alive clients move to another node instead of finding a closed socket.
-pub const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time that requests in flight get during a shutdown, after which their connections are closed.
-pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// How long, in addition to twice `NETWORK_TIMEOUT`, a node that leaves the cluster waits for its clients' requests.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -252,11 +249,11 @@ pub(crate) const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long `/health` names a limit of connections after a new one has exceeded it.
 pub(crate) const CONNECTION_WARNING_PERIOD: Duration = Duration::from_secs(10);
 /// How long accepting pauses when the process has run out of file descriptors.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// The minimum interval between warnings that the process has run out of file descriptors.
-pub const ACCEPT_WARN_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const ACCEPT_WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum interval between checks of the connection deadlines.
-pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// After a core has not run for this long, it refuses the waiting writes of clients that have closed their connections.
 pub(crate) const STALL_MIN: Duration = Duration::from_secs(1);
 /// The longest time for which an idle core sleeps, and so the accuracy with which it measures a stall.
@@ -265,7 +262,7 @@ pub(crate) const PARK_TIME_MAX: Duration = Duration::from_millis(250);
 pub(crate) const STALL_DELAY_MAX: Duration = STALL_MIN.saturating_sub(PARK_TIME_MAX);
 
 /// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
-pub const MESH_IN_FLIGHT_MAX: usize = 4096;
+pub(crate) const MESH_IN_FLIGHT_MAX: usize = 4096;
 /// The number of keys at which a batch for another core takes no more requests. It is served without a pause.
 pub(crate) const MESH_BATCH_KEYS_MAX: usize = 128;
 /// The memory of keys and values at which the requests of such a batch, or its answers, take no more.
@@ -281,38 +278,36 @@ pub(crate) const REUSED_VALUE_BYTES_MAX: usize = 16 << 10;
 pub(crate) const SPARE_BYTES_MAX: usize = 1 << 20;
 /// The writers of a shard stall until a compaction when it has five times `MAX_L0_FILES` level-0 tables, but at least
 /// this many. Every read that is not served from memory must check each of these tables.
-pub const L0_FILES_WAIT_MIN: usize = 20;
+pub(crate) const L0_FILES_WAIT_MIN: usize = 20;
 /// The most sorted runs of a shard. With this many, level 0 is merged into the newest one.
 pub(crate) const RUNS_MAX: usize = 30;
 /// The maximum bytes of hints that are queued for the WAL of a shard's hint store. Further hints only mark their slices
 /// as dirty.
-pub const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;
+pub(crate) const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;
 /// The minimum `MEMORY_LIMIT`, at which a value of the maximum length can still be stored. With less, the node does not
 /// start.
-pub const MEMORY_BYTES_MIN: u64 = 96 << 20;
+pub(crate) const MEMORY_BYTES_MIN: u64 = 96 << 20;
 /// Without `CACHE_SIZE`, a core's block cache exceeds this size only while the machine has memory to spare.
-pub const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
+pub(crate) const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
 /// The most that a core's block cache holds in decoded form.
 pub(crate) const DECODED_CACHE_BYTES_MAX: u64 = 256 << 20;
 /// The minimum size of a core's block cache, however much memory table indexes and filters take.
-pub const CACHE_BYTES_MIN: u64 = 2 << 20;
-/// The default of `BLOB_THRESHOLD`: the length from which a value is stored in a blob file. It is the size of a block.
-pub(crate) const BLOB_THRESHOLD_DEFAULT: usize = 4 << 10;
+pub(crate) const CACHE_BYTES_MIN: u64 = 2 << 20;
 /// The lowest `BLOB_THRESHOLD`. A shorter value is hardly longer than the reference that would replace it.
 pub(crate) const BLOB_THRESHOLD_MIN: u64 = 128;
 /// The memtable size from which a flush is followed by returning the allocator's free memory to the system.
-pub const MEMTABLE_BYTES_LARGE: u64 = 4 << 20;
+pub(crate) const MEMTABLE_BYTES_LARGE: u64 = 4 << 20;
 /// The unit of every disk write, and the alignment that is assumed for `O_DIRECT`.
 pub const DISK_PAGE_BYTES: usize = 4096;
 /// The length of the zeros that the process keeps for filling files, and thus of each such write.
 pub(crate) const SHARED_ZEROS_BYTES: usize = 1 << 20;
 
 /// The maximum size of a scan response that is sent with a `Content-Length`. Larger responses are chunked.
-pub const SCAN_BUFFER_BYTES: usize = 1 << 20;
+pub(crate) const SCAN_BUFFER_BYTES: usize = 1 << 20;
 /// The row limit of one scan page that a shard sends to the core that merges the pages.
-pub const SCAN_PAGE_ROWS: usize = 256;
+pub(crate) const SCAN_PAGE_ROWS: usize = 256;
 /// The byte limit of one scan page. A page always has at least one row.
-pub const SCAN_PAGE_BYTES: usize = 64 << 10;
+pub(crate) const SCAN_PAGE_BYTES: usize = 64 << 10;
 /// A peer that asks for more rows gets up to this many pages in one response. More would delay the small requests that
 /// share its link.
 pub(crate) const JOINED_PAGES_MAX: usize = 4;
@@ -323,37 +318,37 @@ pub(crate) const SCANS_WITH_JOINED_PAGES_MAX: usize = 4;
 /// The maximum bytes of rows that all scans of a core hold together. It is needed because a page has at least one row,
 /// and a row may have 8 MiB. A scan that exceeds it gets 503, or its connection is closed if part of its response has
 /// been sent.
-pub const SCAN_BYTES_PER_CORE_MAX: usize = 512 << 20;
+pub(crate) const SCAN_BYTES_PER_CORE_MAX: usize = 512 << 20;
 /// The maximum number of concurrent scans on one core. Further scans wait while pages are queued, and otherwise get
 /// 503.
-pub const SCANS_PER_CORE_MAX: usize = 256;
+pub(crate) const SCANS_PER_CORE_MAX: usize = 256;
 /// The scans that a core admits beyond that, for tokens that have fewer than [`RESERVED_SCANS_PER_TOKEN`] on it.
 pub(crate) const RESERVED_SCANS_PER_CORE: usize = 64;
 pub(crate) const RESERVED_SCANS_PER_TOKEN: usize = 8;
 
 /// The maximum number of scan pages that one core reads from disk at once. Further pages are queued. Each page holds a
 /// block of every table that it reads, and a block with a long value has 8 MiB.
-pub const SCAN_PAGES_READING_MAX: usize = 16;
+pub(crate) const SCAN_PAGES_READING_MAX: usize = 16;
 
 /// The maximum body length of a frame between nodes. It fits the longest value with its key and all overhead.
-pub const FRAME_BODY_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FRAME_BODY_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of requests in flight on one link to a peer. Beyond it, that replica counts as busy.
-pub const PEER_REQUESTS_MAX: usize = 4096;
+pub(crate) const PEER_REQUESTS_MAX: usize = 4096;
 /// The maximum bytes of responses that a peer may leave unread. Beyond it, the peer's further requests wait, and the
 /// reads that have already arrived are refused as busy.
-pub const PEER_UNSENT_BYTES_MAX: usize = 32 << 20;
+pub(crate) const PEER_UNSENT_BYTES_MAX: usize = 32 << 20;
 /// The row limit of one anti-entropy page, which takes about a millisecond of a core on each side.
-pub const ANTI_ENTROPY_PAGE_ROWS: usize = 512;
+pub(crate) const ANTI_ENTROPY_PAGE_ROWS: usize = 512;
 /// The byte limit of one anti-entropy page.
-pub const ANTI_ENTROPY_PAGE_BYTES_MAX: usize = 256 << 10;
+pub(crate) const ANTI_ENTROPY_PAGE_BYTES_MAX: usize = 256 << 10;
 /// The number of rows whose versions one anti-entropy response lists. The response may exceed it by up to one page, and
 /// the remaining rows are requested again.
-pub const ANTI_ENTROPY_VERSIONS_MAX: usize = 4096;
+pub(crate) const ANTI_ENTROPY_VERSIONS_MAX: usize = 4096;
 /// The maximum number of pages that are scanned for one anti-entropy response.
-pub const ANTI_ENTROPY_PAGES_MAX: usize = 16;
+pub(crate) const ANTI_ENTROPY_PAGES_MAX: usize = 16;
 /// Anti-entropy skips rows that are younger than this, or than `GC_GRACE` if that is less, because they may still be in
 /// flight.
-pub const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
+pub(crate) const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
 /// The most by which two clocks differ that are both close enough to the majority's.
 pub(crate) const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
 /// How far the time of a read may lie ahead of the clock. The read waits for it.
@@ -385,21 +380,19 @@ pub(crate) const DISPLACED_PAGE_BYTES: usize = 1 << 20;
 pub(crate) const DISPLACED_PAGE_ROWS: usize = 8192;
 /// The longest list of checksums that is read from a backup stream, which is enough for two million files.
 pub(crate) const BACKUP_CHECKSUM_BYTES_MAX: usize = 256 << 20;
-/// The default of `REPAIR_FULL_INTERVAL`.
-pub(crate) const REPAIR_FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The maximum number of members that a warning about tombstone purging names. Further members are only counted.
 pub(crate) const PURGE_MEMBERS_NAMED_MAX: usize = 8;
 /// The maximum bytes of hints that a node keeps for one peer. Further hints only mark their slices as dirty, and those
 /// slices are repaired when the peer is back.
-pub const HINT_BYTES_PER_MEMBER_MAX: u64 = 2 << 30;
+pub(crate) const HINT_BYTES_PER_MEMBER_MAX: u64 = 2 << 30;
 /// The maximum tolerated clock skew. The HLC advances to a version from another node only if the version is at most
 /// this far ahead of the local wall clock. Client writes are refused while the local clock differs by more than this
 /// from the clocks of most members.
-pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 /// The clock skew to a peer above which a message is logged.
-pub const CLOCK_SKEW_LOGGED: Duration = Duration::from_millis(100);
+pub(crate) const CLOCK_SKEW_LOGGED: Duration = Duration::from_millis(100);
 /// The maximum length of the status that a member reports for `GET /cluster`. A longer message is malformed.
-pub const MEMBER_STATUS_BYTES_MAX: usize = 16 << 10;
+pub(crate) const MEMBER_STATUS_BYTES_MAX: usize = 16 << 10;
 /// The most keys, and the most clients, that `/top` lists. No more than these can each have 2 % of the accesses.
 pub(crate) const TOP_ENTRIES_MAX: usize = 50;
 /// The maximum length of a member's part of `/top`. JSON can make a key six times as long.
@@ -408,34 +401,34 @@ pub(crate) const TOP_BYTES_MAX: usize = TOP_ENTRIES_MAX * 7 * KEY_BYTES_MAX;
 pub(crate) const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The maximum length of the body of `POST /cluster`, which may name the maximum number of members several times. A
 /// longer body gets 413.
-pub const CHANGE_REQUEST_BYTES_MAX: usize = 256 << 10;
+pub(crate) const CHANGE_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of a membership RPC request or response. It fits two epochs, each with two configurations of the
 /// maximum size.
-pub const EPOCH_RPC_BYTES_MAX: usize = 2 << 20;
+pub(crate) const EPOCH_RPC_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of members in a cluster.
-pub const MEMBERS_MAX: usize = 256;
+pub(crate) const MEMBERS_MAX: usize = 256;
 /// The maximum length of a ring name: a host name of 253 bytes, a colon and a port. With a longer name, the node does
 /// not start.
-pub const RING_NAME_BYTES_MAX: usize = 259;
+pub(crate) const RING_NAME_BYTES_MAX: usize = 259;
 /// The maximum length of the text form of a topology, which is sent as one header field. With a longer one, the node
 /// does not start.
-pub const TOPOLOGY_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
+pub(crate) const TOPOLOGY_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
 /// The maximum number of rows in one message, which one core logs without yielding, like a batch. A message with
 /// more is malformed.
-pub const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
+pub(crate) const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
 /// The maximum length of a range bound in a message. It fits any bound that a client can send, which may be longer than
 /// a key.
-pub const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
+pub(crate) const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
 
 /// The maximum number of keys in one `GET /mget`. A request with more gets 400.
-pub const MGET_KEYS_MAX: usize = 100;
+pub(crate) const MGET_KEYS_MAX: usize = 100;
 /// The maximum number of keys in one `POST /mget`. A request with more gets 400.
 pub(crate) const MGET_BODY_KEYS_MAX: usize = 1000;
 /// The maximum length of the body of `POST /mget`, in which an escape (`\u00xx`) turns one byte into six. A longer body
 /// gets 413.
 pub(crate) const MGET_BODY_BYTES_MAX: usize = MGET_BODY_KEYS_MAX * (6 * KEY_BYTES_MAX + 64);
 /// The maximum total length of the values of one `/mget`. A request for more gets 400.
-pub const MGET_BYTES_MAX: usize = 16 << 20;
+pub(crate) const MGET_BYTES_MAX: usize = 16 << 20;
 
 /// The number of rows that a scan with a delimiter requests from a shard for each key or prefix in that shard's last
 /// page. Reading this many rows costs about as much as a seek.
@@ -450,13 +443,13 @@ pub(crate) const PREFIX_DELETE_ROUND_KEYS: u64 = 1000;
 pub(crate) const PREFIX_DELETE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.
-pub const WATCHES_PER_CORE_MAX: usize = 1024;
+pub(crate) const WATCHES_PER_CORE_MAX: usize = 1024;
 /// The watches that a core admits beyond that, for tokens that have fewer than [`RESERVED_WATCHES_PER_TOKEN`] on it.
 pub(crate) const RESERVED_WATCHES_PER_CORE: usize = 256;
 pub(crate) const RESERVED_WATCHES_PER_TOKEN: usize = 32;
 /// The interval at which a watch stream sends its resume token as a heartbeat. A longer silence means that the
 /// connection is broken.
-pub const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);
+pub(crate) const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);
 /// The shortest `heartbeat` for which a watch stream may ask. A shorter one gets 400.
 pub(crate) const WATCH_HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 /// The number of changes in its shards after which a watch stream sends its resume token early, so that the token's
@@ -464,9 +457,9 @@ pub(crate) const WATCH_HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 pub(crate) const WATCH_HEARTBEAT_CHANGES: u64 = 1024;
 /// The maximum number of expiry times that one watch stream tracks for shards that do not report expiries. Beyond it,
 /// the stream sends the current state again when an untracked expiry has passed.
-pub const WATCH_EXPIRIES_MAX: usize = 65_536;
+pub(crate) const WATCH_EXPIRIES_MAX: usize = 65_536;
 /// The minimum delay before a watch stream that has exceeded `WATCH_EXPIRIES_MAX` sends the current state again.
-pub const WATCH_RESYNC_PAUSE: Duration = Duration::from_secs(60);
+pub(crate) const WATCH_RESYNC_PAUSE: Duration = Duration::from_secs(60);
 /// The maximum length of a resume token with durable positions. A longer one is replaced by one without them.
 pub(crate) const WATCH_TOKEN_BYTES_MAX: usize = 4000;
 /// The maximum `failover` of a watch stream. A longer one gets 400.
@@ -475,21 +468,21 @@ pub(crate) const WATCH_FAILOVER_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of changed keys in a shard's change feed. A watch stream that is further behind catches up from
 /// the tables.
-pub const FEED_KEYS_MAX: usize = 65_536;
+pub(crate) const FEED_KEYS_MAX: usize = 65_536;
 /// The maximum memory of all change feeds of one core.
-pub const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
+pub(crate) const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
 /// The time without a change feed request after which a shard stops recording its changes.
-pub const FEED_LINGER: Duration = Duration::from_secs(600);
+pub(crate) const FEED_LINGER: Duration = Duration::from_secs(600);
 /// The time after which an idle subscription to expiries ends while half of the shard's memory for subscriptions is in
 /// use.
 pub(crate) const FEED_LINGER_LOW_MEMORY: Duration = Duration::from_secs(40);
 /// The maximum time for which a change feed request waits for a change.
-pub const FEED_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const FEED_WAIT: Duration = Duration::from_secs(5);
 /// The maximum bytes of rows in the response to a change feed request that waits. Further rows need another request.
-pub const FEED_WAIT_RESPONSE_BYTES: usize = 4096;
+pub(crate) const FEED_WAIT_RESPONSE_BYTES: usize = 4096;
 /// The maximum memory of the change feed requests that wait on one core. Further requests are refused as busy, and are
 /// retried shortly.
-pub const FEED_WAITERS_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FEED_WAITERS_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum length of the description of a Terraform lock. A longer one gets 413.
 pub(crate) const TFSTATE_LOCK_BYTES_MAX: usize = 64 << 10;
@@ -497,10 +490,10 @@ pub(crate) const TFSTATE_LOCK_BYTES_MAX: usize = 64 << 10;
 pub(crate) const TFSTATE_ATTEMPTS_MAX: u32 = 8;
 
 /// The maximum length of a backup's name. A longer name gets 400.
-pub const BACKUP_NAME_BYTES_MAX: usize = 64;
+pub(crate) const BACKUP_NAME_BYTES_MAX: usize = 64;
 /// The maximum number of backups in one data directory, because all are examined at startup. A request for another gets
 /// 409.
-pub const BACKUPS_MAX: usize = 256;
+pub(crate) const BACKUPS_MAX: usize = 256;
 /// The maximum length of a `BACKUP` file that commands read, which is enough to list millions of files. With a longer
 /// file, the backup counts as damaged.
 pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
@@ -520,17 +513,17 @@ pub(crate) const BACKUP_DOWNLOAD_LEASE: Duration = Duration::from_secs(10);
 /// How long a download counts as running if its command is too old to send reports.
 pub(crate) const BACKUP_UNREPORTED_DOWNLOAD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The number of bytes of a backup that are read and sent at a time.
-pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
+pub(crate) const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 
 /// The number of non-blank rows of a CSV file among which `kvstore import` looks for the header. A file with a later
 /// header is refused.
 pub(crate) const IMPORT_HEADER_ROWS_MAX: usize = 10;
 /// The number of rows at which `kvstore import` ends a batch.
-pub const IMPORT_BATCH_ROWS: usize = 1000;
+pub(crate) const IMPORT_BATCH_ROWS: usize = 1000;
 /// The number of bytes at which `kvstore import` ends a batch.
-pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
+pub(crate) const IMPORT_BATCH_BYTES: usize = 1 << 20;
 /// The number of batches that `kvstore import` has in flight at once.
-pub const IMPORT_BATCHES: usize = 4;
+pub(crate) const IMPORT_BATCHES: usize = 4;
 /// The number of conditional writes that `kvstore revert` has in flight at once.
 pub(crate) const REVERT_CONNECTIONS: usize = 64;
 /// The number of keys that `kvstore revert` takes from its plan in one round.
@@ -541,23 +534,23 @@ pub(crate) const REVERT_ROUND_BYTES: usize = 8 << 20;
 pub(crate) const REVERT_PLAN_MEMORY_BYTES: usize = 1 << 20;
 /// The maximum length of a line that `kvstore import` reads: one row, encoded as in the body of a put. The import stops
 /// at a longer line.
-pub const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;
+pub(crate) const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;
 
 /// The maximum number of shards in one data directory.
-pub const SHARDS_MAX: u16 = 1024;
+pub(crate) const SHARDS_MAX: u16 = 1024;
 /// The maximum length of `KEY_GROUP_SEPARATOR`.
 pub(crate) const GROUP_SEPARATOR_BYTES_MAX: usize = 8;
 
 /// The maximum number of observations of one `kvstore verify`. Each takes about 100 bytes, and all are kept until they
 /// are checked. At the limit, the run ends early and reports that.
-pub const VERIFY_RECORDS_MAX: usize = 2_000_000;
+pub(crate) const VERIFY_RECORDS_MAX: usize = 2_000_000;
 
 /// The time quantum of background work. Each quantum is followed by a pause of the same length, or only by a yield when
 /// writers are waiting, so that the core goes idle and the reactor runs (docs/decisions/0002-yields.md).
-pub const TIME_QUANTUM: Duration = Duration::from_micros(200);
+pub(crate) const TIME_QUANTUM: Duration = Duration::from_micros(200);
 /// The time for which a busy core may leave the watchdog's ping unanswered. After that, the core counts as stuck and
 /// the process aborts.
-pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 // The key versions of an anti-entropy response fit one message.
 const _: () = assert!(ANTI_ENTROPY_VERSIONS_MAX + ANTI_ENTROPY_PAGE_ROWS <= MESSAGE_ROWS_MAX);

@@ -8,12 +8,12 @@ use std::fmt;
 /// that joined later get the following numbers. It has no meaning outside this process, so persistent data identifies
 /// members by their ring name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u16);
+pub(crate) struct NodeId(pub u16);
 
 impl NodeId {
     /// Returns the index of this member in tables with one entry per member.
     #[must_use]
-    pub fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }
 }

@@ -2,39 +2,35 @@
 //!
 //! Code that waits, reads a clock, or depends on HTTP or the disk layout does not belong here.
 
-pub mod budget;
+pub(crate) mod budget;
 pub(crate) mod bugs;
-pub mod changefeed;
+pub(crate) mod changefeed;
 pub mod checksummed;
-pub mod codec;
-pub mod condition;
-pub mod consistency;
+pub(crate) mod codec;
+pub(crate) mod condition;
+pub(crate) mod consistency;
 pub(crate) mod counts;
 pub mod hash;
-pub mod histogram;
+pub(crate) mod histogram;
 pub(crate) mod history;
 pub mod limits;
-pub mod member;
+pub(crate) mod member;
 pub(crate) mod notify;
 pub(crate) mod prefetch;
 pub(crate) mod quote;
 pub mod record;
-pub mod row_meta;
-pub mod rows;
-pub(crate) mod scan;
+pub(crate) mod row_meta;
+pub(crate) mod rows;
+pub mod scan;
 pub(crate) mod slab;
-pub mod slices;
+pub(crate) mod slices;
 #[cfg(test)]
 #[path = "../../tests/support/test_size.rs"]
 pub(crate) mod test_size;
-pub mod text;
-pub mod time;
-pub mod units;
+pub(crate) mod text;
+pub(crate) mod time;
+pub(crate) mod units;
 pub mod version;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::base::*;
-pub use crate::compat::injected_bugs;
 
 /// Golden files: the expected output of tests, kept as readable text in `tests/golden`. `UPDATE=1` rewrites them.
 #[cfg(test)]

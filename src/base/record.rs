@@ -61,7 +61,7 @@ impl<'a> Entry<'a> {
     /// tie, which correct clocks never produce, a tombstone beats a value and then the greater bytes win, so that all
     /// replicas reach the same result.
     #[must_use]
-    pub fn order(&self, other: &Entry<'_>) -> Ordering {
+    pub(crate) fn order(&self, other: &Entry<'_>) -> Ordering {
         self.version.cmp(&other.version).then_with(|| match (self.value(), other.value()) {
             (None, None) => Ordering::Equal,
             (None, Some(_)) => Ordering::Greater,
@@ -72,7 +72,8 @@ impl<'a> Entry<'a> {
 
     /// Returns a copy that owns its bytes.
     #[must_use]
-    pub fn to_owned(&self) -> OwnedEntry {
+    #[expect(clippy::wrong_self_convention, reason = "with `self`, a call on a reference would pick `ToOwned`")]
+    pub(crate) fn to_owned(&self) -> OwnedEntry {
         OwnedEntry {
             version: self.version,
             state: match self.state {
@@ -92,7 +93,7 @@ pub struct OwnedEntry {
 
 /// A [`Row`] that owns its bytes, for batches and for messages between cores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnedRow {
+pub(crate) struct OwnedRow {
     pub key: Box<[u8]>,
     pub entry: OwnedEntry,
 }
@@ -107,7 +108,7 @@ pub enum OwnedState {
 impl State<'_> {
     /// Returns the state for a UTF-8 value.
     #[must_use]
-    pub fn text(value: &str) -> State<'_> {
+    pub(crate) fn text(value: &str) -> State<'_> {
         State::Live { value: value.as_bytes(), text: true }
     }
 }
@@ -115,13 +116,13 @@ impl State<'_> {
 impl OwnedRow {
     /// Copies a borrowed row.
     #[must_use]
-    pub fn of(row: &Row<'_>) -> OwnedRow {
+    pub(crate) fn of(row: &Row<'_>) -> OwnedRow {
         OwnedRow { key: row.key.into(), entry: row.entry.to_owned() }
     }
 
     /// Borrows this row.
     #[must_use]
-    pub fn as_row(&self) -> Row<'_> {
+    pub(crate) fn as_row(&self) -> Row<'_> {
         Row { key: &self.key, entry: self.entry.as_entry() }
     }
 }
@@ -129,7 +130,7 @@ impl OwnedRow {
 impl OwnedEntry {
     /// Borrows this entry.
     #[must_use]
-    pub fn as_entry(&self) -> Entry<'_> {
+    pub(crate) fn as_entry(&self) -> Entry<'_> {
         Entry {
             version: self.version,
             state: match &self.state {

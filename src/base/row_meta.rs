@@ -22,8 +22,6 @@ use super::limits::{STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use super::record::{Entry, OwnedEntry, OwnedState, State};
 use super::version::Version;
 
-pub use crate::compat::row_meta::RowMeta;
-
 const EXPIRY: u8 = 1;
 const IDEMPOTENCY_HASH: u8 = 2;
 const LINEAGE: u8 = 4;
@@ -39,9 +37,9 @@ const _: () = assert!(VALUE_BYTES_MAX + META_BYTES_MAX <= STORED_VALUE_BYTES_MAX
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata {
     /// The expiry time in milliseconds since 1970. From then on, the row counts as deleted.
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
     /// A hash of the request's `Idempotency-Key` and content, by which a retry is recognised.
-    pub mark: Option<u64>,
+    pub idempotency_hash: Option<u64>,
     /// Present if a Paxos round wrote the row.
     pub lineage: Option<Lineage>,
     /// The transaction that has locked the key. Its record says whether this row's value is still the current one.
@@ -74,7 +72,7 @@ impl TransactionId {
 
 /// The two versions by which a row of a Paxos round (`cluster::cas`) shows which earlier writes took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
+pub(crate) struct Lineage {
     /// The version under which the value was first written. Clients see this version.
     pub first: Version,
     /// The version of the last plain write that preceded the row.
@@ -87,7 +85,7 @@ impl Metadata {
     #[must_use]
     pub(crate) fn with_ttl(ttl: Option<Duration>, state: State<'_>, now_ms: u64) -> Metadata {
         let ttl = ttl.filter(|_| state != State::Deleted);
-        Metadata { ends_ms: ttl.map(|ttl| now_ms + ttl.as_millis() as u64), ..Metadata::default() }
+        Metadata { expiry_ms: ttl.map(|ttl| now_ms + ttl.as_millis() as u64), ..Metadata::default() }
     }
 
     /// Returns the entry that stores `state` with this metadata in front of it.
@@ -103,7 +101,7 @@ impl Metadata {
         };
         let mut bytes = Vec::with_capacity(META_BYTES_MAX + value.len());
         bytes.push(flags);
-        for (flag, number) in [(EXPIRY, self.ends_ms), (IDEMPOTENCY_HASH, self.mark)] {
+        for (flag, number) in [(EXPIRY, self.expiry_ms), (IDEMPOTENCY_HASH, self.idempotency_hash)] {
             if let Some(number) = number {
                 bytes[0] |= flag;
                 bytes.extend_from_slice(&number.to_le_bytes());
@@ -133,8 +131,8 @@ impl Metadata {
         let mut cursor = Cursor::new(stored);
         let flags = cursor.u8()?;
         let mut number = |flag: u8| (flags & flag != 0).then(|| cursor.u64()).transpose();
-        let ends_ms = number(EXPIRY)?;
-        let mark = number(IDEMPOTENCY_HASH)?;
+        let expiry_ms = number(EXPIRY)?;
+        let idempotency_hash = number(IDEMPOTENCY_HASH)?;
         let lineage = match flags & LINEAGE {
             0 => None,
             _ => Some(Lineage { first: cursor.version()?, base: cursor.version()? }),
@@ -147,25 +145,25 @@ impl Metadata {
             0 => (State::Live { value: cursor.rest(), text: flags & TEXT != 0 }, None),
             _ => (State::Deleted, cursor.u64().ok()),
         };
-        Ok((Metadata { ends_ms, mark, lineage, intent, expired_ms }, state))
+        Ok((Metadata { expiry_ms, idempotency_hash, lineage, intent, expired_ms }, state))
     }
 
     fn is_expired(&self, now_ms: u64) -> bool {
-        self.ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms)
+        self.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms)
     }
 }
 
 impl<'a> Entry<'a> {
     /// Returns the entry that records a Paxos promise in the WAL (`store::paxos::promises`). It never becomes a row.
     #[must_use]
-    pub fn promise(ballot: Version) -> Entry<'static> {
+    pub(crate) fn promise(ballot: Version) -> Entry<'static> {
         Entry { version: ballot.with_meta(true), state: State::Live { value: &[PROMISE | DELETED], text: false } }
     }
 
     /// Returns true if this entry was made by [`Entry::promise`].
     #[must_use]
     #[inline]
-    pub fn is_promise(&self) -> bool {
+    pub(crate) fn is_promise(&self) -> bool {
         self.version.has_meta() && *self == Entry::promise(self.version)
     }
 
@@ -201,7 +199,7 @@ impl<'a> Entry<'a> {
     /// Returns true if the entry is a tombstone, with or without metadata.
     #[must_use]
     #[inline]
-    pub fn is_deletion(&self) -> bool {
+    pub(crate) fn is_deletion(&self) -> bool {
         matches!(self.metadata().1, State::Deleted)
     }
 
@@ -209,7 +207,7 @@ impl<'a> Entry<'a> {
     /// be stored or passed to this function again.
     #[must_use]
     #[inline]
-    pub fn client_view(&self, now_ms: u64) -> (Entry<'a>, Option<u64>) {
+    pub(crate) fn client_view(&self, now_ms: u64) -> (Entry<'a>, Option<u64>) {
         if !self.version.has_meta() {
             return (*self, None);
         }
@@ -218,7 +216,7 @@ impl<'a> Entry<'a> {
         if meta.is_expired(now_ms) {
             (Entry { version, state: State::Deleted }, None)
         } else {
-            (Entry { version, state }, meta.ends_ms)
+            (Entry { version, state }, meta.expiry_ms)
         }
     }
 
@@ -231,7 +229,7 @@ impl<'a> Entry<'a> {
     /// Returns true if clients see a value at `now_ms`.
     #[must_use]
     #[inline]
-    pub fn is_live(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_live(&self, now_ms: u64) -> bool {
         self.client_view(now_ms).0.value().is_some()
     }
 
@@ -247,14 +245,15 @@ impl<'a> Entry<'a> {
     #[inline]
     pub(crate) fn tombstone_if_expired(&self, now_ms: u64) -> Option<OwnedEntry> {
         let (meta, _) = self.metadata();
-        meta.is_expired(now_ms)
-            .then(|| Metadata { ends_ms: None, expired_ms: meta.ends_ms, ..meta }.wrap(self.version, State::Deleted))
+        meta.is_expired(now_ms).then(|| {
+            Metadata { expiry_ms: None, expired_ms: meta.expiry_ms, ..meta }.wrap(self.version, State::Deleted)
+        })
     }
 
     /// Returns true if the entry may be stored on a full disk. That is the case for a tombstone, which frees space, and
     /// for a value that is already stored: in the row that a Paxos round rewrites, or in a transaction's record.
     #[must_use]
-    pub fn adds_no_data(&self) -> bool {
+    pub(crate) fn adds_no_data(&self) -> bool {
         let lineage = self.metadata().0.lineage;
         self.is_deletion() || lineage.is_some_and(|lineage| lineage.first != self.version)
     }
@@ -286,8 +285,8 @@ mod tests {
     fn all() -> impl Iterator<Item = Metadata> {
         (0..16).map(|bits| Metadata {
             expired_ms: None,
-            ends_ms: (bits & 1 != 0).then_some(1000),
-            mark: (bits & 2 != 0).then_some(0xabcd),
+            expiry_ms: (bits & 1 != 0).then_some(1000),
+            idempotency_hash: (bits & 2 != 0).then_some(0xabcd),
             lineage: (bits & 4 != 0).then_some(SAMPLE_LINEAGE),
             intent: (bits & 8 != 0).then_some(TransactionId { started_ms: 4, record: 0x0102, attempt: 6 }),
         })
@@ -323,7 +322,7 @@ mod tests {
 
     #[test]
     fn the_tombstone_of_an_expired_row_reads_the_same_and_wins() {
-        for meta in all().filter(|meta| meta.ends_ms.is_some()) {
+        for meta in all().filter(|meta| meta.expiry_ms.is_some()) {
             let row = meta.wrap(VERSION, State::text("xy"));
             let row = row.as_entry();
             assert_eq!(row.client_view(999).0.state, State::text("xy"));

@@ -44,13 +44,13 @@ impl Rows {
     }
 
     /// Reserves capacity for `rows` more rows whose keys and values have `bytes` bytes in total.
-    pub fn reserve(&mut self, rows: usize, bytes: usize) {
+    pub(crate) fn reserve(&mut self, rows: usize, bytes: usize) {
         self.spans.reserve(rows);
         self.bytes.reserve(bytes);
     }
 
     /// Frees the unused capacity if less than half of the capacity for rows is in use.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         if self.spans.len() < self.spans.capacity() / 2 {
             self.spans.shrink_to_fit();
             self.bytes.shrink_to_fit();
@@ -59,13 +59,13 @@ impl Rows {
 
     /// Returns the bytes of memory that are allocated, including unused capacity.
     #[must_use]
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<RowSpan>()
     }
 
     /// Appends a copy of `row`.
     #[inline(always)]
-    pub fn push(&mut self, row: Row<'_>) {
+    pub(crate) fn push(&mut self, row: Row<'_>) {
         let (kind, value) = match row.entry.state {
             State::Deleted => (Kind::Deleted, &[][..]),
             State::Live { value, text } => (Kind::Live { text }, value),
@@ -105,33 +105,33 @@ impl Rows {
     /// Returns the row at index `at`.
     #[must_use]
     #[inline]
-    pub fn get(&self, at: usize) -> Option<Row<'_>> {
+    pub(crate) fn get(&self, at: usize) -> Option<Row<'_>> {
         self.spans.get(at).map(|span| self.row_at(span))
     }
 
     #[must_use]
-    pub fn last(&self) -> Option<Row<'_>> {
+    pub(crate) fn last(&self) -> Option<Row<'_>> {
         self.spans.last().map(|span| self.row_at(span))
     }
 
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.spans.len()
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
     /// Returns the total length of all keys and values.
     #[must_use]
-    pub fn byte_len(&self) -> usize {
+    pub(crate) fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
     /// Iterates over the rows from first to last.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_>> + ExactSizeIterator {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_>> + ExactSizeIterator {
         self.spans.iter().map(|span| self.row_at(span))
     }
 

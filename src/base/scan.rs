@@ -9,7 +9,7 @@ use crate::base::history::PastView;
 
 /// One page of a scan.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub struct Page {
     /// The rows in the order of the scan. Tombstones are included only on request.
     pub rows: Rows,
     /// The key strictly after which the scan continues, or `None` if the range is exhausted.
@@ -20,7 +20,7 @@ pub(crate) struct Page {
 
 /// The key range and the options of one page of a scan. A bound of `None` is open.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ScanRange {
+pub struct ScanRange {
     /// The least key, inclusive.
     pub from: Option<Box<[u8]>>,
     /// If set, only keys beyond this one are returned. This is the `resume` key of an earlier page.
@@ -50,7 +50,7 @@ pub(crate) struct ScanRange {
 
 /// What the rows of a page hold after their metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Projection {
+pub enum Projection {
     /// The client's value.
     #[default]
     Values,
@@ -112,7 +112,7 @@ impl Rows {
 
 /// The order of the rows of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub enum Direction {
     /// Ascending keys.
     #[default]
     Forward,

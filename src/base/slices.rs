@@ -7,36 +7,37 @@
 //! ```
 
 /// The number of slices of the ring.
-pub const SLICES: usize = 1 << SLICE_BITS;
+pub(crate) const SLICES: usize = 1 << SLICE_BITS;
 const SLICE_BITS: u32 = 12;
 /// The length of a serialized [`Slices`].
-pub const SLICES_BYTES: usize = SLICES / 8;
+pub(crate) const SLICES_BYTES: usize = SLICES / 8;
 
 /// The number of one token range. It is always below [`SLICES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Slice(u16);
+pub(crate) struct Slice(u16);
 
 impl Slice {
     /// Returns the slice that contains `token`.
     #[must_use]
-    pub fn of(token: u64) -> Slice {
+    pub(crate) fn of(token: u64) -> Slice {
         Slice((token >> (64 - SLICE_BITS)) as u16)
     }
 
     /// All slices, in ring order.
-    pub fn all() -> impl Iterator<Item = Slice> {
+    pub(crate) fn all() -> impl Iterator<Item = Slice> {
         (0..SLICES as u16).map(Slice)
     }
 
     /// The smallest token of this slice.
     #[must_use]
-    pub fn first_token(self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn first_token(self) -> u64 {
         u64::from(self.0) << (64 - SLICE_BITS)
     }
 
     /// Returns the index of this slice in tables with one entry per slice.
     #[must_use]
-    pub fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }
 }
@@ -46,48 +47,48 @@ impl Slice {
 pub struct Slices([u64; SLICES / 64]);
 
 impl Slices {
-    pub const NONE: Slices = Slices([0; SLICES / 64]);
-    pub const ALL: Slices = Slices([u64::MAX; SLICES / 64]);
+    pub(crate) const NONE: Slices = Slices([0; SLICES / 64]);
+    pub(crate) const ALL: Slices = Slices([u64::MAX; SLICES / 64]);
 
-    pub fn insert(&mut self, slice: Slice) {
+    pub(crate) fn insert(&mut self, slice: Slice) {
         self.0[slice.index() / 64] |= 1 << (slice.index() % 64);
     }
 
-    pub fn remove(&mut self, slice: Slice) {
+    pub(crate) fn remove(&mut self, slice: Slice) {
         self.0[slice.index() / 64] &= !(1 << (slice.index() % 64));
     }
 
     #[must_use]
-    pub fn contains(&self, slice: Slice) -> bool {
+    pub(crate) fn contains(&self, slice: Slice) -> bool {
         self.0[slice.index() / 64] >> (slice.index() % 64) & 1 == 1
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
     /// The number of slices in the set.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub fn union(&mut self, other: &Slices) {
+    pub(crate) fn union(&mut self, other: &Slices) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine |= theirs;
         }
     }
 
     /// Removes every slice of `other`.
-    pub fn subtract(&mut self, other: &Slices) {
+    pub(crate) fn subtract(&mut self, other: &Slices) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine &= !theirs;
         }
     }
 
     /// Removes every slice that `other` lacks.
-    pub fn intersect(&mut self, other: &Slices) {
+    pub(crate) fn intersect(&mut self, other: &Slices) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine &= theirs;
         }
@@ -95,19 +96,19 @@ impl Slices {
 
     /// Returns true if the two sets have a slice in common.
     #[must_use]
-    pub fn intersects(&self, other: &Slices) -> bool {
+    pub(crate) fn intersects(&self, other: &Slices) -> bool {
         let mut words = self.0.iter().zip(other.0);
         words.any(|(mine, theirs)| mine & theirs != 0)
     }
 
     /// Iterates over the slices of the set in ring order.
-    pub fn iter(&self) -> impl Iterator<Item = Slice> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Slice> {
         Slice::all().filter(|slice| self.contains(*slice))
     }
 
     /// Serializes the set as little-endian words, with slice 0 in the lowest bit of the first word.
     #[must_use]
-    pub fn to_bytes(&self) -> [u8; SLICES_BYTES] {
+    pub(crate) fn to_bytes(&self) -> [u8; SLICES_BYTES] {
         let mut bytes = [0; SLICES_BYTES];
         for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
             chunk.copy_from_slice(&word.to_le_bytes());
@@ -116,7 +117,7 @@ impl Slices {
     }
 
     #[must_use]
-    pub fn from_bytes(bytes: &[u8; SLICES_BYTES]) -> Slices {
+    pub(crate) fn from_bytes(bytes: &[u8; SLICES_BYTES]) -> Slices {
         let (words, _) = bytes.as_chunks::<8>();
         let mut slices = Slices::NONE;
         for (target, word) in slices.0.iter_mut().zip(words) {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 /// The decoded content of a text file.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Text {
+pub(crate) struct Text {
     /// The text, without a byte-order mark and with all line endings converted to `\n`.
     pub text: String,
     /// True if some bytes could not be decoded and were replaced with U+FFFD.
@@ -15,7 +15,7 @@ pub struct Text {
 /// Decodes UTF-8 or UTF-16. UTF-16 is recognised by its byte-order mark or, because settings files begin with ASCII, by
 /// a zero among the first two bytes.
 #[must_use]
-pub fn decode(bytes: &[u8]) -> Text {
+pub(crate) fn decode(bytes: &[u8]) -> Text {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Converts a duration to nanoseconds, saturating at [`u64::MAX`].
 #[must_use]
-pub fn nanos(duration: Duration) -> u64 {
+pub(crate) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 

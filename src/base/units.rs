@@ -24,7 +24,7 @@ const DURATION_UNITS: [(&str, u128); 9] = [
 /// Parses a sequence of `<decimal><unit>` terms, or a bare `0`. Returns `None` for anything else, including negative
 /// durations.
 #[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('+').unwrap_or(text);
     if text == "0" {
         return Some(Duration::ZERO);
@@ -48,7 +48,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 
 /// Like [`parse_duration`], but a bare number counts as seconds, as on the command line of `hey`.
 #[must_use]
-pub fn parse_seconds(text: &str) -> Option<Duration> {
+pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
     let seconds = || text.parse().ok().map(Duration::from_secs);
     parse_duration(text).or_else(seconds)
 }
@@ -74,7 +74,7 @@ fn decimal_times(number: &str, scale: u128) -> Option<u128> {
 /// Formats a duration as Go does, rounded to three significant digits below a minute: `123µs`, `1.5ms`, `2.3s`,
 /// `1m30s`.
 #[must_use]
-pub fn show_duration(duration: Duration) -> String {
+pub(crate) fn show_duration(duration: Duration) -> String {
     let mut nanos = duration.as_nanos();
     if nanos < 60_000_000_000 {
         let mut step = 1;
@@ -111,7 +111,7 @@ fn decimal(nanos: u128, unit: u128, name: &str) -> String {
 
 /// Parses a size in bytes. Returns `None` if the text is not a size, or if the size does not fit into 64 bits.
 #[must_use]
-pub fn parse_size(text: &str) -> Option<u64> {
+pub(crate) fn parse_size(text: &str) -> Option<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let shift = match unit.trim_start().to_ascii_lowercase().as_str() {
@@ -127,7 +127,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
 
 /// Formats a size as the original Go program does, in the largest unit up to `MB` that divides it exactly (`64 MB`).
 #[must_use]
-pub fn show_size(bytes: u64) -> String {
+pub(crate) fn show_size(bytes: u64) -> String {
     if bytes > 0 && bytes.is_multiple_of(1 << 20) {
         format!("{} MB", bytes >> 20)
     } else if bytes > 0 && bytes.is_multiple_of(1 << 10) {
@@ -139,7 +139,7 @@ pub fn show_size(bytes: u64) -> String {
 
 /// Formats a size for people, rounded to one decimal (`13.8 GB`). The units are those of [`parse_size`].
 #[must_use]
-pub fn show_bytes(bytes: u64) -> String {
+pub(crate) fn show_bytes(bytes: u64) -> String {
     match (bytes.max(1).ilog2() / 10).min(4) as usize {
         0 => format!("{bytes} B"),
         unit => format!("{:.1} {}", bytes as f64 / (1u64 << (10 * unit)) as f64, ["KB", "MB", "GB", "TB"][unit - 1]),

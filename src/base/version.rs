@@ -32,13 +32,13 @@ pub struct Version {
 }
 
 /// The latest wall-clock time, in milliseconds. Linux counts nanoseconds in 63 bits, which ends in the year 2262.
-pub const WALL_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
+pub(crate) const WALL_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
 // Thousands of years of timestamps remain above the highest version that is accepted.
 const _: () = assert!(WALL_MS_MAX < (u64::MAX >> COUNTER_BITS) / 4);
 
 /// The number of bits of an origin that identify the core.
-pub const ORIGIN_CORE_BITS: u32 = 12;
+pub(crate) const ORIGIN_CORE_BITS: u32 = 12;
 /// The number of counter bits below the milliseconds of an HLC timestamp.
 const COUNTER_BITS: u32 = 16;
 /// The number of bits of an origin that identify the node and the core together.
@@ -51,31 +51,31 @@ const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_ID_BITS);
 
 impl Version {
     /// A version that is lower than any that a clock assigns.
-    pub const ZERO: Version = Version { hlc: 0, origin: 0 };
+    pub(crate) const ZERO: Version = Version { hlc: 0, origin: 0 };
 
     /// Returns the wall-clock part, in milliseconds since 1970.
     #[must_use]
-    pub fn wall_ms(self) -> u64 {
+    pub(crate) fn wall_ms(self) -> u64 {
         self.hlc >> COUNTER_BITS
     }
 
     /// Returns true if a clock can have assigned this version. A version too high for any later one to exceed would
     /// make its key impossible to overwrite.
     #[must_use]
-    pub fn is_possible(self) -> bool {
+    pub(crate) fn is_possible(self) -> bool {
         self.wall_ms() <= WALL_MS_MAX
     }
 
     /// Returns true if the value stored under this version begins with row metadata.
     #[must_use]
     #[inline]
-    pub fn has_meta(self) -> bool {
+    pub(crate) fn has_meta(self) -> bool {
         self.origin & ORIGIN_HAS_META != 0
     }
 
     /// Returns the same version with the metadata bit set or cleared.
     #[must_use]
-    pub fn with_meta(self, has_meta: bool) -> Version {
+    pub(crate) fn with_meta(self, has_meta: bool) -> Version {
         let origin = self.origin & !ORIGIN_HAS_META | if has_meta { ORIGIN_HAS_META } else { 0 };
         Version { origin, ..self }
     }
@@ -100,7 +100,7 @@ impl Version {
 
     /// The smallest version of the given millisecond.
     #[must_use]
-    pub fn at_ms(wall_ms: u64) -> Version {
+    pub(crate) fn at_ms(wall_ms: u64) -> Version {
         Version { hlc: wall_ms << COUNTER_BITS, origin: 0 }
     }
 }
@@ -108,7 +108,7 @@ impl Version {
 impl Version {
     /// Parses the form that `Display` writes.
     #[must_use]
-    pub fn parse(text: &[u8]) -> Option<Version> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Version> {
         let text = std::str::from_utf8(text).ok()?;
         let (hlc, origin) = text.split_once('.')?;
         let is_hex =
@@ -128,7 +128,7 @@ impl fmt::Display for Version {
 
 /// A hybrid logical clock, which assigns strictly increasing versions. Each core has its own, and never shares it.
 #[derive(Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     /// The highest HLC timestamp that the clock has assigned or observed.
     last: u64,
     origin: u32,
@@ -137,18 +137,18 @@ pub struct Clock {
 impl Clock {
     /// `origin` must be unique among all clocks of the cluster.
     #[must_use]
-    pub fn new(origin: u32) -> Clock {
+    pub(crate) fn new(origin: u32) -> Clock {
         Clock { last: 0, origin }
     }
 
     /// Changes the origin of later versions, after this member has been given another node number.
-    pub fn set_origin(&mut self, origin: u32) {
+    pub(crate) fn set_origin(&mut self, origin: u32) {
         self.origin = origin;
     }
 
     /// Returns the next version. Its timestamp is the wall clock if that has advanced, and otherwise the last timestamp
     /// plus one.
-    pub fn next_version(&mut self, wall_ms: u64) -> Version {
+    pub(crate) fn next_version(&mut self, wall_ms: u64) -> Version {
         self.last = (wall_ms << COUNTER_BITS).max(self.last + 1);
         Version { hlc: self.last, origin: self.origin }
     }
@@ -157,14 +157,14 @@ impl Clock {
     /// The clock does not move and so cannot remember the result. Instead, 19 bits of `random` make two such versions
     /// differ.
     #[must_use]
-    pub fn version_above(&self, seen: Version, random: u64) -> Version {
+    pub(crate) fn version_above(&self, seen: Version, random: u64) -> Version {
         let origin_random = 1 + (random >> 9) as u32 % ((ORIGIN_IS_AHEAD >> ORIGIN_ID_BITS) - 1);
         Version { hlc: seen.hlc + 1 + random % (1 << 9), origin: self.origin | origin_random << ORIGIN_ID_BITS }
     }
 
     /// Like [`Clock::observe`], but for versions from other nodes. A version more than `CLOCK_SKEW_MAX` ahead of the
     /// wall clock is ignored, because a single runaway clock would otherwise advance all the others.
-    pub fn observe_within(&mut self, seen: Version, wall_ms: u64) {
+    pub(crate) fn observe_within(&mut self, seen: Version, wall_ms: u64) {
         if seen.wall_ms() <= wall_ms + CLOCK_SKEW_MAX.as_millis() as u64 {
             self.observe(seen);
         }
@@ -172,13 +172,13 @@ impl Clock {
 
     /// Returns a version that is lower than every version that this clock assigns later.
     #[must_use]
-    pub fn current(&self) -> Version {
+    pub(crate) fn current(&self) -> Version {
         Version { hlc: self.last, origin: self.origin }
     }
 
     /// Advances the clock so that every later version is higher than `seen`. It is called for versions recovered from
     /// disk.
-    pub fn observe(&mut self, seen: Version) {
+    pub(crate) fn observe(&mut self, seen: Version) {
         self.last = self.last.max(seen.hlc);
     }
 }

@@ -17,10 +17,10 @@ use crate::base::version::Version;
 use crate::remote::Request;
 
 /// The number of the first key of this workload. Other workloads use only lower numbers.
-pub const FIRST_KEY: u16 = 60_000;
+pub(crate) const FIRST_KEY: u16 = 60_000;
 
 /// One client of the compare-and-set workload.
-pub struct CasWorkload {
+pub(crate) struct CasWorkload {
     pub rng: fastrand::Rng,
     encoding: Encoding,
     /// The version of each key that this client received last.
@@ -29,7 +29,7 @@ pub struct CasWorkload {
 
 /// One request of the compare-and-set workload.
 #[derive(Clone, Debug)]
-pub struct CasOp {
+pub(crate) struct CasOp {
     key: u16,
     operation: Operation,
     write: Option<Change>,
@@ -37,14 +37,14 @@ pub struct CasOp {
 
 impl CasOp {
     #[must_use]
-    pub fn get(key: u16) -> CasOp {
+    pub(crate) fn get(key: u16) -> CasOp {
         CasOp { key, operation: Operation::get(key, ReadKind::Get), write: None }
     }
 }
 
 impl CasWorkload {
     #[must_use]
-    pub fn new(id: u16, seed: u64, encoding: Encoding) -> CasWorkload {
+    pub(crate) fn new(id: u16, seed: u64, encoding: Encoding) -> CasWorkload {
         CasWorkload {
             rng: fastrand::Rng::with_seed(seed.wrapping_mul(41) ^ u64::from(id)),
             encoding,
@@ -53,7 +53,7 @@ impl CasWorkload {
     }
 
     /// Draws the next request for a key. `value` must be a unique number.
-    pub fn next(&mut self, key: u16, value: u64) -> CasOp {
+    pub(crate) fn next(&mut self, key: u16, value: u64) -> CasOp {
         let known = self.known.get(&key).filter(|version| **version > Version::ZERO);
         let condition = match self.rng.u8(..20) {
             0..6 => return CasOp::get(key),
@@ -72,7 +72,7 @@ impl CasWorkload {
     }
 
     #[must_use]
-    pub fn request(&self, op: &CasOp) -> Request {
+    pub(crate) fn request(&self, op: &CasOp) -> Request {
         let operation = op.operation.clone();
         let level = ConsistencyLevel::Quorum;
         let mut request = ClientRequest { ask: operation, level }.request(&self.encoding);
@@ -85,7 +85,7 @@ impl CasWorkload {
 
     /// Turns a reply into a history entry, or `None` if the reply says nothing about the key. Fails if no correct
     /// server can give this reply.
-    pub fn record_reply(
+    pub(crate) fn record_reply(
         &mut self,
         op: &CasOp,
         (invoke, complete): (Instant, Instant),

@@ -14,7 +14,7 @@ use crate::base::version::Version;
 
 /// The mix of operations, in percent. The remainder are puts.
 #[derive(Clone, Copy, Debug)]
-pub struct OpMix {
+pub(crate) struct OpMix {
     pub get: u8,
     pub delete: u8,
     pub batch: u8,
@@ -27,11 +27,11 @@ pub struct OpMix {
 
 /// The configuration that all clients of a run share.
 #[derive(Clone, Debug)]
-pub struct ClientConfig {
+pub(crate) struct ClientConfig {
     /// The encoding of keys and values.
-    pub wording: Encoding,
+    pub encoding: Encoding,
     /// The replication factor (N).
-    pub copies: u16,
+    pub replication_factor: u16,
     /// W for requests that set no consistency level.
     pub write_quorum: u16,
     /// R for requests that set no consistency level.
@@ -39,7 +39,7 @@ pub struct ClientConfig {
 }
 
 /// A generator of random operations, which also turns their responses into history records.
-pub struct Client {
+pub(crate) struct Client {
     id: u16,
     config: ClientConfig,
     pub rng: fastrand::Rng,
@@ -51,7 +51,7 @@ pub struct Client {
 
 impl Client {
     #[must_use]
-    pub fn new(id: u16, seed: u64, config: ClientConfig) -> Client {
+    pub(crate) fn new(id: u16, seed: u64, config: ClientConfig) -> Client {
         Client {
             id,
             config,
@@ -69,7 +69,12 @@ impl Client {
     /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
     ///
     /// The order of the random draws is part of every simulation. Changing it changes the run of every seed.
-    pub(crate) fn draw(&mut self, odds: &OpMix, keys: Range<u16>, mut new_value: impl FnMut() -> u64) -> ClientRequest {
+    pub(crate) fn draw(
+        &mut self,
+        op_mix: &OpMix,
+        keys: Range<u16>,
+        mut new_value: impl FnMut() -> u64,
+    ) -> ClientRequest {
         let key = self.rng.u16(keys.clone());
         let mut roll = self.rng.u8(..100);
         let mut is_drawn = |percent: u8| {
@@ -77,18 +82,18 @@ impl Client {
             roll = roll.saturating_sub(percent);
             hit
         };
-        let ask = if is_drawn(odds.get) {
-            let has_min_version = self.rng.u8(..100) < odds.after;
+        let ask = if is_drawn(op_mix.get) {
+            let has_min_version = self.rng.u8(..100) < op_mix.after;
             let newest = self.newest.get(&key).filter(|_| has_min_version);
             let after = newest.copied().unwrap_or(Version::ZERO);
             let how = ReadKind::Get;
             Operation::Get { key, after, how }
-        } else if is_drawn(odds.delete) {
+        } else if is_drawn(op_mix.delete) {
             Operation::Delete { key }
-        } else if is_drawn(odds.batch) {
+        } else if is_drawn(op_mix.batch) {
             let items = (0..self.rng.usize(1..6)).map(|_| (self.rng.u16(keys.clone()), new_value()));
             Operation::Batch { items: items.collect() }
-        } else if is_drawn(odds.scan) {
+        } else if is_drawn(op_mix.scan) {
             let mut bounds = [(); 2].map(|()| self.rng.u16(keys.clone()));
             if !self.scans_both_ways {
                 bounds.sort_unstable();
@@ -102,12 +107,12 @@ impl Client {
             let value = new_value();
             Operation::Put { key, value }
         };
-        let level = if self.rng.u8(..100) < odds.explicit {
+        let level = if self.rng.u8(..100) < op_mix.explicit {
             match self.rng.u8(..4) {
                 0 => ConsistencyLevel::One,
                 1 => ConsistencyLevel::Quorum,
                 2 => ConsistencyLevel::All,
-                _ => ConsistencyLevel::Exactly(self.rng.u16(1..=self.config.copies)),
+                _ => ConsistencyLevel::Exactly(self.rng.u16(1..=self.config.replication_factor)),
             }
         } else {
             ConsistencyLevel::Default
@@ -123,7 +128,7 @@ impl Client {
         complete: Instant,
         reply: &Reply,
     ) -> Result<Vec<Record>, String> {
-        let acts = recorded_ops(&op.ask, reply, &self.config.wording)?;
+        let acts = recorded_ops(&op.ask, reply, &self.config.encoding)?;
         let quorum = self.quorum(op);
         let record = |(key, act)| Record { client: self.id, key, quorum, invoke, complete, act };
         let records: Vec<Record> = acts.into_iter().map(record).collect();
@@ -150,7 +155,7 @@ impl Client {
         }
         let default = if op.ask.is_write() { self.config.write_quorum } else { self.config.read_quorum };
         // A request for more replicas than there are is refused by the server.
-        let needed = op.level.needed(default, self.config.copies);
+        let needed = op.level.needed(default, self.config.replication_factor);
         needed.unwrap_or(default)
     }
 }
@@ -165,7 +170,7 @@ mod tests {
 
     fn client() -> Client {
         let encoding = Encoding { keys: Keys::Prefixed("p".to_owned()), value_bytes_max: VALUE_BYTES_MAX };
-        let config = ClientConfig { wording: encoding, copies: 3, write_quorum: 2, read_quorum: 2 };
+        let config = ClientConfig { encoding, replication_factor: 3, write_quorum: 2, read_quorum: 2 };
         Client::new(0, 7, config)
     }
 
@@ -193,7 +198,7 @@ mod tests {
             let records = client.record(&with_level(ask), Instant(*from), Instant(*to), reply);
             history.extend(records.expect("an answer of our server"));
         }
-        let rules = Rules { moves: false, copies: 3, ordered: false, deletions_told: true };
+        let rules = Rules { moves: false, replication_factor: 3, ordered: false, deletions_told: true };
         check(&history, &rules).map_err(|anomaly| anomaly.text)
     }
 
@@ -264,8 +269,8 @@ mod tests {
             let put = with_level(&Operation::Put { key: 3, value: hlc });
             let reported = client.record(&put, Instant(0), Instant(1), &http_reply(200, hlc, "OK"));
             reported.expect("an answer of our server");
-            let odds = OpMix { get: 100, delete: 0, batch: 0, scan: 0, explicit: 0, after: 100 };
-            let next = client.draw(&odds, 3..4, || unreachable!("nothing is written"));
+            let op_mix = OpMix { get: 100, delete: 0, batch: 0, scan: 0, explicit: 0, after: 100 };
+            let next = client.draw(&op_mix, 3..4, || unreachable!("nothing is written"));
             let after = Version { hlc: newest, origin: 1 };
             let how = ReadKind::Get;
             assert_eq!(next.ask, Operation::Get { key: 3, after, how });

@@ -4,8 +4,8 @@ use super::encoding::{Encoding, value_text};
 use super::request::{Operation, Rows};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::version::Version;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::Request;
 
 /// An operation together with its consistency level.

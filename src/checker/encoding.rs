@@ -7,7 +7,7 @@
 
 /// The encoding of keys and values that all clients of a run share.
 #[derive(Clone, Debug)]
-pub struct Encoding {
+pub(crate) struct Encoding {
     pub keys: Keys,
     /// The maximum number of letters after the number in a value.
     pub value_bytes_max: usize,
@@ -15,7 +15,7 @@ pub struct Encoding {
 
 /// A naming scheme for keys. The names sort in the same order as the numbers.
 #[derive(Clone, Debug)]
-pub enum Keys {
+pub(crate) enum Keys {
     /// Names with unusual characters and lengths. They sort correctly only for numbers of one digit.
     Odd,
     /// The given prefix, followed by the number in five digits.
@@ -24,7 +24,7 @@ pub enum Keys {
 
 impl Keys {
     #[must_use]
-    pub fn name(&self, key: u16) -> String {
+    pub(crate) fn name(&self, key: u16) -> String {
         match self {
             Keys::Odd => match key % 3 {
                 0 => format!("k{key}"),
@@ -38,7 +38,7 @@ impl Keys {
 
 /// Returns the text of the value with this number.
 #[must_use]
-pub fn value_text(value: u64, bytes_max: usize) -> String {
+pub(crate) fn value_text(value: u64, bytes_max: usize) -> String {
     let spread = value.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33;
     let bytes = usize::try_from(spread).unwrap_or(0) % (bytes_max + 1);
     let letter = char::from(b'a' + (value % 26) as u8);
@@ -46,7 +46,7 @@ pub fn value_text(value: u64, bytes_max: usize) -> String {
 }
 
 /// Returns the number of the value with this text. Fails if the text is not exactly that of a generated value.
-pub fn value_in(text: &[u8], bytes_max: usize) -> Result<u64, String> {
+pub(crate) fn value_in(text: &[u8], bytes_max: usize) -> Result<u64, String> {
     let text = std::str::from_utf8(text).map_err(|_| "a value nobody has made".to_owned())?;
     let digits = text.split_once('.').map(|(digits, _)| digits);
     let value = digits.and_then(|digits| digits.parse().ok());

@@ -25,12 +25,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::order_graph::OrderGraph;
-pub use super::record::{Anomaly, Outcome, ReadKind, ReadResult, Record, RecordedOp, Rules};
+pub(crate) use super::record::{Anomaly, Outcome, ReadKind, ReadResult, Record, RecordedOp, Rules};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
 /// Checks that one register per key explains the whole history.
-pub fn check(history: &[Record], rules: &Rules) -> Result<(), Anomaly> {
+pub(crate) fn check(history: &[Record], rules: &Rules) -> Result<(), Anomaly> {
     check_with_zones(history, rules, &|_| None)
 }
 
@@ -259,7 +259,7 @@ impl<'h> Register<'h> {
         }
         let writes: Vec<(usize, usize)> =
             (0..).zip(&self.states).filter_map(|(state, of)| Some((state, of.write?))).collect();
-        let is_majority = |write: &Record| 2 * write.quorum > self.rules.copies;
+        let is_majority = |write: &Record| 2 * write.quorum > self.rules.replication_factor;
         for &(a, earlier) in &writes {
             for &(b, later) in &writes {
                 let (first, second) = (self.records[earlier], self.records[later]);
@@ -337,7 +337,7 @@ impl<'h> Register<'h> {
 
     /// True if the later read must reach a replica that holds what the earlier operation wrote or read.
     fn must_observe(&self, earlier: &Record, later: &Record) -> bool {
-        let replication_factor = self.rules.copies;
+        let replication_factor = self.rules.replication_factor;
         let is_write = matches!(earlier.act, RecordedOp::Write { .. });
         let held_by = match earlier.act {
             RecordedOp::Write { .. } => earlier.quorum,

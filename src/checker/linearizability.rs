@@ -53,7 +53,7 @@ pub enum CallResult {
 
 /// The deviations that the check tolerates.
 #[derive(Clone, Copy, Debug)]
-pub struct Tolerance {
+pub(crate) struct Tolerance {
     /// The maximum error of the nodes' clocks, or `None` if it is unbounded.
     pub clocks: Option<Duration>,
     /// True if the nodes may have purged tombstones.
@@ -61,7 +61,7 @@ pub struct Tolerance {
 }
 
 /// Checks that the calls on each key are linearizable.
-pub fn check(calls: &[Call], tolerance: Tolerance) -> Result<(), Anomaly> {
+pub(crate) fn check(calls: &[Call], tolerance: Tolerance) -> Result<(), Anomaly> {
     let mut by_key: BTreeMap<u16, Vec<&Call>> = BTreeMap::new();
     for call in calls {
         if !(tolerance.forgets && call.seen() == Some(Version::ZERO)) {

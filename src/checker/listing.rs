@@ -3,7 +3,7 @@
 use crate::base::scan::Direction;
 
 /// Returns the key and value of each row. Fails if the body is not such an object, or the rows are out of order.
-pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
     listed_in_direction(body, Direction::Forward)
 }
 

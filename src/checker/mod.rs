@@ -11,19 +11,19 @@
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
-pub mod cas_workload;
-pub mod client;
+pub(crate) mod cas_workload;
+pub(crate) mod client;
 pub(crate) mod client_request;
 pub(crate) mod counters;
-pub mod encoding;
-pub mod history;
-pub mod linearizability;
-pub mod listing;
+pub(crate) mod encoding;
+pub(crate) mod history;
+pub(crate) mod linearizability;
+pub(crate) mod listing;
 pub mod live;
 pub(crate) mod local_quorum;
 mod order_graph;
 pub(crate) mod past;
-pub mod record;
-pub mod request;
-pub mod response;
+pub(crate) mod record;
+pub(crate) mod request;
+pub(crate) mod response;
 pub(crate) mod transactions;

@@ -69,9 +69,9 @@ pub struct ReadResult {
 
 /// The guarantees that a history is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// The replication factor (N).
-    pub copies: u16,
+    pub replication_factor: u16,
     /// A write to a majority has a higher version than every write that a majority acknowledged before it began.
     pub ordered: bool,
     /// A `get` that finds a tombstone reports its version.

@@ -3,11 +3,9 @@
 use super::history::ReadKind;
 use crate::base::version::Version;
 
-pub use crate::compat::checker::ClientRequest;
-
 /// A client operation. Keys and values are identified by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     Put { key: u16, value: u64 },
     Delete { key: u16 },
     Batch { items: Vec<(u16, u64)> },
@@ -18,7 +16,7 @@ pub enum Operation {
 /// The range of a scan, as key numbers, including both ends. Key names sort like their numbers. If `from` is
 /// greater than `to`, the scan runs in reverse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rows {
+pub(crate) struct Rows {
     pub from: u16,
     pub to: u16,
     pub rows_max: Option<usize>,
@@ -27,13 +25,13 @@ pub struct Rows {
 impl Operation {
     /// Returns a get without a minimum version.
     #[must_use]
-    pub fn get(key: u16, how: ReadKind) -> Operation {
+    pub(crate) fn get(key: u16, how: ReadKind) -> Operation {
         let after = Version::ZERO;
         Operation::Get { key, after, how }
     }
 
     #[must_use]
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         match self {
             Operation::Put { .. } | Operation::Delete { .. } | Operation::Batch { .. } => true,
             Operation::Get { .. } | Operation::Scan(_) => false,

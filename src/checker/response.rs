@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use super::encoding::Encoding;
-pub use super::encoding::{value_in, value_text};
+use super::encoding::value_in;
 use super::history::{Outcome, ReadKind, ReadResult, RecordedOp};
 use super::listing::listed_in_direction;
 use super::request::Operation;
-pub use super::request::Rows;
+pub(crate) use super::request::Rows;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::http::client::Answer;
@@ -16,7 +16,7 @@ use crate::remote::connection::{ClientError, Response};
 
 /// The response to a request, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub(crate) enum Reply {
     /// An HTTP response.
     Answer { status: u16, version: Option<Version>, body: Vec<u8> },
     /// The request was written to the socket but not answered, so it may have been applied.
@@ -60,7 +60,7 @@ impl Reply {
 
     /// Formats the reply for messages.
     #[must_use]
-    pub fn show(&self) -> String {
+    pub(crate) fn show(&self) -> String {
         match self {
             Reply::Answer { status, body, .. } => {
                 format!("{status} {}", String::from_utf8_lossy(body).trim_end())
@@ -133,7 +133,7 @@ fn read_ops(
 }
 
 /// Returns each key that a scan response covers, with its value, or `None` if the key is absent.
-pub fn rows_in(
+pub(crate) fn rows_in(
     body: &[u8],
     range: Rows,
     key_name: impl Fn(u16) -> String,
@@ -159,7 +159,12 @@ pub fn rows_in(
 }
 
 /// Returns the outcome of a write according to its response. `success` is the body of a successful response.
-pub fn write_outcome(success: &str, status: u16, version: Option<Version>, body: &[u8]) -> Result<Outcome, String> {
+pub(crate) fn write_outcome(
+    success: &str,
+    status: u16,
+    version: Option<Version>,
+    body: &[u8],
+) -> Result<Outcome, String> {
     let text = String::from_utf8_lossy(body);
     match status {
         200 if text == success => Ok(Outcome::Acked(version)),
@@ -175,7 +180,7 @@ pub fn write_outcome(success: &str, status: u16, version: Option<Version>, body:
 
 /// Returns the value in the response to a get. `Some(None)` means that the key is absent, and `None` that the read
 /// failed.
-pub fn value_got(status: u16, body: &[u8], value_bytes_max: usize) -> Result<Option<Option<u64>>, String> {
+pub(crate) fn value_got(status: u16, body: &[u8], value_bytes_max: usize) -> Result<Option<Option<u64>>, String> {
     match status {
         200 => Ok(Some(Some(value_in(body, value_bytes_max)?))),
         404 if body == b"Not Found\n" || error_code_in(body).as_deref() == Some("not_found") => Ok(Some(None)),

@@ -29,17 +29,17 @@
 //! signal, and 134 (SIGABRT) on a bug or an unresponsive core. The exit codes of `bench` are in its help text, and
 //! those of the other subcommands are in their modules.
 
-pub mod args;
+pub(crate) mod args;
 mod backups;
-pub mod bench;
+pub(crate) mod bench;
 mod client;
-pub mod commands;
+pub(crate) mod commands;
 pub mod config;
 #[cfg(fuzzing)]
 #[path = "../../tests/fuzz/harness/mod.rs"]
 pub mod fuzz;
-pub mod offline;
-pub mod server;
+pub(crate) mod offline;
+pub(crate) mod server;
 mod text_table;
 
 use std::ffi::OsString;
@@ -53,12 +53,9 @@ use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
 use crate::rt::log::journald;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cli::*;
-
 /// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
 #[derive(Debug, PartialEq, Eq)]
-pub struct StartError {
+pub(crate) struct StartError {
     pub error: String,
     pub hint: String,
     /// Exit code of the process.
@@ -75,12 +72,12 @@ impl std::error::Error for StartError {}
 
 impl StartError {
     /// Creates an error with exit code 1: the host, the data directory or the settings prevent a start.
-    pub fn new(error: impl Into<String>, hint: impl Into<String>) -> StartError {
+    pub(crate) fn new(error: impl Into<String>, hint: impl Into<String>) -> StartError {
         StartError { error: error.into(), hint: hint.into(), exit: 1 }
     }
 
     /// Creates a usage error, with exit code 2.
-    pub fn usage(error: impl Into<String>, hint: impl Into<String>) -> StartError {
+    pub(crate) fn usage(error: impl Into<String>, hint: impl Into<String>) -> StartError {
         StartError { exit: 2, ..StartError::new(error, hint) }
     }
 }
@@ -176,7 +173,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
 }
 
 /// Version of this program.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Converts an invalid setting into an error. It is a usage error if the value came from a flag.
 fn invalid_setting(bad: BadValue) -> StartError {

@@ -33,16 +33,16 @@ use crate::wire::anti_entropy::KeyVersion;
 
 /// The delay between startup and the first pass, unless `REPAIR_INTERVAL` is shorter. Writes that a crash has lost
 /// should not wait hours for repair.
-pub const FIRST_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const FIRST_AFTER: Duration = Duration::from_secs(60);
 /// The ratio of the pause after a page to the time that the page took. A pass on time uses about 5 % of a core.
-pub const PAUSE_PER_WORK: u32 = 19;
+pub(crate) const PAUSE_PER_WORK: u32 = 19;
 /// The longest pause after a successful page.
-pub const PAUSE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// The minimum delay before a failed page is retried. The delay is otherwise the time that the page took, but some
 /// pages fail at once.
-pub const RETRY_AFTER: Duration = Duration::from_secs(2);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// After this many consecutive failures, a member is skipped until the next pass.
-pub const FAILURES_MAX: u32 = 3;
+pub(crate) const FAILURES_MAX: u32 = 3;
 
 /// The minimum delay before a page is retried after a `Busy` reply. Only a few comparisons may wait for each core of a
 /// member, and none in older versions.
@@ -52,7 +52,7 @@ const BUSY_PER_FAILURE: u32 = 20;
 
 /// A pair of a local shard and a shard of another member. The keys that belong to both are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Job {
+pub(crate) struct Job {
     /// The index of the local shard among this core's shards.
     pub at: usize,
     pub node: NodeId,
@@ -63,7 +63,7 @@ pub struct Job {
 /// The anti-entropy schedule of one core. Only that core calls it, and must answer each [`Step::Page`] with exactly one
 /// event.
 #[derive(Debug)]
-pub struct AntiEntropy {
+pub(crate) struct AntiEntropy {
     interval: Duration,
     due: Instant,
     jobs: VecDeque<Job>,
@@ -81,7 +81,7 @@ pub struct AntiEntropy {
 
 /// An input of the anti-entropy state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// Time has passed.
     Tick,
     /// The jobs of a new pass. The flag is true if no replica was left out.
@@ -96,7 +96,7 @@ pub enum Event {
 
 /// What the driver must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Nothing to do before [`AntiEntropy::due`].
     Idle,
     /// The pass has ended. The flag is true if the pass had jobs, and left nothing out.
@@ -110,7 +110,7 @@ pub enum Step {
 impl AntiEntropy {
     /// Returns a schedule whose passes are `interval` apart, measured from the end of one to the start of the next.
     #[must_use]
-    pub fn new(now: Instant, interval: Duration) -> AntiEntropy {
+    pub(crate) fn new(now: Instant, interval: Duration) -> AntiEntropy {
         AntiEntropy {
             interval,
             due: now + interval.min(FIRST_AFTER),
@@ -126,7 +126,7 @@ impl AntiEntropy {
 
     /// Returns when the next `Tick` is due, or `None` while a page is in flight.
     #[must_use]
-    pub fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.began.is_none().then_some(self.due)
     }
 
@@ -175,7 +175,7 @@ impl AntiEntropy {
     }
 
     /// Handles an event, and returns what to do next.
-    pub fn on(&mut self, now: Instant, event: Event) -> Step {
+    pub(crate) fn on(&mut self, now: Instant, event: Event) -> Step {
         match event {
             Event::Tick if self.began.is_some() || now < self.due => return Step::Idle,
             Event::Tick if self.jobs.is_empty() => return Step::Plan,
@@ -253,7 +253,7 @@ impl AntiEntropy {
 
 /// A local row that is being compared.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalRow {
+pub(crate) struct LocalRow {
     pub head: KeyVersion,
     /// True for a tombstone that is so old that the other replica may have purged it. It is sent only if that replica
     /// has an older version of the key.
@@ -262,7 +262,7 @@ pub struct LocalRow {
 
 /// Returns the indices of the local rows that the other replica lacks or has in an older version. Sorts `theirs`.
 #[must_use]
-pub fn rows_to_send(local: &[LocalRow], theirs: &mut [KeyVersion]) -> Vec<usize> {
+pub(crate) fn rows_to_send(local: &[LocalRow], theirs: &mut [KeyVersion]) -> Vec<usize> {
     theirs.sort_unstable();
     let is_missing = |local: &LocalRow| match theirs.binary_search_by_key(&local.head.key, |their| their.key) {
         Ok(at) => theirs[at].version < local.head.version && !bugs::is_active(Bug::OldCopyOverlooked),

@@ -40,7 +40,7 @@ use crate::base::slices::{Slice, Slices};
 /// The bootstrap state of the local replica. Each core has its own and gets the members' reports itself, so two cores
 /// may briefly disagree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bootstrap {
+pub(crate) struct Bootstrap {
     /// The incomplete slices, or `None` if there are none. Every read checks this.
     incomplete: Option<Box<Slices>>,
     /// The state of each member, indexed by [`NodeId`].
@@ -51,7 +51,7 @@ pub struct Bootstrap {
 
 /// Whether another member must still send rows before the local replica is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PendingRows {
+pub(crate) enum PendingRows {
     /// The member has not reported yet.
     Unheard,
     /// The member still has rows to send.
@@ -63,36 +63,36 @@ pub enum PendingRows {
 impl Bootstrap {
     /// Returns the initial state, in which no member has reported and nothing is known to be missing.
     #[must_use]
-    pub fn new(members: usize, me: NodeId) -> Bootstrap {
+    pub(crate) fn new(members: usize, me: NodeId) -> Bootstrap {
         let mut pending = vec![PendingRows::Unheard; members];
         pending[me.index()] = PendingRows::Clear;
         Bootstrap { incomplete: None, pending, fresh: true }
     }
 
     /// Records that this data directory has been a member's before, and received its rows then.
-    pub fn mark_established(&mut self) {
+    pub(crate) fn mark_established(&mut self) {
         self.fresh = false;
     }
 
     /// True if the data directory is new, and some member has not yet reported whether it has rows for it.
     #[must_use]
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         self.fresh && self.pending.contains(&PendingRows::Unheard)
     }
 
     /// Stops waiting for a member that has left, or that has joined without any rows for this replica.
-    pub fn release(&mut self, node: NodeId) {
+    pub(crate) fn release(&mut self, node: NodeId) {
         self.pending.resize(self.pending.len().max(node.index() + 1), PendingRows::Clear);
         self.on_report(node, false);
     }
 
     /// Restores the state of a member that an earlier process has persisted.
-    pub fn restore(&mut self, node: NodeId, pending_rows: PendingRows) {
+    pub(crate) fn restore(&mut self, node: NodeId, pending_rows: PendingRows) {
         self.pending[node.index()] = pending_rows;
     }
 
     /// Marks the given slices as incomplete until no member has rows pending. Does nothing if that is the case already.
-    pub fn mark_incomplete(&mut self, slices: &Slices) {
+    pub(crate) fn mark_incomplete(&mut self, slices: &Slices) {
         if !slices.is_empty() && !self.is_nothing_pending() && !bugs::is_active(Bug::ReadsWhileBootstrapping) {
             let incomplete = self.incomplete.get_or_insert_with(|| Box::new(Slices::NONE));
             incomplete.union(slices);
@@ -100,7 +100,7 @@ impl Bootstrap {
     }
 
     /// Handles a member's report on whether it has rows to send. Returns true if the state has changed.
-    pub fn on_report(&mut self, node: NodeId, has_pending: bool) -> bool {
+    pub(crate) fn on_report(&mut self, node: NodeId, has_pending: bool) -> bool {
         let pending_rows = &mut self.pending[node.index()];
         match (*pending_rows, has_pending) {
             (PendingRows::Unheard, true) => {
@@ -122,7 +122,7 @@ impl Bootstrap {
 
     /// Handles a member's report that it has accepted this data directory in place of another. Returns true if the
     /// state has changed.
-    pub fn on_replaced(&mut self) -> bool {
+    pub(crate) fn on_replaced(&mut self) -> bool {
         if !self.fresh || self.is_nothing_pending() || self.incomplete.as_deref() == Some(&Slices::ALL) {
             return false;
         }
@@ -136,7 +136,7 @@ impl Bootstrap {
 
     /// Returns whether this member must still send rows.
     #[must_use]
-    pub fn pending_rows(&self, node: NodeId) -> PendingRows {
+    pub(crate) fn pending_rows(&self, node: NodeId) -> PendingRows {
         self.pending[node.index()]
     }
 
@@ -148,13 +148,13 @@ impl Bootstrap {
 
     /// True if the local replica of the slice is incomplete.
     #[must_use]
-    pub fn is_incomplete(&self, slice: Slice) -> bool {
+    pub(crate) fn is_incomplete(&self, slice: Slice) -> bool {
         self.incomplete.as_ref().is_some_and(|of| of.contains(slice))
     }
 
     /// Returns the incomplete slices, or `None` if there are none.
     #[must_use]
-    pub fn incomplete_slices(&self) -> Option<&Slices> {
+    pub(crate) fn incomplete_slices(&self) -> Option<&Slices> {
         self.incomplete.as_deref()
     }
 }

@@ -33,5 +33,3 @@ mod increments;
 pub(crate) mod proposer;
 pub(crate) mod queue;
 mod request;
-
-pub use crate::compat::cas::{CasQueue, CasResult};

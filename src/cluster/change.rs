@@ -27,14 +27,10 @@ use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice, Slices};
 use crate::base::units::show_bytes;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_change::*;
-pub use crate::compat::change::{Plan, Reports, plan};
-
 /// An operator's request for a membership change: the body of `POST /cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ChangeRequest {
+pub(crate) struct ChangeRequest {
     pub add: Vec<String>,
     pub remove: Vec<String>,
     /// Maps the name of each replaced member to the name of its replacement. The names are equal for a member with a
@@ -52,7 +48,7 @@ pub struct ChangeRequest {
 /// A value in [`ChangeRequest::set`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "a setting is a whole number or a text")]
-pub enum Setting {
+pub(crate) enum Setting {
     Number(u32),
     Text(String),
 }
@@ -69,7 +65,7 @@ pub(crate) const START_EMPTY: &str =
 
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReportFailure {
+pub(crate) struct ReportFailure {
     pub why: String,
     /// True unless the node is known to run a release that supports epochs.
     pub may_be_old: bool,
@@ -80,7 +76,7 @@ pub(crate) type NodeReports = BTreeMap<String, Result<NodeReport, ReportFailure>
 
 /// The reason why a membership change was not made, or may not have been made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeError {
+pub(crate) enum ChangeError {
     /// The request is invalid.
     Bad(String),
     /// The request cannot be carried out in the cluster's current state.
@@ -122,7 +118,7 @@ pub(crate) struct ChangePlan {
 
 /// The data that one member streams to another during a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transfer {
+pub(crate) struct Transfer {
     pub from: String,
     pub to: String,
     pub slices: usize,
@@ -138,7 +134,7 @@ impl ChangeRequest {
 
     /// Validates the request and converts all names to their canonical form. A member that replaces itself is added to
     /// `lost`.
-    pub fn normalized(mut self) -> Result<ChangeRequest, ChangeError> {
+    pub(crate) fn normalized(mut self) -> Result<ChangeRequest, ChangeError> {
         let normalize = |name: &String| {
             let (host, port) = name.rsplit_once(':').unwrap_or_default();
             let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
@@ -173,13 +169,13 @@ impl ChangeRequest {
     }
 
     /// Returns the names of the joining nodes: those that are added, and the replacements.
-    pub fn joining_nodes(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn joining_nodes(&self) -> impl Iterator<Item = &String> {
         self.add.iter().chain(self.replace.values())
     }
 
     /// Describes the request in the syntax of the command line.
     #[must_use]
-    pub fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         let all = |verb: &str, names: &[String]| (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")));
         let replaced = self
             .replace
@@ -568,7 +564,7 @@ impl NodeReport {
 
 /// Returns the error for a change that has reached too few members for a quorum.
 #[must_use]
-pub fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
+pub(crate) fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
     ChangeError::NotApplied(format!(
         "{}; if the others are gone for good, and not just cut off, keep all directories and start those that are left \
          with -reform, which gives up the writes that only the others have",

@@ -40,9 +40,6 @@ use crate::base::limits::{CLOCK_SKEW_LOGGED, CLOCK_SKEW_MAX};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_clock::*;
-
 /// How long a sample of a peer's clock stays valid. A drift of 500 ppm causes an error of 30 ms in that time.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a sample is preferred to a later one with a longer round trip.
@@ -57,7 +54,7 @@ const RESUME_WRITES_BELOW_MS: u64 = CLOCK_SKEW_MAX.as_millis() as u64 - 100;
 /// A change in clock skew that should be logged. An offset is the number of milliseconds by which the other clock is
 /// ahead of the local one, and is negative if it is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkewEvent {
+pub(crate) enum SkewEvent {
     /// The offset of this member's clock has exceeded the warning threshold.
     Apart(NodeId, i64),
     /// This member's clock agrees with the local one again.
@@ -70,7 +67,7 @@ pub enum SkewEvent {
 
 /// One core's estimates of the clocks of all members. Each core owns one instance.
 #[derive(Debug)]
-pub struct SkewDetector {
+pub(crate) struct SkewDetector {
     /// The sample of each peer's clock, indexed by [`NodeId`]. The entry of this node stays empty.
     samples: Vec<Option<Sample>>,
     /// The number of members, including this node.
@@ -110,7 +107,7 @@ struct Sample {
 impl SkewDetector {
     /// `members` includes this node.
     #[must_use]
-    pub fn new(members: usize) -> SkewDetector {
+    pub(crate) fn new(members: usize) -> SkewDetector {
         SkewDetector {
             samples: vec![None; members],
             members,
@@ -129,7 +126,7 @@ impl SkewDetector {
 
     /// Sets the other members after a membership change, and drops the samples of all other nodes. All ids are below
     /// `id_limit`.
-    pub fn set_members(&mut self, others: &[NodeId], id_limit: usize) {
+    pub(crate) fn set_members(&mut self, others: &[NodeId], id_limit: usize) {
         self.samples.resize(id_limit, None);
         self.skew_logged.resize(id_limit, false);
         self.members = others.len() + 1;
@@ -145,7 +142,7 @@ impl SkewDetector {
 
     /// Records the pong to a ping that was sent at `sent`. The peer's wall clock showed `wall_ms` at some time between
     /// `sent` and `now`.
-    pub fn record_pong(&mut self, node: NodeId, sent: Instant, now: Instant, wall_ms: u64) {
+    pub(crate) fn record_pong(&mut self, node: NodeId, sent: Instant, now: Instant, wall_ms: u64) {
         let uncertainty = now.since(sent) / 2;
         let slot = &mut self.samples[node.index()];
         let is_more_precise =
@@ -158,19 +155,19 @@ impl SkewDetector {
 
     /// True if there is a recent sample of this member's clock.
     #[must_use]
-    pub fn has_sample(&self, node: NodeId) -> bool {
+    pub(crate) fn has_sample(&self, node: NodeId) -> bool {
         self.samples[node.index()].is_some()
     }
 
     /// True if the local wall clock has been stepped since the last check. This is cheap enough to call before every
     /// version is assigned.
     #[must_use]
-    pub fn was_stepped(&self, now: Instant, wall_ms: u64) -> bool {
+    pub(crate) fn was_stepped(&self, now: Instant, wall_ms: u64) -> bool {
         lead_ms(now, wall_ms).abs_diff(self.ours_ms) >= SKEW_RESOLVED_BELOW_MS
     }
 
     /// Compares all known clocks with the local one, discards expired samples, and returns the changes to log.
-    pub fn check(&mut self, now: Instant, wall_ms: u64) -> &[SkewEvent] {
+    pub(crate) fn check(&mut self, now: Instant, wall_ms: u64) -> &[SkewEvent] {
         self.events.clear();
         let ours = lead_ms(now, wall_ms);
         self.ours_ms = ours;
@@ -239,7 +236,7 @@ impl SkewDetector {
     /// Returns how many milliseconds the majority's time is ahead of the local clock, if client writes are refused
     /// because of that skew.
     #[must_use]
-    pub fn excessive_skew_ms(&self) -> Option<i64> {
+    pub(crate) fn excessive_skew_ms(&self) -> Option<i64> {
         self.refuses_writes.then_some(self.offset_ms)
     }
 
@@ -252,13 +249,13 @@ impl SkewDetector {
     /// True if the clocks of a majority are known and agree with the local clock. If the clocks of a two-member cluster
     /// differ, neither is confirmed.
     #[must_use]
-    pub fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed
     }
 
     /// Returns how many milliseconds the majority's time is ahead of the local clock, or 0 if that is unknown.
     #[must_use]
-    pub fn offset_ms(&self) -> i64 {
+    pub(crate) fn offset_ms(&self) -> i64 {
         self.offset_ms
     }
 }

@@ -6,7 +6,7 @@ use crate::wire::protocol;
 
 /// The version and checksum of a replica's row. Two replicas agree on a key if their digests are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Digest {
+pub(crate) struct Digest {
     pub version: Version,
     /// The CRC-32 of the row's kind and value. It distinguishes rows with the same version, which correct clocks never
     /// produce.
@@ -15,11 +15,11 @@ pub struct Digest {
 
 impl Digest {
     /// The digest of a key for which a replica has no row.
-    pub const ABSENT: Digest = Digest { version: Version::ZERO, sum: 0 };
+    pub(crate) const ABSENT: Digest = Digest { version: Version::ZERO, sum: 0 };
 
     /// Returns the digest that a replica with this row would reply with.
     #[must_use]
-    pub fn of(entry: Option<&Entry<'_>>) -> Digest {
+    pub(crate) fn of(entry: Option<&Entry<'_>>) -> Digest {
         let Some(entry) = entry else {
             return Digest::ABSENT;
         };

@@ -21,12 +21,9 @@ use serde::{Deserialize, Serialize};
 use super::ring::zone_replicas::ZoneReplicas;
 use super::ring::{Member, Topology};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_epoch::*;
-
 /// One member of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberConfig {
+pub(crate) struct MemberConfig {
     pub name: String,
     pub zone: String,
     /// The name from which the member's tokens are computed: its own, one that was chosen to balance the ring, or that
@@ -49,7 +46,7 @@ pub struct MemberConfig {
 
 /// A configuration: the members, the replication factor and the number of virtual nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Configuration {
+pub(crate) struct Configuration {
     /// The members, sorted by name.
     pub seats: Vec<MemberConfig>,
     /// The configured replication factor. The effective one is lower while there are fewer than N members.
@@ -59,7 +56,7 @@ pub struct Configuration {
 
 /// One numbered state of the membership. It is joint if `next` is set, and stable otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Epoch {
+pub(crate) struct Epoch {
     /// The cluster id, which is derived from the first configuration.
     pub era: u64,
     pub number: u64,
@@ -78,14 +75,14 @@ pub struct Epoch {
 
 /// Formats the identity of a data directory as it is stored in [`MemberConfig::node`].
 #[must_use]
-pub fn format_node_id(node: u128) -> String {
+pub(crate) fn format_node_id(node: u128) -> String {
     format!("{node:032x}")
 }
 
 impl MemberConfig {
     /// True if `node` is this member's data directory, or if the member's directory is not known.
     #[must_use]
-    pub fn matches_directory(&self, node: &str) -> bool {
+    pub(crate) fn matches_directory(&self, node: &str) -> bool {
         self.node.is_empty() || self.node == node
     }
 
@@ -97,7 +94,7 @@ impl MemberConfig {
 
 impl Configuration {
     /// Returns the topology of this configuration, or an error if no ring can be built from it.
-    pub fn topology(&self) -> Result<Topology, String> {
+    pub(crate) fn topology(&self) -> Result<Topology, String> {
         let member = |config: &MemberConfig| {
             (Member { name: config.name.clone(), zone: config.zone.clone() }, config.token_name().to_owned())
         };
@@ -141,13 +138,13 @@ impl Configuration {
 
     /// Returns the member with this name.
     #[must_use]
-    pub fn member(&self, name: &str) -> Option<&MemberConfig> {
+    pub(crate) fn member(&self, name: &str) -> Option<&MemberConfig> {
         self.seats.iter().find(|config| config.name == name)
     }
 
     /// Returns the effective replication factor: N, or the number of members if that is smaller.
     #[must_use]
-    pub fn replication_factor(&self) -> u16 {
+    pub(crate) fn replication_factor(&self) -> u16 {
         self.n.min(self.seats.len() as u16)
     }
 }
@@ -156,7 +153,7 @@ impl Epoch {
     /// Builds epoch 0. `n` is the configured replication factor. `node` returns the identity of a member's data
     /// directory, if this node has met the member.
     #[must_use]
-    pub fn first(cluster_id: u64, topology: &Topology, n: u16, node: impl Fn(&str) -> Option<u128>) -> Epoch {
+    pub(crate) fn first(cluster_id: u64, topology: &Topology, n: u16, node: impl Fn(&str) -> Option<u128>) -> Epoch {
         let configs = topology.members().iter().zip(0..=u8::MAX).map(|(member, number)| MemberConfig {
             name: member.name.clone(),
             zone: member.zone.clone(),
@@ -190,37 +187,37 @@ impl Epoch {
     }
 
     /// Returns the acceptors that decide the next epoch: the members of `list` that are not lost.
-    pub fn voters(&self) -> impl Iterator<Item = &MemberConfig> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberConfig> {
         self.list.seats.iter().filter(|config| !self.lost.contains(&config.name))
     }
 
     /// Returns the members that join in this joint epoch. A joining member may have the name of a lost one.
-    pub fn joining_members(&self) -> impl Iterator<Item = &MemberConfig> {
+    pub(crate) fn joining_members(&self) -> impl Iterator<Item = &MemberConfig> {
         self.next.iter().flat_map(|next| &next.seats).filter(|config| config.since == self.number)
     }
 
     /// Returns the voters and the joining members, each once. Lost members are not included.
-    pub fn members(&self) -> impl Iterator<Item = &MemberConfig> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &MemberConfig> {
         self.voters().chain(self.joining_members())
     }
 
     /// Returns the voter or joining member with this name.
     #[must_use]
-    pub fn member(&self, name: &str) -> Option<&MemberConfig> {
+    pub(crate) fn member(&self, name: &str) -> Option<&MemberConfig> {
         self.members().find(|config| config.name == name)
     }
 
     /// True if a node with a new disk joins under the name of a lost member. The lost member's data directory is then
     /// certainly gone, and can never vote again.
     #[must_use]
-    pub fn has_in_place_replacement(&self) -> bool {
+    pub(crate) fn has_in_place_replacement(&self) -> bool {
         self.joining_members().any(|config| self.lost.contains(&config.name))
     }
 
     /// Returns the stable epoch that ends this joint epoch. It has the new configuration if streaming is complete
     /// (`is_done`), and the old one if the change is cancelled.
     #[must_use]
-    pub fn next_stable(&self, is_done: bool) -> Epoch {
+    pub(crate) fn next_stable(&self, is_done: bool) -> Epoch {
         let (list, what) = match self.next.as_ref().filter(|_| is_done) {
             Some(next) => (next.clone(), self.what.clone()),
             None => (self.list.clone(), format!("{CANCEL}{}", self.what)),
@@ -230,7 +227,7 @@ impl Epoch {
 
     /// Records that the named member has stored the previous epoch, so that a later rollback of its data directory can
     /// be detected.
-    pub fn record_persisted_epoch(&mut self, name: &str) {
+    pub(crate) fn record_persisted_epoch(&mut self, name: &str) {
         let lists = [Some(&mut self.list), self.next.as_mut()].into_iter().flatten();
         for config in lists.flat_map(|list| &mut list.seats).filter(|config| config.name == name) {
             config.had = self.number - 1;
@@ -239,4 +236,4 @@ impl Epoch {
 }
 
 /// The prefix of [`Epoch::what`] for a change that was cancelled.
-pub const CANCEL: &str = "cancel ";
+pub(crate) const CANCEL: &str = "cancel ";

@@ -10,11 +10,9 @@ use super::epoch::Epoch;
 use super::vote::{Acceptor, Ballot};
 use crate::base::slices::Slices;
 
-pub use crate::compat::change::Report;
-
 /// A request of the membership RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EpochRequest {
+pub(crate) struct EpochRequest {
     /// The sender's current epoch.
     pub epoch: Epoch,
     /// The requested operation.
@@ -24,7 +22,7 @@ pub struct EpochRequest {
 /// The operation that a membership RPC requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum EpochOp {
+pub(crate) enum EpochOp {
     /// Only return the receiver's report.
     Report,
     /// A Paxos request about the epoch that follows the sender's: prepare if there is no value, and accept otherwise.

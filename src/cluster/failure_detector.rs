@@ -42,18 +42,18 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 
 /// The interval between two pings to a peer, and the longest interval between two ticks.
-pub const PING_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// The silence after which a peer is Suspect: two pings have gone unanswered, and the third is due.
-pub const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
+pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// The silence after which a peer is Down. This is also how long a peer is assumed to be Up after startup.
-pub const DOWN_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// If two ticks are more than `PING_INTERVAL` plus this apart, the local process was paused.
-pub const TICK_LATE_MAX: Duration = Duration::from_millis(500);
+pub(crate) const TICK_LATE_MAX: Duration = Duration::from_millis(500);
 /// The number of consecutive failed connection attempts that makes a peer Down at once. A single failure may be due to
 /// a restart.
 const CONNECT_FAILURES_MAX: u8 = 2;
 /// The number of consecutive pongs that makes a Down peer Up. A single pong may be the last sign of a dying connection.
-pub const PONGS_TO_RETURN: u8 = 2;
+pub(crate) const PONGS_TO_RETURN: u8 = 2;
 /// The number of consecutive pongs that makes a flapping peer Up. It is higher because each return costs a replay of
 /// hints, and each outage costs clients timeouts.
 pub(crate) const PONGS_TO_RETURN_FLAPPING: u8 = 2 * PONGS_TO_RETURN;
@@ -70,7 +70,7 @@ const _: () = assert!(
 
 /// An observation about a peer, made by this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// A successful handshake, or a complete valid frame other than a pong. It ends the silence, but does not make a
     /// Down peer Up, because the frame may have been buffered for a long time.
     Heard,
@@ -84,7 +84,7 @@ pub enum Event {
 
 /// The reason why a peer's state changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// Nothing was received for `SUSPECT_AFTER` or `DOWN_AFTER`.
     Silent,
     /// Nothing has been received since startup.
@@ -101,7 +101,7 @@ pub enum Cause {
 
 /// A change of a peer's state, to be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     pub node: NodeId,
     pub from: PeerState,
     pub to: PeerState,
@@ -112,7 +112,7 @@ pub struct Change {
 
 /// One core's failure detector for all peers. Only that core calls it.
 #[derive(Debug)]
-pub struct FailureDetector {
+pub(crate) struct FailureDetector {
     me: NodeId,
     /// The state of each member, indexed by [`NodeId`]. The entry of this node is unused.
     peers: Vec<Peer>,
@@ -145,26 +145,26 @@ struct Peer {
 impl FailureDetector {
     /// Returns a detector in which all peers are Up. `members` includes this node.
     #[must_use]
-    pub fn new(members: usize, me: NodeId, now: Instant) -> FailureDetector {
+    pub(crate) fn new(members: usize, me: NodeId, now: Instant) -> FailureDetector {
         assert!(me.index() < members && members <= MEMBERS_MAX, "this node is a member");
         FailureDetector { me, peers: vec![Peer::new(now); members], last_tick: now, changes: Vec::new() }
     }
 
     /// Starts tracking a member that joins now. It is treated like every peer at startup.
-    pub fn add_member(&mut self, node: NodeId, now: Instant) {
+    pub(crate) fn add_member(&mut self, node: NodeId, now: Instant) {
         self.peers.resize(self.peers.len().max(node.index() + 1), Peer::new(now));
         self.peers[node.index()] = Peer::new(now);
     }
 
     #[must_use]
-    pub fn state(&self, node: NodeId) -> PeerState {
+    pub(crate) fn state(&self, node: NodeId) -> PeerState {
         self.peers[node.index()].state
     }
 
     /// Handles an event. A resulting change takes effect at once, and is reported by the next tick. Events about this
     /// node are ignored.
     #[inline]
-    pub fn on(&mut self, now: Instant, node: NodeId, event: Event) {
+    pub(crate) fn on(&mut self, now: Instant, node: NodeId, event: Event) {
         if node == self.me {
             return;
         }
@@ -184,7 +184,7 @@ impl FailureDetector {
 
     /// Evaluates silence, and returns the changes since the last tick, at most one for each peer. Must be called no
     /// later than [`FailureDetector::wake_at`].
-    pub fn tick(&mut self, now: Instant) -> &[Change] {
+    pub(crate) fn tick(&mut self, now: Instant) -> &[Change] {
         let was_paused = self.was_paused(now);
         self.last_tick = self.last_tick.max(now);
         self.changes.clear();
@@ -217,7 +217,7 @@ impl FailureDetector {
     /// Returns when `tick` is due: when silence could next change a state, but at most `PING_INTERVAL` after the last
     /// tick.
     #[must_use]
-    pub fn wake_at(&self) -> Instant {
+    pub(crate) fn wake_at(&self) -> Instant {
         let peers = self.peers.iter().enumerate();
         peers
             .filter(|(index, _)| *index != self.me.index())

@@ -38,40 +38,37 @@ use crate::base::bugs::Bug;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_hints::*;
-
 /// The size of the first batch or page after the target returns. It takes the target's disk a fraction of a
 /// millisecond, so that a cold node is not flooded.
-pub const WINDOW_BYTES_START: u32 = 64 << 10;
+pub(crate) const WINDOW_BYTES_START: u32 = 64 << 10;
 /// The maximum size of a batch or page: a sixteenth of the longest frame, so that other traffic does not wait long
 /// behind it.
-pub const WINDOW_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const WINDOW_BYTES_MAX: u32 = 1 << 20;
 /// The minimum size of a batch or page: one disk page. Smaller ones would cost more in round trips than they save.
-pub const WINDOW_BYTES_MIN: u32 = 4 << 10;
+pub(crate) const WINDOW_BYTES_MIN: u32 = 4 << 10;
 /// The backoff after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
-pub const PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest backoff after a failure. It is shorter than [`REPLAY_DELAY_MAX`].
-pub const PAUSE_MAX: Duration = Duration::from_secs(8);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// An overload is considered over after this long without a new hint.
-pub const QUIET: Duration = Duration::from_secs(1);
+pub(crate) const QUIET: Duration = Duration::from_secs(1);
 /// The longest delay of a replay to a target that is Up, however many hints keep being added.
-pub const REPLAY_DELAY_MAX: Duration = Duration::from_secs(10);
+pub(crate) const REPLAY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// After an outage of this length, no more hints are stored for slices that this node replicates too. Sending those
 /// slices in full is then cheaper than replaying a history in which hot keys occur repeatedly.
-pub const OUTAGE_MAX: Duration = Duration::from_secs(3 * 3600);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(3 * 3600);
 /// The initial delay before the slices of a pass that met unreadable rows are sent again in full. It starts short,
 /// because a read error may be transient, and grows each time, because corruption is permanent.
 const DAMAGE_RETRY_MIN: Duration = Duration::from_secs(10);
 /// The longest delay before the slices of a pass that met unreadable rows are sent again.
-pub const DAMAGE_RETRY_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const DAMAGE_RETRY_MAX: Duration = Duration::from_secs(3600);
 
 const _: () = assert!(PAUSE_MAX.as_secs() < REPLAY_DELAY_MAX.as_secs());
 
 /// The state of hinted handoff from one shard to one target. Only the core that owns the shard calls it, and must
 /// answer each [`Step::Replay`] and [`Step::Page`] with exactly one event.
 #[derive(Debug)]
-pub struct Handoff {
+pub(crate) struct Handoff {
     bytes_max: u64,
     /// The bytes in the hint log that the target has not acknowledged.
     pending: u64,
@@ -119,7 +116,7 @@ struct AddTimes {
 
 /// The decision on whether a hint is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HintDecision {
+pub(crate) enum HintDecision {
     /// Append the hint to the log.
     Keep,
     /// Do not append the hint. Its slice has been marked as dirty instead, and the caller must persist the dirty flags.
@@ -128,7 +125,7 @@ pub enum HintDecision {
 
 /// An input of the handoff state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The target accepts requests.
     Up,
     Down,
@@ -156,7 +153,7 @@ pub enum Event {
 
 /// What the driver must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Do nothing until the next event. `until` says when to send a `Tick`.
     Idle { until: Option<Instant> },
     /// Send hints from the front of the log: as many as fit, but at least one.
@@ -170,7 +167,7 @@ impl Handoff {
     /// Returns the initial state, in which nothing is pending and the target is not Up. `bytes_max` is this shard's
     /// share of the hint space for the target.
     #[must_use]
-    pub fn new(bytes_max: u64) -> Handoff {
+    pub(crate) fn new(bytes_max: u64) -> Handoff {
         Handoff {
             bytes_max,
             pending: 0,
@@ -191,7 +188,7 @@ impl Handoff {
     }
 
     /// Restores the state that an earlier process has persisted.
-    pub fn restore(&mut self, bytes_pending: u64, dirty: &Slices) {
+    pub(crate) fn restore(&mut self, bytes_pending: u64, dirty: &Slices) {
         self.pending = bytes_pending;
         self.drained = bytes_pending == 0;
         self.dirty.union(dirty);
@@ -202,7 +199,7 @@ impl Handoff {
     /// `is_local_replica` says that this node replicates the slice too. If it does not, a pass would find nothing to
     /// send, so the hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to
     /// learn when the hint will be replayed.
-    pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, is_local_replica: bool) -> HintDecision {
+    pub(crate) fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, is_local_replica: bool) -> HintDecision {
         let is_long_outage = !self.up && now - *self.down_since.get_or_insert(now) > OUTAGE_MAX;
         if (is_long_outage && is_local_replica) || !self.has_room(bytes) {
             self.mark_dirty(slice);
@@ -227,7 +224,7 @@ impl Handoff {
 
     /// Marks a slice as dirty, because the log lacks one of its hints: the hint did not fit, was torn, or could not be
     /// written.
-    pub fn mark_dirty(&mut self, slice: Slice) {
+    pub(crate) fn mark_dirty(&mut self, slice: Slice) {
         self.dirty.insert(slice);
         if let Some(pass) = &mut self.pass
             && !bugs::is_active(Bug::DirtySliceOverlooked)
@@ -242,13 +239,13 @@ impl Handoff {
 
     /// Clears the dirty flags of all slices except `shared`, the slices that this node and the target both still
     /// replicate.
-    pub fn retain_dirty(&mut self, shared: &Slices) {
+    pub(crate) fn retain_dirty(&mut self, shared: &Slices) {
         self.dirty.intersect(shared);
     }
 
     /// Records that the hint log is lost. If it held any hints, the target may lack rows in any of `slices`, so all of
     /// them become dirty.
-    pub fn on_log_lost(&mut self, slices: &Slices) {
+    pub(crate) fn on_log_lost(&mut self, slices: &Slices) {
         if !self.drained {
             self.pending = 0;
             slices.iter().for_each(|slice| self.mark_dirty(slice));
@@ -257,24 +254,24 @@ impl Handoff {
 
     /// Returns the slices of the current pass, except those that were marked as dirty again since it began.
     #[must_use]
-    pub fn pass(&self) -> Option<&Slices> {
+    pub(crate) fn pass(&self) -> Option<&Slices> {
         self.pass.as_deref()
     }
 
     /// Returns the dirty slices: those in which the target may lack rows that the hint log does not hold.
     #[must_use]
-    pub fn dirty_slices(&self) -> &Slices {
+    pub(crate) fn dirty_slices(&self) -> &Slices {
         &self.dirty
     }
 
     /// Returns the bytes in the hint log that the target has not acknowledged.
     #[must_use]
-    pub fn pending(&self) -> u64 {
+    pub(crate) fn pending(&self) -> u64 {
         self.pending
     }
 
     /// Handles an event, and returns what to do next. A reply is ignored if nothing is in flight.
-    pub fn on(&mut self, now: Instant, event: Event) -> Step {
+    pub(crate) fn on(&mut self, now: Instant, event: Event) -> Step {
         match (event, &self.in_flight) {
             (Event::Up, _) if !self.up => self.on_target_up(now),
             (Event::Down, _) => {

@@ -34,9 +34,6 @@ use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_merge::*;
-
 /// The result of one step of the merge.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next<'a> {
@@ -171,7 +168,7 @@ impl Merge {
     }
 
     /// Adds streams that start after the key `after`, each of which needs its first page.
-    pub fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
+    pub(crate) fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
         let first = self.streams.len();
         let fresh = || Stream { upto: after.map(Box::from), ..Stream::default() };
         self.streams.extend((0..streams).map(|_| fresh()));
@@ -186,7 +183,7 @@ impl Merge {
     }
 
     /// Ends a stream after the rows that it has already returned. A page that is still in flight must not be added.
-    pub fn abandon(&mut self, at: usize) {
+    pub(crate) fn abandon(&mut self, at: usize) {
         self.needing_page.retain(|stream| *stream != at);
         self.streams[at].phase = Phase::Ended;
         self.replay(at);
@@ -194,7 +191,7 @@ impl Merge {
 
     /// True if no further page of this stream follows.
     #[must_use]
-    pub fn has_ended(&self, at: usize) -> bool {
+    pub(crate) fn has_ended(&self, at: usize) -> bool {
         self.streams[at].phase == Phase::Ended
     }
 
@@ -205,7 +202,7 @@ impl Merge {
 
     /// Returns the last key that this stream has examined, or `None` before its first page.
     #[must_use]
-    pub fn examined(&self, at: usize) -> Option<&[u8]> {
+    pub(crate) fn examined(&self, at: usize) -> Option<&[u8]> {
         self.streams[at].upto.as_deref()
     }
 
@@ -318,13 +315,13 @@ impl Merge {
 
     /// Returns the memory of all buffered pages.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
     /// True if no stream has a row or a page left. If it is false, the remaining rows may still all be tombstones.
     #[must_use]
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.streams.iter().all(|stream| stream.position() == Position::Ended)
     }
 

@@ -38,50 +38,47 @@
 //! This module does not use sockets, frames or clocks. Liveness ([`PeerState`]) and latency never change which nodes
 //! are replicas; they only decide which replicas are sent requests.
 
-pub mod anti_entropy;
-pub mod bootstrap;
-pub mod cas;
-pub mod change;
-pub mod clock;
-pub mod digest;
-pub mod epoch;
-pub mod epoch_rpc;
-pub mod failure_detector;
-pub mod hints;
+pub(crate) mod anti_entropy;
+pub(crate) mod bootstrap;
+pub(crate) mod cas;
+pub(crate) mod change;
+pub(crate) mod clock;
+pub(crate) mod digest;
+pub(crate) mod epoch;
+pub(crate) mod epoch_rpc;
+pub(crate) mod failure_detector;
+pub(crate) mod hints;
 pub(crate) mod latency;
 pub(crate) mod live_merge;
 pub mod merge;
-pub mod placement;
+pub(crate) mod placement;
 pub(crate) mod purge;
-pub mod quorum;
-pub mod quorum_tracker;
-pub mod read;
-pub mod rebalance;
+pub(crate) mod quorum;
+pub(crate) mod quorum_tracker;
+pub(crate) mod read;
+pub(crate) mod rebalance;
 pub(crate) mod reverse_search;
-pub mod ring;
-pub mod scan_plan;
+pub(crate) mod ring;
+pub(crate) mod scan_plan;
 pub(crate) mod transaction;
-pub mod vote;
-pub mod write;
+pub(crate) mod vote;
+pub(crate) mod write;
 
 use crate::base::member::NodeId;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::*;
-
 /// The maximum number of replicas of one key. A larger `CLUSTER_REPLICATION_FACTOR` is rejected at startup, so that a
 /// request can store its replicas inline, without an allocation.
-pub const REPLICAS_MAX: usize = 8;
+pub(crate) const REPLICAS_MAX: usize = 8;
 
 /// Returns the smallest number of replicas that is more than half of the given number.
 #[must_use]
-pub fn majority(replica_count: u16) -> u16 {
+pub(crate) fn majority(replica_count: u16) -> u16 {
     replica_count / 2 + 1
 }
 
 /// The liveness of a member, according to this core's failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum PeerState {
+pub(crate) enum PeerState {
     /// The member is responding.
     #[default]
     Up,
@@ -94,7 +91,7 @@ pub enum PeerState {
 /// One replica of a key, with its state at the time the request was planned. The request learns of later state changes
 /// only through failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     pub node: NodeId,
     pub state: PeerState,
 }

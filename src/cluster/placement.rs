@@ -34,7 +34,7 @@ use crate::base::slices::{Slice, Slices};
 /// The replicas of every slice in one epoch. Each core has one for each epoch, and a request keeps the one by which it
 /// was planned.
 #[derive(Debug)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// The number of the epoch.
     pub number: u64,
     /// The ring of the configuration. In a joint epoch this is the old one, whose replicas are complete.
@@ -52,7 +52,7 @@ pub struct Placement {
 impl Placement {
     /// Computes the placement of `epoch`. `id` maps a member's name to its id in this process, and all ids are below
     /// `id_limit`. Fails if a configuration is invalid, or if a slice would have more than [`REPLICAS_MAX`] replicas.
-    pub fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, id_limit: usize) -> Result<Placement, String> {
+    pub(crate) fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, id_limit: usize) -> Result<Placement, String> {
         let ring = |list: &Configuration| {
             let topology = list.topology()?;
             let nodes: Vec<NodeId> = topology.members().iter().map(|member| id(&member.name)).collect();
@@ -83,7 +83,7 @@ impl Placement {
 
     /// Computes the placement of `epoch` with ids of its own, and also returns the members' names, indexed by
     /// [`NodeId`].
-    pub fn of(epoch: &Epoch) -> Result<(Placement, Vec<&str>), String> {
+    pub(crate) fn of(epoch: &Epoch) -> Result<(Placement, Vec<&str>), String> {
         let members = epoch.list.seats.iter().chain(epoch.next.iter().flat_map(|next| &next.seats));
         let mut names: Vec<&str> = members.map(|member| &member.name).chain(&epoch.lost).map(String::as_str).collect();
         names.sort_unstable();
@@ -120,7 +120,7 @@ impl Placement {
     /// Returns all replicas that receive the writes of a slice. In a joint epoch, the staying replicas come first.
     #[must_use]
     #[inline]
-    pub fn replicas(&self, slice: Slice) -> &[NodeId] {
+    pub(crate) fn replicas(&self, slice: Slice) -> &[NodeId] {
         match self.joint.get(slice.index()) {
             Some(joint) => joint,
             None => self.ring.replicas(slice),
@@ -129,13 +129,13 @@ impl Placement {
 
     /// True if `node` replicates the slice in either configuration.
     #[must_use]
-    pub fn is_replica(&self, slice: Slice, node: NodeId) -> bool {
+    pub(crate) fn is_replica(&self, slice: Slice, node: NodeId) -> bool {
         self.replicas(slice).contains(&node)
     }
 
     /// Returns the slices that a member replicates in either configuration.
     #[must_use]
-    pub fn slices_of(&self, node: NodeId) -> Slices {
+    pub(crate) fn slices_of(&self, node: NodeId) -> Slices {
         Slice::all().filter(|slice| self.is_replica(*slice, node)).collect()
     }
 
@@ -143,7 +143,7 @@ impl Placement {
     /// stable epoch both answers are the same.
     #[must_use]
     #[inline]
-    pub fn is_replica_in_each(&self, slice: Slice, node: NodeId) -> [bool; 2] {
+    pub(crate) fn is_replica_in_each(&self, slice: Slice, node: NodeId) -> [bool; 2] {
         let old = self.ring.is_replica(slice, node);
         match &self.next {
             None => [old; 2],
@@ -153,29 +153,29 @@ impl Placement {
 
     /// Returns the replication factor N or, in a joint epoch, the larger of the old and the new one.
     #[must_use]
-    pub fn replication_factor(&self) -> u16 {
+    pub(crate) fn replication_factor(&self) -> u16 {
         self.next.as_ref().map_or(0, |next| next.replication_factor()).max(self.ring.replication_factor())
     }
 
     /// Returns the quorum that `required` requires among `targets`, which are the replicas of the slice in any order.
     #[must_use]
     #[inline]
-    pub fn quorum(&self, slice: Slice, targets: &[Target], required: RequiredAcks) -> Quorum {
+    pub(crate) fn quorum(&self, slice: Slice, targets: &[Target], required: RequiredAcks) -> Quorum {
         let old = QuorumGroup::first(targets.len(), self.ring.replication_factor());
         let Some(next) = &self.next else {
             return Quorum::new([old; 2], required);
         };
         let list = |list: usize, replication_factor| QuorumGroup {
             places: mask_of(targets, |target| self.is_replica_in_each(slice, target.node)[list]),
-            copies: replication_factor,
+            replication_factor,
         };
-        Quorum::new([list(0, old.copies), list(1, next.replication_factor())], required)
+        Quorum::new([list(0, old.replication_factor), list(1, next.replication_factor())], required)
     }
 
     /// Returns a value that is equal for two slices if they have the same replicas in each configuration, so that their
     /// keys can be written in one request.
     #[must_use]
-    pub fn replica_signature(&self, slice: Slice) -> [u32; REPLICAS_MAX] {
+    pub(crate) fn replica_signature(&self, slice: Slice) -> [u32; REPLICAS_MAX] {
         let mut all = [u32::MAX; REPLICAS_MAX];
         for (slot, node) in all.iter_mut().zip(self.replicas(slice)) {
             let [old, new] = self.is_replica_in_each(slice, *node);
@@ -187,14 +187,14 @@ impl Placement {
 
     /// True if a majority of the slice's old replicas is not lost.
     #[must_use]
-    pub fn has_old_majority(&self, slice: Slice) -> bool {
+    pub(crate) fn has_old_majority(&self, slice: Slice) -> bool {
         let left = self.ring.replicas(slice).iter().filter(|node| !self.lost.contains(node));
         2 * left.count() > usize::from(self.ring.replication_factor())
     }
 
     /// Returns the (sender, receiver) pairs that stream the rows of a slice.
     #[must_use]
-    pub fn stream_pairs(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
+    pub(crate) fn stream_pairs(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
         let mut roles = self.replica_roles(slice);
         self.align_by_zone(&mut roles);
         let mut all = pairs_for(&roles, usize::from(self.ring.replication_factor()));
@@ -206,7 +206,7 @@ impl Placement {
 
     /// Returns the slices that each member streams to each other member, ordered by sender.
     #[must_use]
-    pub fn transfers(&self) -> Vec<SliceTransfer> {
+    pub(crate) fn transfers(&self) -> Vec<SliceTransfer> {
         let mut all = std::collections::BTreeMap::new();
         for run in self.runs() {
             for pair in self.stream_pairs(run[0]) {
@@ -257,7 +257,7 @@ pub(crate) fn sendable_past_ms(replicas: &[NodeId], sender: NodeId, since_ms: im
 
 /// The slices that one member must stream to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SliceTransfer {
+pub(crate) struct SliceTransfer {
     pub from: NodeId,
     pub to: NodeId,
     pub slices: Slices,

@@ -18,11 +18,8 @@ use super::{REPLICAS_MAX, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_quorum::*;
-
 /// A set of a request's replicas, as a bit mask. Bit i stands for the target at index i.
-pub type ReplicaMask = u8;
+pub(crate) type ReplicaMask = u8;
 
 const _: () = assert!(REPLICAS_MAX <= ReplicaMask::BITS as usize);
 
@@ -40,20 +37,20 @@ static REPLICAS_IN_MASK: [u8; 256] = {
 /// The acknowledgements that a request requires: `count` out of `of` replicas. Recording N lets the requirement keep
 /// its meaning if the request meets a different replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequiredAcks {
+pub(crate) struct RequiredAcks {
     pub count: u16,
     pub of: u16,
 }
 
 impl RequiredAcks {
     #[must_use]
-    pub fn majority(of: u16) -> RequiredAcks {
+    pub(crate) fn majority(of: u16) -> RequiredAcks {
         RequiredAcks { count: majority(of), of }
     }
 
     #[must_use]
     #[inline]
-    pub fn is_majority(self) -> bool {
+    pub(crate) fn is_majority(self) -> bool {
         2 * self.count > self.of
     }
 
@@ -61,7 +58,7 @@ impl RequiredAcks {
     /// requirement above a bare majority tolerates no more failed replicas than before.
     #[must_use]
     #[inline]
-    pub fn scaled(self, replication_factor: u16) -> u16 {
+    pub(crate) fn scaled(self, replication_factor: u16) -> u16 {
         let RequiredAcks { count, of } = self;
         match count {
             _ if replication_factor == of => count,
@@ -107,7 +104,7 @@ impl Required {
 /// factor `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before,
 /// it still holds.
 #[must_use]
-pub fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
+pub(crate) fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
     let scale = |count: u16| {
         if 2 * count > configured_for {
             count.max(majority(replication_factor)).min(replication_factor)
@@ -125,20 +122,20 @@ pub fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication
 
 /// The replicas of a slice in one configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuorumGroup {
+pub(crate) struct QuorumGroup {
     /// The targets that belong to this configuration.
     pub places: ReplicaMask,
     /// The configuration's replication factor. It exceeds the number of replicas in `places` if the operator has
     /// declared one of them lost.
-    pub copies: u16,
+    pub replication_factor: u16,
 }
 
 impl QuorumGroup {
     /// Returns the group that consists of the first `len` targets.
     #[must_use]
-    pub fn first(len: usize, replication_factor: u16) -> QuorumGroup {
+    pub(crate) fn first(len: usize, replication_factor: u16) -> QuorumGroup {
         let mask = ((1u16 << len) - 1) as ReplicaMask;
-        QuorumGroup { places: mask, copies: replication_factor }
+        QuorumGroup { places: mask, replication_factor }
     }
 
     /// Returns how many of the given replicas belong to this group.
@@ -149,30 +146,32 @@ impl QuorumGroup {
 
 /// A quorum rule: the replicas of the old and of the new configuration, each with the number of them that is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Quorum([(QuorumGroup, u16); 2]);
+pub(crate) struct Quorum([(QuorumGroup, u16); 2]);
 
 impl Quorum {
     #[must_use]
     #[inline]
-    pub fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
+    pub(crate) fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
         if bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
             let mask = groups[0].places | groups[1].places;
             return Quorum([(QuorumGroup { places: mask, ..groups[0] }, required.count); 2]);
         }
-        Quorum(groups.map(|group| (group, required.scaled(group.copies))))
+        Quorum(groups.map(|group| (group, required.scaled(group.replication_factor))))
     }
 
     /// Returns the quorum that requires a majority of each group.
     pub(super) fn majorities(groups: [QuorumGroup; 2]) -> Quorum {
-        let needed = |copies| if bugs::is_active(Bug::OneLocalReplicaSuffices) { 1 } else { majority(copies) };
-        Quorum(groups.map(|group| (group, needed(group.copies))))
+        let needed = |replication_factor| {
+            if bugs::is_active(Bug::OneLocalReplicaSuffices) { 1 } else { majority(replication_factor) }
+        };
+        Quorum(groups.map(|group| (group, needed(group.replication_factor))))
     }
 
     /// Returns this quorum with `new` as its second group, of which it requires as many replicas as of the first, or
     /// all if `new` has fewer.
     pub(super) fn with_as_many_of(self, new: QuorumGroup) -> Quorum {
         let (old, needed) = self.0[0];
-        Quorum([(old, needed), (new, needed.min(new.copies))])
+        Quorum([(old, needed), (new, needed.min(new.replication_factor))])
     }
 
     /// True if the reply of the replica at index `index` counts in either configuration.
@@ -182,15 +181,16 @@ impl Quorum {
 
     /// Returns the quorum of a stable epoch, whose replicas are the first `len` targets.
     #[must_use]
-    pub fn stable(len: usize, required: RequiredAcks) -> Quorum {
-        Quorum([(QuorumGroup::first(len, required.of), required.count); 2])
+    #[cfg(test)]
+    pub(crate) fn stable(len: usize, needed: u16) -> Quorum {
+        Quorum([(QuorumGroup::first(len, len as u16), needed); 2])
     }
 
     /// Returns a quorum over the same replicas, in which `needed` maps each configuration's replication factor to the
     /// number required.
     #[must_use]
-    pub fn with(self, needed: impl Fn(u16) -> u16) -> Quorum {
-        Quorum(self.0.map(|(group, _)| (group, needed(group.copies))))
+    pub(crate) fn with(self, needed: impl Fn(u16) -> u16) -> Quorum {
+        Quorum(self.0.map(|(group, _)| (group, needed(group.replication_factor))))
     }
 
     /// Returns the quorum of half of the same replicas, rounded up. Every majority includes one of them.
@@ -212,14 +212,14 @@ impl Quorum {
     /// True if the given replicas are enough in both configurations.
     #[must_use]
     #[inline]
-    pub fn is_met(self, replied: ReplicaMask) -> bool {
+    pub(crate) fn is_met(self, replied: ReplicaMask) -> bool {
         self.0.iter().all(|(group, needed)| group.count(replied) >= *needed)
     }
 
     /// Returns the other replicas that would bring the given set closer to a quorum.
     #[must_use]
     #[inline]
-    pub fn useful_replicas(self, replied: ReplicaMask) -> ReplicaMask {
+    pub(crate) fn useful_replicas(self, replied: ReplicaMask) -> ReplicaMask {
         let short = self.0.iter().filter(|(group, needed)| group.count(replied) < *needed);
         short.fold(0, |mask, (group, _)| mask | group.places) & !replied
     }
@@ -228,7 +228,7 @@ impl Quorum {
     /// shortfall.
     #[must_use]
     #[inline]
-    pub fn progress(self, replied: ReplicaMask) -> (u16, u16) {
+    pub(crate) fn progress(self, replied: ReplicaMask) -> (u16, u16) {
         let [old, new] = self.0.map(|(group, needed)| (group.count(replied), needed));
         if old.0 + new.1 <= new.0 + old.1 { old } else { new }
     }
@@ -236,26 +236,26 @@ impl Quorum {
     /// True if the quorum is a majority in both configurations.
     #[must_use]
     #[inline]
-    pub fn is_majority(self) -> bool {
-        self.0.iter().all(|(group, needed)| 2 * needed > group.copies)
+    pub(crate) fn is_majority(self) -> bool {
+        self.0.iter().all(|(group, needed)| 2 * needed > group.replication_factor)
     }
 
     /// True if one replica of each configuration is enough.
     #[must_use]
     #[inline]
-    pub fn is_one(self) -> bool {
+    pub(crate) fn is_one(self) -> bool {
         self.0.iter().all(|(_, needed)| *needed == 1)
     }
 
     /// True if the two configurations differ for these replicas.
     #[must_use]
-    pub fn is_joint(self) -> bool {
+    pub(crate) fn is_joint(self) -> bool {
         self.0[0] != self.0[1]
     }
 }
 
 /// Returns the mask of the items for which the predicate holds.
-pub fn mask_of<T>(all: impl IntoIterator<Item = T>, predicate: impl Fn(T) -> bool) -> ReplicaMask {
+pub(crate) fn mask_of<T>(all: impl IntoIterator<Item = T>, predicate: impl Fn(T) -> bool) -> ReplicaMask {
     let all = all.into_iter().enumerate();
     all.fold(0, |mask, (at, one)| mask | ReplicaMask::from(predicate(one)) << at)
 }
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn joint_quorum_needs_both_configurations() {
-        let group = |mask| QuorumGroup { places: mask, copies: 3 };
+        let group = |mask| QuorumGroup { places: mask, replication_factor: 3 };
         let quorum = Quorum::new([group(0b0111), group(0b1011)], RequiredAcks::majority(3));
         let enough: Vec<ReplicaMask> = (0..16).filter(|replied| quorum.is_met(*replied)).collect();
         assert_eq!(enough, [0b0011, 0b0111, 0b1011, 0b1101, 0b1110, 0b1111]);

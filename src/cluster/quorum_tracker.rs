@@ -10,7 +10,7 @@ use super::quorum::{Quorum, ReplicaMask};
 
 /// The kind of reply that one replica has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Vote {
+pub(crate) enum Vote {
     /// The replica has replied, and is complete.
     Whole,
     /// The replica has replied, but is still bootstrapping.
@@ -21,7 +21,7 @@ pub enum Vote {
 
 /// The replies to one quorum query so far.
 #[derive(Clone, Copy, Debug)]
-pub struct QuorumTracker {
+pub(crate) struct QuorumTracker {
     majority: Quorum,
     complete: ReplicaMask,
     bootstrapping: ReplicaMask,
@@ -32,13 +32,13 @@ impl QuorumTracker {
     /// Returns a tracker for the replicas of the given quorum. It requires a majority, whatever that quorum requires.
     #[must_use]
     #[inline]
-    pub fn new(replicas: Quorum) -> QuorumTracker {
+    pub(crate) fn new(replicas: Quorum) -> QuorumTracker {
         QuorumTracker { majority: replicas.with(majority), complete: 0, bootstrapping: 0, missing: 0 }
     }
 
     /// Records the reply of the replica at index `index`. Must be called at most once for each replica.
     #[inline]
-    pub fn add(&mut self, index: usize, vote: Vote) {
+    pub(crate) fn add(&mut self, index: usize, vote: Vote) {
         *match vote {
             Vote::Whole => &mut self.complete,
             Vote::Partial => &mut self.bootstrapping,
@@ -48,7 +48,7 @@ impl QuorumTracker {
 
     /// Returns how many complete replicas have replied, and how many are required.
     #[must_use]
-    pub fn complete_count(&self) -> (u16, u16) {
+    pub(crate) fn complete_count(&self) -> (u16, u16) {
         self.majority.progress(self.complete)
     }
 
@@ -56,25 +56,25 @@ impl QuorumTracker {
     /// reply and are complete.
     #[must_use]
     #[inline]
-    pub fn needs(&self, index: usize, requested: ReplicaMask) -> bool {
+    pub(crate) fn needs(&self, index: usize, requested: ReplicaMask) -> bool {
         self.majority.useful_replicas(requested) >> index & 1 == 1
     }
 
     /// True if a bootstrapping replica has replied.
     #[must_use]
-    pub fn any_is_bootstrapping(&self) -> bool {
+    pub(crate) fn any_is_bootstrapping(&self) -> bool {
         self.bootstrapping != 0
     }
 
     /// True if no replica has so far failed or been found to be bootstrapping.
     #[must_use]
-    pub fn are_all_complete(&self) -> bool {
+    pub(crate) fn are_all_complete(&self) -> bool {
         self.bootstrapping | self.missing == 0
     }
 
     /// Returns whether enough replicas have replied, or `None` if that depends on replies that are still outstanding.
     #[must_use]
-    pub fn is_enough(&self) -> Option<bool> {
+    pub(crate) fn is_enough(&self) -> Option<bool> {
         let all = self.majority.with(|n| n);
         if self.majority.is_met(self.complete) || all.is_met(self.complete | self.bootstrapping) {
             return Some(true);
@@ -87,7 +87,6 @@ impl QuorumTracker {
 mod tests {
     use super::Vote::{Missing, Partial, Whole};
     use super::*;
-    use crate::cluster::quorum::RequiredAcks;
 
     #[test]
     fn majority_of_complete_replicas_or_all_replicas_suffice() {
@@ -100,7 +99,7 @@ mod tests {
             (&[Partial, Partial, Whole], Some(true)),
             (&[Partial, Missing], Some(false)),
         ] {
-            let mut tracker = QuorumTracker::new(Quorum::stable(3, RequiredAcks::majority(3)));
+            let mut tracker = QuorumTracker::new(Quorum::stable(3, 2));
             (0..).zip(votes).for_each(|(at, vote)| tracker.add(at, *vote));
             assert_eq!(tracker.is_enough(), enough, "{votes:?}");
         }

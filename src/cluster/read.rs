@@ -43,22 +43,19 @@ mod digests;
 pub(crate) mod median;
 
 use self::digests::Digests;
-pub use super::digest::Digest;
+use super::Target;
+pub(crate) use super::digest::Digest;
 use super::quorum::targets::Targets;
-use super::quorum::{Quorum, ReplicaMask, RequiredAcks};
-use super::{REPLICAS_MAX, Target};
+use super::quorum::{Quorum, ReplicaMask};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_read::*;
-
 /// The state of one read. Each request has one, owned by the core that coordinates it.
 #[derive(Debug)]
-pub struct Read {
+pub(crate) struct Read {
     targets: Targets,
     quorum: Quorum,
     /// The oldest version that the client accepts.
@@ -98,7 +95,7 @@ enum RequestKind {
 
 /// An input of a read: the reply of a replica, or a timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The replica's row, or `None` if the replica has no row for the key.
     Full(NodeId, Option<OwnedEntry>),
     Digest(NodeId, Digest),
@@ -115,7 +112,7 @@ pub enum Event {
 
 /// An action that the driver must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Request the replica's row.
     Full(NodeId),
     /// Request the replica's digest.
@@ -130,7 +127,7 @@ pub enum Action {
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The answer is the current value of [`Read::newest`], which may be a tombstone or `None`.
     Found,
     /// The read failed before its deadline, because only `alive` replicas have replied or still may. If `alive` is at
@@ -144,13 +141,9 @@ pub enum Outcome {
 
 /// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadPlan<'a> {
+pub(crate) struct ReadPlan<'a> {
     /// All replicas in order of preference. The local replica, if there is one, comes first.
     pub targets: &'a [Target],
-    /// R, the number of replicas that must reply.
-    pub needed: u16,
-    /// N, the replication factor.
-    pub copies: u16,
     /// The oldest version that is acceptable as an answer. [`Version::ZERO`] accepts any.
     pub after: Version,
     /// This node, if it is a replica. It is then the first target.
@@ -163,19 +156,8 @@ pub struct ReadPlan<'a> {
 }
 
 impl Read {
-    /// Starts a read: sends the first requests, or answers at once if too few replicas are alive.
-    ///
-    /// # Panics
-    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
-    pub fn start(plan: &ReadPlan<'_>, out: &mut Vec<Action>) -> Read {
-        assert!(plan.targets.len() <= REPLICAS_MAX, "N is capped at start-up");
-        assert!(plan.needed >= 1, "R is at least 1");
-        let required = RequiredAcks { count: plan.needed, of: plan.copies };
-        Read::with_quorum(plan, Quorum::stable(plan.targets.len(), required), out)
-    }
-
-    /// Starts a read with an arbitrary quorum of the targets, instead of the plan's R and N.
-    pub fn with_quorum(plan: &ReadPlan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
+    /// Starts a read: sends the first requests, or answers at once if too few replicas are alive for `quorum`.
+    pub(crate) fn start(plan: &ReadPlan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
         let targets = Targets::new(plan.targets);
         let mut read = Read {
             targets,
@@ -207,7 +189,7 @@ impl Read {
     /// Returns the newest row received in full. It is the row that repairs carry and, after [`Outcome::Found`], the
     /// answer.
     #[must_use]
-    pub fn newest(&self) -> Option<&OwnedEntry> {
+    pub(crate) fn newest(&self) -> Option<&OwnedEntry> {
         self.newest.as_ref()
     }
 
@@ -222,7 +204,7 @@ impl Read {
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
-    pub fn on(&mut self, event: Event, out: &mut Vec<Action>) {
+    pub(crate) fn on(&mut self, event: Event, out: &mut Vec<Action>) {
         if self.finished {
             return;
         }

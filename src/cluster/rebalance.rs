@@ -23,7 +23,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 
 /// The change from one topology to another, from the point of view of one member.
-pub struct Rebalance<'a> {
+pub(crate) struct Rebalance<'a> {
     before: Ring,
     now: &'a Ring,
     me: NodeId,
@@ -37,7 +37,7 @@ impl<'a> Rebalance<'a> {
     /// Compares the topology `before` with `now`, whose ring is `ring`. `old_name` is this node's name in the old
     /// topology.
     #[must_use]
-    pub fn new(before: &Topology, old_name: &str, now: &Topology, ring: &'a Ring, me: NodeId) -> Rebalance<'a> {
+    pub(crate) fn new(before: &Topology, old_name: &str, now: &Topology, ring: &'a Ring, me: NodeId) -> Rebalance<'a> {
         let old_ids = now.members().iter().map(|member| before.find(&member.name));
         Rebalance {
             before: Ring::new(before),
@@ -55,7 +55,7 @@ impl<'a> Rebalance<'a> {
 
     /// Returns the slices that this node replicates now, but did not before.
     #[must_use]
-    pub fn gained(&self) -> Slices {
+    pub(crate) fn gained(&self) -> Slices {
         let gained = |slice: &Slice| self.now.is_replica(*slice, self.me) && !self.was_replica(*slice, self.old_id);
         Slice::all().filter(gained).collect()
     }
@@ -77,7 +77,7 @@ impl<'a> Rebalance<'a> {
 
     /// Returns the slices that this node must send to the member `to`.
     #[must_use]
-    pub fn to_send(&self, to: NodeId) -> Slices {
+    pub(crate) fn to_send(&self, to: NodeId) -> Slices {
         let must_send = |slice: &Slice| {
             let stays = self.now.is_replica(*slice, self.me);
             to != self.me

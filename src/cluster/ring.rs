@@ -39,7 +39,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice};
 
 /// The maximum number of virtual nodes (tokens) of one member.
-pub const VIRTUAL_NODES_MAX: u32 = 1024;
+pub(crate) const VIRTUAL_NODES_MAX: u32 = 1024;
 /// A prefix of the input of the topology digest, which identifies the placement algorithm. It must change whenever the
 /// algorithm does, or old and new releases would wrongly believe that they agree.
 const DIGEST_PREFIX: &str = "ring=1;slices=4096;hash=xxh3;";
@@ -50,7 +50,7 @@ const _: () = assert!(MEMBERS_MAX <= u16::MAX as usize);
 
 /// A member, as far as it affects placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     /// The member's ring name, which determines its tokens. The member's address may change, but this name must not.
     pub name: String,
     /// The member's zone, or empty if none was given. Members that may fail together, such as those in one rack, share
@@ -60,7 +60,7 @@ pub struct Member {
 
 /// All inputs of the ring, on which the members must agree. Each process has one, and each core a copy of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Topology {
+pub(crate) struct Topology {
     /// The members, sorted by name and without duplicates. The index is the [`NodeId`].
     members: Vec<Member>,
     /// For each member, the name from which its tokens are computed: its own, unless it has joined through a vote.
@@ -74,7 +74,7 @@ pub struct Topology {
 impl Topology {
     /// Sorts and validates the members. The error is a message for the operator. The replication factor is capped at
     /// the number of members, so that a single node serves with one replica.
-    pub fn new(members: Vec<Member>, replication_factor: usize, virtual_nodes: u32) -> Result<Topology, String> {
+    pub(crate) fn new(members: Vec<Member>, replication_factor: usize, virtual_nodes: u32) -> Result<Topology, String> {
         let named = members.into_iter().map(|member| {
             let token_name = member.name.clone();
             (member, token_name)
@@ -83,7 +83,7 @@ impl Topology {
     }
 
     /// Like [`Topology::new`], but each member comes with the name from which its tokens are computed.
-    pub fn with_token_names(
+    pub(crate) fn with_token_names(
         mut members: Vec<(Member, String)>,
         replication_factor: usize,
         virtual_nodes: u32,
@@ -147,7 +147,7 @@ impl Topology {
 
     /// Returns the members, sorted by name.
     #[must_use]
-    pub fn members(&self) -> &[Member] {
+    pub(crate) fn members(&self) -> &[Member] {
         &self.members
     }
 
@@ -158,32 +158,32 @@ impl Topology {
 
     /// Returns the id of the member with this name.
     #[must_use]
-    pub fn find(&self, name: &str) -> Option<NodeId> {
+    pub(crate) fn find(&self, name: &str) -> Option<NodeId> {
         self.members.binary_search_by(|member| member.name.as_str().cmp(name)).ok().map(node)
     }
 
     /// Returns the number of replicas of each slice: N, but at most the number of members.
     #[must_use]
-    pub fn replication_factor(&self) -> usize {
+    pub(crate) fn replication_factor(&self) -> usize {
         self.replication_factor
     }
 
     /// Returns the number of tokens of each member.
     #[must_use]
-    pub fn virtual_nodes(&self) -> u32 {
+    pub(crate) fn virtual_nodes(&self) -> u32 {
         self.virtual_nodes
     }
 
     /// Returns a 64-bit hash of the topology. Different topologies have different digests, except for hash collisions.
     /// Peers compare their digests before they exchange any data.
     #[must_use]
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         xxh3_64(format!("{DIGEST_PREFIX}{}", self.fields()).as_bytes())
     }
 
     /// Parses the text that [`Topology::fields`] returns. Returns `None` for any other text.
     #[must_use]
-    pub fn of_fields(fields: &str) -> Option<Topology> {
+    pub(crate) fn of_fields(fields: &str) -> Option<Topology> {
         let part = |name: &str| {
             let mut parts = fields.split(';');
             parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
@@ -207,7 +207,7 @@ impl Topology {
     /// order of the members. A suffix such as `;replicas=east:2` follows if the replicas of each zone were chosen, and
     /// one such as `;places=a,c` if a member has the tokens of another name.
     #[must_use]
-    pub fn fields(&self) -> String {
+    pub(crate) fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
         let zones: Vec<&str> = self.members.iter().map(|member| member.zone.as_str()).collect();
         let token_names =
@@ -227,7 +227,7 @@ impl Topology {
 /// Returns the canonical form of `host:port`, which all members must use: lower case, with `localhost` for every
 /// loopback address.
 #[must_use]
-pub fn ring_name(peer: &str) -> String {
+pub(crate) fn ring_name(peer: &str) -> String {
     let peer = peer.to_ascii_lowercase();
     let Some((host, port)) = peer.rsplit_once(':') else {
         return peer;
@@ -258,7 +258,7 @@ fn node(index: usize) -> NodeId {
 /// The replicas of every slice: 4096 lists of N members, which take 24 KiB for N = 3. A ring is computed once for each
 /// epoch, and each core has its own read-only instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ring {
+pub(crate) struct Ring {
     replicas: Vec<NodeId>,
     replication_factor: usize,
     members: usize,
@@ -266,7 +266,7 @@ pub struct Ring {
 
 /// How evenly the slices are spread over the members.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Load {
+pub(crate) struct Load {
     /// The number of slices that each member replicates, indexed by [`NodeId`].
     pub slices: Vec<usize>,
     /// The load of the fullest member divided by the average: 1.0 is even, and 1.4 means 40 % more data than planned.
@@ -275,7 +275,7 @@ pub struct Load {
 
 impl Ring {
     #[must_use]
-    pub fn new(topology: &Topology) -> Ring {
+    pub(crate) fn new(topology: &Topology) -> Ring {
         Ring::from_tokens(topology, tokens(topology))
     }
 
@@ -294,7 +294,7 @@ impl Ring {
     /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below
     /// `id_limit`.
     #[must_use]
-    pub fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
+    pub(crate) fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
         self.replicas.iter_mut().for_each(|node| *node = nodes[node.index()]);
         debug_assert!(nodes.iter().all(|node| node.index() < id_limit), "the load is indexed by id");
         Ring { members: id_limit, ..self }
@@ -302,25 +302,25 @@ impl Ring {
 
     /// Returns the number of replicas of each slice.
     #[must_use]
-    pub fn replication_factor(&self) -> u16 {
+    pub(crate) fn replication_factor(&self) -> u16 {
         self.replication_factor as u16
     }
 
     /// Returns the replicas of a slice, which are distinct members. Their order only breaks ties.
     #[must_use]
-    pub fn replicas(&self, slice: Slice) -> &[NodeId] {
+    pub(crate) fn replicas(&self, slice: Slice) -> &[NodeId] {
         let from = slice.index() * self.replication_factor;
         &self.replicas[from..from + self.replication_factor]
     }
 
     #[must_use]
-    pub fn is_replica(&self, slice: Slice, node: NodeId) -> bool {
+    pub(crate) fn is_replica(&self, slice: Slice, node: NodeId) -> bool {
         self.replicas(slice).contains(&node)
     }
 
     /// Returns how evenly the slices are spread over the members.
     #[must_use]
-    pub fn load(&self) -> Load {
+    pub(crate) fn load(&self) -> Load {
         let mut slices = vec![0; self.members];
         for node in &self.replicas {
             slices[node.index()] += 1;

@@ -40,14 +40,14 @@ use crate::base::slices::{Slice, Slices};
 
 /// The slices that one node reads for a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeSlices {
+pub(crate) struct NodeSlices {
     pub node: NodeId,
     pub slices: Slices,
 }
 
 /// The error that a slice has too few available replicas for a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoScanPlan {
+pub(crate) struct NoScanPlan {
     pub slice: Slice,
     pub alive: usize,
     pub needed: usize,
@@ -55,7 +55,7 @@ pub struct NoScanPlan {
 
 /// One core's scan planner and its cache of plans. A plan depends only on these fields and on R.
 #[derive(Debug)]
-pub struct ScanPlanner {
+pub(crate) struct ScanPlanner {
     ring: Rc<Ring>,
     me: NodeId,
     /// The state and the incomplete slices of each member, indexed by [`NodeId`].
@@ -68,7 +68,7 @@ pub struct ScanPlanner {
 
 impl ScanPlanner {
     #[must_use]
-    pub fn new(ring: &Rc<Ring>, me: NodeId) -> ScanPlanner {
+    pub(crate) fn new(ring: &Rc<Ring>, me: NodeId) -> ScanPlanner {
         ScanPlanner { ring: Rc::clone(ring), me, members: Vec::new(), distances: Vec::new(), cache: BTreeMap::new() }
     }
 
@@ -82,7 +82,7 @@ impl ScanPlanner {
 
     /// Returns the plan in which `needed` replicas read each slice, ordered by node. `members` gives the current state
     /// and the incomplete slices of every member, in order of [`NodeId`].
-    pub fn plan<'a>(
+    pub(crate) fn plan<'a>(
         &mut self,
         needed: usize,
         members: impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone,
@@ -136,7 +136,7 @@ impl ScanPlanner {
 
     /// Returns a plan with one additional reader for each of `slices`. `members` is indexed by [`NodeId`], and gives
     /// the state of each member and the slices that it cannot read or already reads.
-    pub fn plan_replacements(
+    pub(crate) fn plan_replacements(
         &self,
         slices: &Slices,
         members: &[(PeerState, Slices)],

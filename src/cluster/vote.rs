@@ -11,12 +11,9 @@
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::in_vote::*;
-
 /// The number of one Paxos attempt, ordered by `round` and then by `chance`. No two attempts share a ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Ballot {
+pub(crate) struct Ballot {
     /// A counter that the proposer raises in order to exceed the ballots that it has seen.
     pub round: u64,
     /// A random number that distinguishes the ballots of different proposers in the same round.
@@ -25,7 +22,7 @@ pub struct Ballot {
 
 /// The durable state of one Paxos acceptor, which is also its reply in both phases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acceptor<V> {
+pub(crate) struct Acceptor<V> {
     /// The highest ballot promised. Lower ballots are ignored.
     pub promised: Ballot,
     /// The value that was accepted last, with its ballot.
@@ -41,7 +38,7 @@ impl<V> Default for Acceptor<V> {
 impl<V> Acceptor<V> {
     /// Handles a prepare request (`value` is `None`) or an accept request: promises the ballot and accepts the value,
     /// if any. Does nothing if a higher ballot has been promised.
-    pub fn handle(&mut self, ballot: Ballot, value: Option<V>) {
+    pub(crate) fn handle(&mut self, ballot: Ballot, value: Option<V>) {
         if ballot >= self.promised {
             self.promised = ballot;
             if let Some(value) = value {
@@ -56,34 +53,34 @@ impl<V> Acceptor<V> {
 /// `has_in_place_replacement` says that one acceptor's data directory has been replaced and can never vote again. Half
 /// of all acceptors are then enough: they are a majority of the others, which intersects every earlier majority.
 #[must_use]
-pub fn votes_needed(voters: usize, has_in_place_replacement: bool) -> usize {
+pub(crate) fn votes_needed(voters: usize, has_in_place_replacement: bool) -> usize {
     (voters - usize::from(has_in_place_replacement)) / 2 + 1
 }
 
 /// The combined replies to one Paxos phase.
 #[derive(Debug)]
-pub struct PhaseResult<V> {
+pub(crate) struct PhaseResult<V> {
     ballot: Ballot,
     /// The number of acceptors that have promised this ballot and no higher one.
-    pub ayes: usize,
+    pub agreed: usize,
     /// The highest ballot seen. The next attempt must exceed it.
     pub highest: Ballot,
-    /// The accepted value with the highest ballot among the acceptors counted in `ayes`. It may already be chosen, so
+    /// The accepted value with the highest ballot among the acceptors counted in `agreed`. It may already be chosen, so
     /// the proposer must propose it instead of its own value.
     pub accepted: Option<(Ballot, V)>,
 }
 
 impl<V> PhaseResult<V> {
     #[must_use]
-    pub fn new(ballot: Ballot) -> PhaseResult<V> {
-        PhaseResult { ballot, ayes: 0, highest: ballot, accepted: None }
+    pub(crate) fn new(ballot: Ballot) -> PhaseResult<V> {
+        PhaseResult { ballot, agreed: 0, highest: ballot, accepted: None }
     }
 
     /// Counts the reply of one acceptor. Must be called at most once for each acceptor.
-    pub fn add(&mut self, reply: Acceptor<V>) {
+    pub(crate) fn add(&mut self, reply: Acceptor<V>) {
         self.highest = self.highest.max(reply.promised);
         if reply.promised == self.ballot {
-            self.ayes += 1;
+            self.agreed += 1;
             let both = self.accepted.take().into_iter().chain(reply.accepted);
             self.accepted = both.max_by_key(|(ballot, _)| *ballot);
         }
@@ -123,7 +120,7 @@ mod tests {
                     phase.add(voters[at].clone());
                 }
             }
-            if phase.ayes >= votes_needed(all, gone && chance == 0) {
+            if phase.agreed >= votes_needed(all, gone && chance == 0) {
                 chosen_values.extend(*value);
                 *value = Some(phase.accepted.map_or(chance, |(_, value)| value));
                 *phase = PhaseResult::new(phase.ballot);

@@ -27,8 +27,8 @@
 use std::fmt;
 
 use super::quorum::targets::Targets;
-use super::quorum::{Quorum, ReplicaMask, RequiredAcks};
-use super::{REPLICAS_MAX, Target, majority};
+use super::quorum::{Quorum, ReplicaMask};
+use super::{Target, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
@@ -36,7 +36,7 @@ use crate::base::member::NodeId;
 /// The state of one write, which covers one row or several rows with the same preference list. Each request has one,
 /// owned by the core that coordinates it.
 #[derive(Debug)]
-pub struct Write {
+pub(crate) struct Write {
     targets: Targets,
     quorum: Quorum,
     /// The replicas to which the write is in flight.
@@ -55,7 +55,7 @@ pub struct Write {
 
 /// An input of a write: the reply of a replica, or a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The write is durable on this replica.
     Applied(NodeId),
     /// This replica has certainly not applied the write.
@@ -68,7 +68,7 @@ pub enum Event {
 
 /// Why a replica did not apply a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// The replica is overloaded. The client may retry.
     Busy,
     /// The replica's disk is full.
@@ -79,7 +79,7 @@ pub enum Refusal {
 
 /// An action that the driver must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Send the write to this replica. An event about the replica follows.
     Send(NodeId),
     /// Store a hint for this replica.
@@ -92,7 +92,7 @@ pub enum Action {
 
 /// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The write is durable on `acks` replicas, which is at least W.
     Stored { acks: u16 },
     /// The write was not applied on any replica, and never will be.
@@ -104,7 +104,7 @@ pub enum Outcome {
 
 /// Why a write is certainly not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotApplied {
+pub(crate) enum NotApplied {
     /// Too few replicas are alive, so the write was not sent.
     Unavailable { alive: u16, needed: u16 },
     /// Every replica that was sent the write refused it. This is the reason of the first one in the preference list.
@@ -112,20 +112,8 @@ pub enum NotApplied {
 }
 
 impl Write {
-    /// Starts a write to `targets`, of which `needed` must acknowledge it. `local` is this node, if it is one of the
-    /// targets.
-    ///
-    /// # Panics
-    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
-    pub fn start(targets: &[Target], needed: u16, local: Option<NodeId>, out: &mut Vec<Action>) -> Write {
-        assert!(targets.len() <= REPLICAS_MAX, "N is capped at start-up");
-        assert!(needed >= 1, "W is at least 1");
-        let required = RequiredAcks { count: needed, of: targets.len() as u16 };
-        Write::with_quorum(targets, Quorum::stable(targets.len(), required), local, out)
-    }
-
-    /// Starts a write with an arbitrary quorum of the targets.
-    pub fn with_quorum(targets: &[Target], quorum: Quorum, local: Option<NodeId>, out: &mut Vec<Action>) -> Write {
+    /// Starts a write to `targets`, of which `quorum` must acknowledge it. `local` is this node, if it is one of them.
+    pub(crate) fn start(targets: &[Target], quorum: Quorum, local: Option<NodeId>, out: &mut Vec<Action>) -> Write {
         let targets = Targets::new(targets);
         let mut write = Write {
             targets,
@@ -159,7 +147,7 @@ impl Write {
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
-    pub fn on(&mut self, event: Event, out: &mut Vec<Action>) {
+    pub(crate) fn on(&mut self, event: Event, out: &mut Vec<Action>) {
         if self.finished {
             return;
         }
@@ -245,7 +233,7 @@ impl Write {
 
     /// True if a majority has applied the write, not counting the given nodes.
     #[must_use]
-    pub fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
         let without = |rest, node: &NodeId| rest & !self.targets.bit_of(*node);
         let counted = nodes.iter().fold(self.applied, without);
         self.quorum.with(majority).is_met(counted)
@@ -304,6 +292,7 @@ mod tests {
     use crate::base::golden;
     use crate::base::test_size::seeds;
     use crate::cluster::PeerState;
+    use crate::cluster::REPLICAS_MAX;
     use std::collections::{BTreeMap, BTreeSet};
 
     const REFUSALS: [Refusal; 3] = [Refusal::Busy, Refusal::Full, Refusal::Closed];
@@ -331,7 +320,7 @@ mod tests {
             let needed = field(&words, "w").expect("w=").parse().expect("a number");
             let local = field(&words, "own").map(node);
             let mut out = Vec::new();
-            let mut write = Write::start(&list, needed, local, &mut out);
+            let mut write = Write::start(&list, Quorum::stable(list.len(), needed), local, &mut out);
             let mut answer = transcript_line("put", out.drain(..));
             for text in &lines[1..] {
                 write.on(event(text), &mut out);
@@ -506,7 +495,7 @@ mod tests {
                 ..Model::default()
             };
             let mut out = Vec::new();
-            let mut write = Write::start(&list, needed, local, &mut out);
+            let mut write = Write::start(&list, Quorum::stable(list.len(), needed), local, &mut out);
             let mut trace = format!("seed {seed} w={needed} own={local:?} {list:?}\n");
             loop {
                 trace += &transcript_line("", out.iter());

@@ -9,14 +9,11 @@ use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 
+use super::Method;
 use super::chunked::Chunked;
 use super::fields;
-use super::request::Method;
 use super::server::response::put_decimal;
 use crate::base::limits::HEAD_BYTES_MAX;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::http::in_client::*;
 
 /// The most header fields that a response may have.
 const RESPONSE_FIELDS_MAX: usize = 64;
@@ -25,7 +22,7 @@ static END_OF_HEAD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\
 
 /// Appends one request. `target` must be encoded already; `fields` are further header fields. A body is sent
 /// with its length; `None` sends no length, as curl does for a POST without data.
-pub fn request(
+pub(crate) fn request(
     out: &mut Vec<u8>,
     method: Method,
     target: &str,
@@ -51,7 +48,7 @@ pub fn request(
 }
 
 /// Appends `text`, encoded so that the server's query decoder gives it back.
-pub fn put_query_value(out: &mut String, text: &[u8]) {
+pub(crate) fn put_query_value(out: &mut String, text: &[u8]) {
     for &byte in text {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' | b'/' => {
@@ -67,7 +64,7 @@ pub fn put_query_value(out: &mut String, text: &[u8]) {
 
 /// An incremental parser for the responses of one connection.
 #[derive(Debug)]
-pub struct ResponseParser {
+pub(crate) struct ResponseParser {
     body_bytes_max: usize,
     /// How far an unfinished head has been searched.
     searched: usize,
@@ -76,7 +73,7 @@ pub struct ResponseParser {
 
 /// The result of one parsing step. The first `consumed` bytes of the input must not be passed again.
 #[derive(Debug)]
-pub enum ParsedResponse<'a> {
+pub(crate) enum ParsedResponse<'a> {
     NeedMore {
         consumed: usize,
     },
@@ -96,7 +93,7 @@ pub enum ParsedResponse<'a> {
 
 /// A parsed HTTP response.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer<'a> {
+pub(crate) struct Answer<'a> {
     pub status: u16,
     /// Whether another request may follow on this connection.
     pub keep_alive: bool,
@@ -129,13 +126,13 @@ enum RemainingBody {
 impl<'a> Answer<'a> {
     /// The first field of this name, in any case.
     #[must_use]
-    pub fn field(&self, name: &str) -> Option<&'a [u8]> {
+    pub(crate) fn field(&self, name: &str) -> Option<&'a [u8]> {
         fields::values(self.fields, name).next()
     }
 
     /// The header fields as they came, with the blank line.
     #[must_use]
-    pub fn fields(&self) -> &'a [u8] {
+    pub(crate) fn fields(&self) -> &'a [u8] {
         self.fields
     }
 
@@ -195,12 +192,12 @@ impl<'a> Head<'a> {
 
 impl ResponseParser {
     #[must_use]
-    pub fn new(body_bytes_max: usize) -> ResponseParser {
+    pub(crate) fn new(body_bytes_max: usize) -> ResponseParser {
         ResponseParser { body_bytes_max, searched: 0, pending: None }
     }
 
     /// Takes the next answer off `input`; `to` is the method of the oldest unanswered request.
-    pub fn next<'a>(&'a mut self, input: &'a [u8], to: Method) -> ParsedResponse<'a> {
+    pub(crate) fn next<'a>(&'a mut self, input: &'a [u8], to: Method) -> ParsedResponse<'a> {
         if self.pending.as_ref().is_some_and(|pending| pending.done) {
             self.pending = None;
         }
@@ -240,7 +237,7 @@ impl ResponseParser {
     }
 
     /// Takes the whole lines out of an answer of JSON lines that is still arriving, and may never end.
-    pub fn take_lines(&mut self) -> Vec<u8> {
+    pub(crate) fn take_lines(&mut self) -> Vec<u8> {
         let has_lines =
             |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson");
         let pending = self
@@ -269,7 +266,7 @@ impl ResponseParser {
     }
 
     /// Called when the server has closed: returns the answer that ends with the connection, if one was under way.
-    pub fn closed(&mut self) -> Option<Answer<'_>> {
+    pub(crate) fn closed(&mut self) -> Option<Answer<'_>> {
         let pending = self.pending.as_mut().filter(|pending| matches!(pending.rest, RemainingBody::UntilClose))?;
         pending.done = true;
         Answer::parse(&pending.head).ok().map(|answer| Answer { keep_alive: false, body: &pending.body, ..answer })
@@ -326,7 +323,6 @@ mod tests {
     use crate::http::date::Date;
     use crate::http::query;
     use crate::http::server::parser::{Next, Parser};
-    use crate::http::server::request::Method as ParsedMethod;
     use crate::http::server::response::{CONTINUE, ContentType, Frame};
     use crate::http::server::status::Status;
 
@@ -445,8 +441,8 @@ mod tests {
         let mut parser = Parser::default();
         let Next::Request { request, consumed } = parser.next(&out, &|_| Some(2)) else { panic!("whole") };
         assert_eq!(query::get(request.query, "key").expect("encoded").as_deref(), Some(key.as_slice()));
-        assert_eq!((request.method, request.body, request.accept.json), (ParsedMethod::Post, &b"hi"[..], true));
+        assert_eq!((request.method, request.body, request.accept.json), (Method::Post, &b"hi"[..], true));
         let next = parser.next(&out[consumed..], &|_| Some(0));
-        assert!(matches!(next, Next::Request { request, .. } if request.method == ParsedMethod::Delete));
+        assert!(matches!(next, Next::Request { request, .. } if request.method == Method::Delete));
     }
 }

@@ -28,7 +28,7 @@ impl Date {
     }
 
     /// Brings the date up to now; cheap unless the second has changed.
-    pub fn refresh(&mut self, wall_ms: u64) {
+    pub(crate) fn refresh(&mut self, wall_ms: u64) {
         let second = (wall_ms / 1000).min(SECOND_MAX);
         if second != self.second {
             self.second = second;

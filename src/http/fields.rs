@@ -7,11 +7,11 @@ use crate::base::limits::HEADER_FIELDS_MAX;
 pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
 
 /// One field: its name as sent, and its value without surrounding blanks.
-pub type Pair<'a> = (&'a str, &'a [u8]);
+pub(crate) type Pair<'a> = (&'a str, &'a [u8]);
 
 /// Returns the pairs of a head's `fields`, which the parser has already accepted.
 #[must_use]
-pub fn pairs(fields: &[u8]) -> Vec<Pair<'_>> {
+pub(crate) fn pairs(fields: &[u8]) -> Vec<Pair<'_>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADER_FIELDS_MAX];
     match httparse::parse_headers(fields, &mut headers) {
         Ok(httparse::Status::Complete((_, headers))) => {

@@ -5,15 +5,13 @@
 
 pub(crate) mod byte_search;
 mod chunked;
-pub mod client;
+pub(crate) mod client;
 pub mod date;
-pub mod fields;
-pub mod parser;
+pub(crate) mod fields;
 pub mod query;
-pub mod request;
-pub mod response;
-pub(crate) mod server;
-pub mod status;
+pub mod server;
+
+pub use self::server::request::Method;
 
 /// The message of a `backup_conflict` that passes. Clients recognise it, because lasting conflicts have the same code.
 pub(crate) const BACKUP_BUSY_TEXT: &str = "a backup is being made or removed; try again after that";

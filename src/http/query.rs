@@ -21,13 +21,13 @@ impl fmt::Display for BadPercent {
 impl std::error::Error for BadPercent {}
 
 impl BadPercent {
-    pub const TEXT: &'static str = "bad percent-encoding";
+    pub(crate) const TEXT: &'static str = "bad percent-encoding";
 }
 
 /// Checks that every `%` of the query is followed by two hex digits: a client that encodes wrongly is told so,
 /// whichever parameter it happens in.
 #[inline(always)]
-pub fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
+pub(crate) fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
     let mut rest = query.unwrap_or_default();
     while let Some(at) = find(rest, [b'%']) {
         rest = match &rest[at + 1..] {
@@ -39,14 +39,14 @@ pub fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
 }
 
 /// Decoded values of `N` parameters.
-pub type Values<'a, const N: usize> = [Option<Cow<'a, [u8]>>; N];
+pub(crate) type Values<'a, const N: usize> = [Option<Cow<'a, [u8]>>; N];
 
 /// Decoded values of one parameter.
-pub type Many<'a> = Vec<Cow<'a, [u8]>>;
+pub(crate) type Many<'a> = Vec<Cow<'a, [u8]>>;
 
 /// Why [`take`] refuses a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadQuery<'a> {
+pub(crate) enum BadQuery<'a> {
     Percent,
     /// An unknown parameter name, as it was sent.
     Unknown(&'a [u8]),
@@ -62,7 +62,7 @@ impl From<BadPercent> for BadQuery<'_> {
 
 /// The value of each parameter in `names`, in their order; empty when it has no `=`. There may be no others.
 #[inline(always)] // Makes the names constants.
-pub fn take<'a, const N: usize>(
+pub(crate) fn take<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
 ) -> Result<Values<'a, N>, BadQuery<'a>> {
@@ -70,7 +70,7 @@ pub fn take<'a, const N: usize>(
 }
 
 /// As [`take`], but the first of `names` may come many times: its values are returned apart.
-pub fn take_many<'a, const N: usize>(
+pub(crate) fn take_many<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
 ) -> Result<(Many<'a>, Values<'a, N>), BadQuery<'a>> {
@@ -139,7 +139,7 @@ fn index_of(found: &[u8], names: &[&str]) -> Option<usize> {
 
 /// Decodes a piece of a path.
 #[inline]
-pub fn decode_path(piece: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
+pub(crate) fn decode_path(piece: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
     decode_with(piece, b'+')
 }
 

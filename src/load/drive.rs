@@ -14,21 +14,17 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::net::{Ready, Sockets};
 use crate::rt::threaded::{Clock, net, threads};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_drive::*;
-pub use crate::compat::load::run;
-
 /// The most bytes one read takes.
 const READ_BYTES: usize = 256 << 10;
 
 /// A message from a worker thread to the main thread.
 #[derive(Debug)]
-pub enum ThreadReport {
+pub(crate) enum ThreadReport {
     /// The thread's statistics for a second that has ended.
-    Second { thread: usize, second: u32, tally: RequestStats },
+    Second { thread: usize, second: u32, stats: RequestStats },
     /// The thread has finished. `last` is when its last request ended, and `unsent` counts requests that were due but
     /// never sent.
-    Done { thread: usize, second: u32, tally: RequestStats, last: Instant, unsent: u64 },
+    Done { thread: usize, second: u32, stats: RequestStats, last: Instant, unsent: u64 },
     /// The thread cannot continue, because the operating system refuses it sockets or memory.
     Failed(io::Error),
 }
@@ -96,7 +92,7 @@ impl<'a> Driver<'a> {
             self.perform_actions()?;
             self.sample_cpu_time(now);
             for (second, stats) in self.worker.complete() {
-                report(ThreadReport::Second { thread, second, tally: stats });
+                report(ThreadReport::Second { thread, second, stats });
             }
             if self.worker.is_done(now) {
                 break;
@@ -118,7 +114,7 @@ impl<'a> Driver<'a> {
             }
         }
         let (second, stats, last, unsent) = self.worker.finish(now);
-        report(ThreadReport::Done { thread, second, tally: stats, last, unsent });
+        report(ThreadReport::Done { thread, second, stats, last, unsent });
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use crate::http::client::Answer;
 
 /// The details of a request that are needed to validate its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestInfo {
+pub(crate) struct RequestInfo {
     pub op: Op,
     /// The number of the key or, for `/mget`, the sum of the numbers.
     key: u64,
@@ -22,7 +22,7 @@ pub struct RequestInfo {
 }
 
 /// The request generator of one thread.
-pub struct RequestGenerator<'a> {
+pub(crate) struct RequestGenerator<'a> {
     plan: Cow<'a, LoadPlan>,
     encoder: Encoder,
     /// Keys with lower numbers must exist, because all of them were loaded, and none is deleted or expires.
@@ -31,7 +31,7 @@ pub struct RequestGenerator<'a> {
 
 /// The position of a thread among the threads of a run, and its share of the work.
 #[derive(Clone, Copy, Debug)]
-pub struct Thread {
+pub(crate) struct Thread {
     pub index: usize,
     pub count: usize,
     pub connections: usize,
@@ -54,19 +54,19 @@ impl<'a> RequestGenerator<'a> {
     }
 
     /// Starts again with the first number and key: the requests so far were for warming up.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.encoder.restart();
     }
 
     /// Returns the exclusive upper bound of the key numbers that may have been written.
     #[must_use]
-    pub fn keys_end(&self) -> u64 {
+    pub(crate) fn keys_end(&self) -> u64 {
         self.encoder.keys_end()
     }
 
     /// Appends the next request to a target. `follow` belongs to the connection: the key of a get that is to be
     /// followed by a put of the same key.
-    pub fn next(&mut self, target: usize, follow: &mut Option<u64>, out: &mut Vec<u8>) -> RequestInfo {
+    pub(crate) fn next(&mut self, target: usize, follow: &mut Option<u64>, out: &mut Vec<u8>) -> RequestInfo {
         let plan = &*self.plan;
         match &plan.work {
             Workload::Custom { .. } => self.encoder.custom_request(plan, target, out),
@@ -85,7 +85,7 @@ impl<'a> RequestGenerator<'a> {
 
     /// Whether the request may be sent twice without harm (RFC 9110 9.2.2).
     #[must_use]
-    pub fn may_repeat(&self, request: RequestInfo) -> bool {
+    pub(crate) fn may_repeat(&self, request: RequestInfo) -> bool {
         match &self.plan.work {
             Workload::Custom { method, .. } => {
                 matches!(method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")
@@ -99,7 +99,7 @@ impl<'a> RequestGenerator<'a> {
 
     /// Validates the response to a request.
     #[must_use]
-    pub fn validate(&self, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
+    pub(crate) fn validate(&self, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
         if let (Workload::MultiGet { space, .. }, Op::Get) = (&self.plan.work, request.op) {
             return self.validate_mget(space, request, response);
         }

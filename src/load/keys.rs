@@ -11,7 +11,7 @@ use std::fmt;
 
 /// How the requests are spread over the keys.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Distribution {
+pub(crate) enum Distribution {
     Uniform,
     /// Exponent, above 0 and below 1.
     Zipfian(f64),
@@ -28,7 +28,7 @@ pub enum Distribution {
     },
 }
 
-pub const ZIPF_EXPONENT: f64 = 0.99;
+pub(crate) const ZIPF_EXPONENT: f64 = 0.99;
 
 impl fmt::Display for Distribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -78,7 +78,7 @@ impl std::str::FromStr for Distribution {
 
 /// Draws key numbers for one thread.
 #[derive(Clone, Debug)]
-pub struct Keys {
+pub(crate) struct Keys {
     distribution: Distribution,
     /// The number of keys before the run.
     count: u64,
@@ -94,7 +94,7 @@ pub struct Keys {
 impl Keys {
     /// `count` is at least 1. With Zipf's law this takes time in proportion to it: clone the result for each thread.
     #[must_use]
-    pub fn new(distribution: Distribution, count: u64) -> Keys {
+    pub(crate) fn new(distribution: Distribution, count: u64) -> Keys {
         let zipf = match distribution {
             Distribution::Zipfian(exponent) => Some(Zipf::new(count, exponent)),
             Distribution::Latest => Some(Zipf::new(count, ZIPF_EXPONENT)),
@@ -105,30 +105,30 @@ impl Keys {
     }
 
     #[must_use]
-    pub fn distribution(&self) -> Distribution {
+    pub(crate) fn distribution(&self) -> Distribution {
         self.distribution
     }
 
     /// The number of keys before the run.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
     /// A copy for one thread of several; its sequence begins at key `first`.
     #[must_use]
-    pub fn for_thread(&self, thread: usize, threads: usize, first: u64) -> Keys {
+    pub(crate) fn for_thread(&self, thread: usize, threads: usize, first: u64) -> Keys {
         Keys { next: first % self.count, thread: thread as u64, threads: threads as u64, ..self.clone() }
     }
 
     /// Continues the sequence at this key.
-    pub fn seek(&mut self, key: u64) {
+    pub(crate) fn seek(&mut self, key: u64) {
         self.next = key % self.count;
     }
 
     /// Draws the next key number. The `latest` distribution skips the last `in_flight` keys that this thread has added,
     /// because their writes may still be in flight.
-    pub fn draw(&mut self, rng: &mut fastrand::Rng, in_flight: u64) -> u64 {
+    pub(crate) fn draw(&mut self, rng: &mut fastrand::Rng, in_flight: u64) -> u64 {
         match self.distribution {
             Distribution::Uniform => rng.u64(..self.count),
             Distribution::Sequential => {
@@ -159,14 +159,14 @@ impl Keys {
     }
 
     /// Adds a key that no other thread adds.
-    pub fn add(&mut self) -> u64 {
+    pub(crate) fn add(&mut self) -> u64 {
         self.added += 1;
         self.key_at(self.count + self.added - 1)
     }
 
     /// Returns the exclusive upper bound of the key numbers that existed before the run or that this thread has added.
     #[must_use]
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.key_at(self.count + self.added - 1) + 1
     }
 
@@ -245,7 +245,7 @@ impl Zipf {
 ///
 /// In `user{seq:07}::{item:1}`, the last digit of the number stands apart, which makes key groups of ten.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyFormat {
+pub(crate) struct KeyFormat {
     before: String,
     digits: usize,
     /// The text between `{seq}` and `{item}`.
@@ -304,7 +304,7 @@ impl fmt::Display for KeyFormat {
 }
 
 impl KeyFormat {
-    pub fn put(&self, out: &mut Vec<u8>, number: u64) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>, number: u64) {
         let mut digits = [b'0'; DIGITS_MAX];
         let mut left = number;
         let mut used = 0;
@@ -326,7 +326,7 @@ impl KeyFormat {
     /// Parses the number of a key in this format. Returns `None` for other keys, such as `bench:7` if the format gives
     /// `bench:00000007`.
     #[must_use]
-    pub fn number(&self, key: &str) -> Option<u64> {
+    pub(crate) fn number(&self, key: &str) -> Option<u64> {
         let digits = key.strip_prefix(&self.before)?.strip_suffix(&self.after)?;
         let (group, item) = digits.split_at_checked(digits.len().checked_sub(self.item_digits)?)?;
         let digits = [group.strip_suffix(&self.separator)?, item].concat();
@@ -354,7 +354,7 @@ impl KeyFormat {
 
     /// True if the keys with numbers less than `below` sort in numeric order.
     #[must_use]
-    pub fn sorts(&self, below: u64) -> bool {
+    pub(crate) fn sorts(&self, below: u64) -> bool {
         u128::from(below) <= 10_u128.pow(self.width() as u32)
     }
 }

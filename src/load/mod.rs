@@ -11,24 +11,21 @@
 //! Decisions are pure and take time as an argument; only `drive` uses sockets. Latency is measured from the time a
 //! request was due, not only from when it could be sent (see [`stats`]).
 
-pub mod drive;
-pub mod generator;
-pub mod keys;
+pub(crate) mod drive;
+pub(crate) mod generator;
+pub(crate) mod keys;
 pub(crate) mod nodes;
-pub mod outcome;
-pub mod pace;
-pub mod phases;
-pub mod plan;
+pub(crate) mod outcome;
+pub(crate) mod pace;
+pub(crate) mod phases;
+pub(crate) mod plan;
 mod queue;
-pub mod report;
+pub(crate) mod report;
 mod requests;
 mod schedule;
 mod seconds;
-pub mod session;
-pub mod stats;
-pub mod template;
-pub mod values;
-pub mod worker;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::load::*;
+pub(crate) mod session;
+pub(crate) mod stats;
+pub(crate) mod template;
+pub(crate) mod values;
+pub(crate) mod worker;

@@ -9,7 +9,7 @@ use super::stats::RequestStats;
 
 /// The parameters of a run. They are also part of the JSON report, as are [`Machine`] and [`Second`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Run {
+pub(crate) struct Run {
     /// As typed, the program's name first.
     pub command: Vec<String>,
     pub targets: Vec<String>,
@@ -32,7 +32,7 @@ pub struct Run {
 
 /// The load generator's host, and the health that the first target reports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Machine {
+pub(crate) struct Machine {
     pub cpu: String,
     pub cpus: usize,
     pub kernel: String,
@@ -47,7 +47,7 @@ pub struct Machine {
 
 /// One second of the run, over all threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Second {
+pub(crate) struct Second {
     /// From the first measured request, counted from 0.
     pub second: u32,
     /// Requests that ended.
@@ -65,7 +65,7 @@ pub struct Second {
 
 /// The results of a complete run.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub run: Run,
     pub machine: Machine,
     /// From the start of the measurement to the last response, but at least the planned duration.
@@ -81,7 +81,7 @@ pub struct Outcome {
 impl Second {
     /// Latencies are response times if there are any, otherwise service times.
     #[must_use]
-    pub fn of(second: u32, stats: &RequestStats) -> Second {
+    pub(crate) fn of(second: u32, stats: &RequestStats) -> Second {
         let latencies = stats.response().unwrap_or_else(|| stats.service());
         Second {
             second,
@@ -99,7 +99,7 @@ impl Second {
 
     /// Whether anything was answered, so that there are latencies.
     #[must_use]
-    pub fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         self.max_ns > 0
     }
 }
@@ -107,7 +107,7 @@ impl Second {
 impl Outcome {
     /// Requests that ended, per second.
     #[must_use]
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         match self.elapsed {
             Duration::ZERO => 0.0,
             elapsed => self.total.ended() as f64 / elapsed.as_secs_f64(),

@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 
 /// Evenly spaced requests of one thread.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub(crate) struct Pace {
     start: Instant,
     nanos_between: f64,
     taken: u64,
@@ -16,26 +16,26 @@ pub struct Pace {
 impl Pace {
     /// `per_second` must be above 0. The first request is due at `start`.
     #[must_use]
-    pub fn new(start: Instant, per_second: f64) -> Pace {
+    pub(crate) fn new(start: Instant, per_second: f64) -> Pace {
         Pace { start, nanos_between: 1e9 / per_second, taken: 0 }
     }
 
     /// Returns when the next request is due.
     #[must_use]
-    pub fn due(&self) -> Instant {
+    pub(crate) fn due(&self) -> Instant {
         // Multiplying instead of adding keeps rounding errors from accumulating.
         Instant(self.start.0.saturating_add((self.taken as f64 * self.nanos_between) as u64))
     }
 
     /// How many more requests are due before `until`.
     #[must_use]
-    pub fn due_before(&self, until: Instant) -> u64 {
+    pub(crate) fn due_before(&self, until: Instant) -> u64 {
         let nanos = until.0.saturating_sub(self.start.0) as f64;
         ((nanos / self.nanos_between).ceil() as u64).saturating_sub(self.taken)
     }
 
     /// Takes the next request if it is due by now, and returns when it was due.
-    pub fn take(&mut self, now: Instant) -> Option<Instant> {
+    pub(crate) fn take(&mut self, now: Instant) -> Option<Instant> {
         let due = self.due();
         (due <= now).then(|| {
             self.taken += 1;

@@ -9,12 +9,9 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_phases::*;
-
 /// A part of a request's time. The order is that of the reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Opening the connection.
     Connect,
     Write,
@@ -24,12 +21,12 @@ pub enum Phase {
 }
 
 impl Phase {
-    pub const ALL: [Phase; 4] = [Phase::Connect, Phase::Write, Phase::Wait, Phase::Read];
+    pub(crate) const ALL: [Phase; 4] = [Phase::Connect, Phase::Write, Phase::Wait, Phase::Read];
 }
 
 /// The times at which the phases of one request ended. A phase without a timestamp counts as zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PhaseTimes {
+pub(crate) struct PhaseTimes {
     /// The request was given to an open connection.
     pub begun: Option<Instant>,
     pub written: Option<Instant>,
@@ -48,7 +45,7 @@ impl PhaseTimes {
 
 /// How long a phase took, over all requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub(crate) struct Span {
     pub average: Duration,
     pub least: Duration,
     pub most: Duration,
@@ -57,7 +54,7 @@ pub struct Span {
 /// The phase durations of all answered requests of an interval. These are sums instead of histograms, because they are
 /// updated for every request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Phases {
+pub(crate) struct Phases {
     requests: u64,
     sums: [Duration; Phase::ALL.len()],
     least: [Duration; Phase::ALL.len()],
@@ -66,12 +63,12 @@ pub struct Phases {
 
 impl Phases {
     /// Counts a request that was sent and answered at these times.
-    pub fn add(&mut self, sent: Instant, marks: PhaseTimes, ended: Instant) {
+    pub(crate) fn add(&mut self, sent: Instant, marks: PhaseTimes, ended: Instant) {
         let took = marks.took(sent, ended);
         self.merge(&Phases { requests: 1, sums: took, least: took, most: took });
     }
 
-    pub fn merge(&mut self, other: &Phases) {
+    pub(crate) fn merge(&mut self, other: &Phases) {
         if self.requests == 0 {
             *self = *other;
         } else if other.requests > 0 {
@@ -86,7 +83,7 @@ impl Phases {
 
     /// Returns the durations of a phase, or `None` if no request was answered.
     #[must_use]
-    pub fn span(&self, phase: Phase) -> Option<Span> {
+    pub(crate) fn span(&self, phase: Phase) -> Option<Span> {
         let at = phase as usize;
         (self.requests > 0).then(|| Span {
             average: self.sums[at].div_f64(self.requests as f64),

@@ -9,10 +9,6 @@ use super::template::Template;
 use super::values::Values;
 use crate::remote::Server;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_plan::*;
-pub use crate::compat::load::{Plan, Work};
-
 /// One run of the load generator.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadPlan {
@@ -52,7 +48,7 @@ pub(crate) struct LoadPlan {
 
 /// A server to send requests to.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub(crate) struct Target {
     /// As [`Server::host`].
     pub host: String,
     pub address: SocketAddr,
@@ -91,7 +87,7 @@ pub(crate) enum Workload {
 
 /// One operation of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkloadOp {
+pub(crate) enum WorkloadOp {
     Get,
     Put,
     /// A put of a key that was not there.
@@ -105,7 +101,7 @@ pub enum WorkloadOp {
 
 /// The key space and the values of a workload.
 #[derive(Clone, Debug)]
-pub struct KeySpace {
+pub(crate) struct KeySpace {
     pub keys: Keys,
     pub format: KeyFormat,
     pub values: Values,
@@ -168,7 +164,7 @@ impl Workload {
 /// Returns the operations of a workload with their weights, or `None` for an unknown name. `reads` is the percentage
 /// of gets in `mixed`. The six YCSB workloads are its core workloads (Cooper et al., SoCC 2010).
 #[must_use]
-pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
+pub(crate) fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
     Some(match workload {
         "get" | "ycsb-c" => vec![(WorkloadOp::Get, 100)],
         "put" => vec![(WorkloadOp::Put, 100)],
@@ -186,12 +182,12 @@ pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
 }
 
 /// The workload names that [`acts`] accepts.
-pub const WORKLOADS: [&str; 12] =
+pub(crate) const WORKLOADS: [&str; 12] =
     ["get", "put", "delete", "scan", "batch", "mixed", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d", "ycsb-e", "ycsb-f"];
 
 /// Divides `of` items among `parts`. Returns the count for `part`, and the total for the parts before it.
 #[must_use]
-pub fn share(of: u64, part: usize, parts: usize) -> (u64, u64) {
+pub(crate) fn share(of: u64, part: usize, parts: usize) -> (u64, u64) {
     let part = part as u64;
     let parts = parts as u64;
     let each = of / parts;

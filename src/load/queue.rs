@@ -87,8 +87,8 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::Method;
     use crate::http::client::{ParsedResponse, ResponseParser};
-    use crate::http::request::Method;
     use crate::load::worker::tests::plan;
 
     #[test]

@@ -6,15 +6,12 @@ use super::generator::RequestInfo;
 use super::phases::PhaseTimes;
 use super::stats::Failure;
 use crate::base::time::Instant;
+use crate::http::Method;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
-use crate::http::request::Method;
 use crate::remote::RESPONSE_BYTES_MAX;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_session::*;
-
 /// One connection.
-pub struct Session {
+pub(crate) struct Session {
     pub state: State,
     /// Index of the target it belongs to.
     pub target: usize,
@@ -41,7 +38,7 @@ pub struct Session {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// Closed, and not to be reopened before this time.
     Closed(Instant),
     /// Connecting since this time.
@@ -61,7 +58,7 @@ enum ReceiveState {
 
 /// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub asked: RequestInfo,
     /// When the request was scheduled to be sent; `None` in a closed loop.
     pub intended: Option<Instant>,
@@ -76,7 +73,7 @@ pub struct PendingRequest {
 
 impl Session {
     #[must_use]
-    pub fn new(target: usize, method: Method) -> Session {
+    pub(crate) fn new(target: usize, method: Method) -> Session {
         Session {
             state: State::Closed(Instant(0)),
             target,
@@ -96,7 +93,7 @@ impl Session {
     }
 
     /// The buffer to write a request to; call [`Session::push_pending`] afterwards.
-    pub fn request(&mut self) -> (&mut Vec<u8>, &mut Option<u64>) {
+    pub(crate) fn request(&mut self) -> (&mut Vec<u8>, &mut Option<u64>) {
         if self.sent == self.out.len() {
             self.out.clear();
             self.sent = 0;
@@ -105,42 +102,42 @@ impl Session {
         (&mut self.out, &mut self.follow)
     }
 
-    pub fn push_pending(&mut self, pending: PendingRequest) {
+    pub(crate) fn push_pending(&mut self, pending: PendingRequest) {
         self.used = true;
         self.pending.push_back(pending);
     }
 
     /// Returns the number of requests in flight.
     #[must_use]
-    pub fn depth(&self) -> usize {
+    pub(crate) fn depth(&self) -> usize {
         self.pending.len()
     }
 
     /// The request that has waited longest.
     #[must_use]
-    pub fn oldest(&self) -> Option<PendingRequest> {
+    pub(crate) fn oldest(&self) -> Option<PendingRequest> {
         self.pending.front().copied()
     }
 
     /// Bytes to be written.
     #[must_use]
-    pub fn output(&self) -> &[u8] {
+    pub(crate) fn output(&self) -> &[u8] {
         &self.out[self.sent..]
     }
 
-    pub fn wrote(&mut self, bytes: usize) {
+    pub(crate) fn wrote(&mut self, bytes: usize) {
         self.sent += bytes;
     }
 
     /// Records that the connection has opened for the request that was waiting for it.
-    pub fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         if let Some(pending) = self.pending.front_mut() {
             pending.marks.begun = Some(now);
         }
     }
 
     /// Records that all queued requests have been written to the socket.
-    pub fn written(&mut self, now: Instant) {
+    pub(crate) fn written(&mut self, now: Instant) {
         let new = self.pending.iter_mut().rev();
         for pending in new.take_while(|pending| pending.marks.written.is_none()) {
             pending.marks.written = Some(now);
@@ -148,14 +145,18 @@ impl Session {
     }
 
     /// Records the arrival of the first response byte for the oldest request, unless it is already recorded.
-    pub fn record_first_byte(&mut self, now: Instant) {
+    pub(crate) fn record_first_byte(&mut self, now: Instant) {
         if let Some(pending) = self.pending.front_mut() {
             pending.marks.heard.get_or_insert(now);
         }
     }
 
     /// Passes each complete response to `take`. Fails if the bytes are not HTTP, or if no request awaits them.
-    pub fn received(&mut self, bytes: &[u8], mut take: impl FnMut(PendingRequest, &Answer<'_>)) -> Result<(), Failure> {
+    pub(crate) fn received(
+        &mut self,
+        bytes: &[u8],
+        mut take: impl FnMut(PendingRequest, &Answer<'_>),
+    ) -> Result<(), Failure> {
         // A read almost always holds complete responses, which are parsed in place.
         let joined;
         let input = if self.partial_response.is_empty() {
@@ -194,7 +195,7 @@ impl Session {
     }
 
     /// Handles the server's close, which ends a response that has no length.
-    pub fn ended(&mut self, take: impl FnOnce(PendingRequest, &Answer<'_>)) {
+    pub(crate) fn ended(&mut self, take: impl FnOnce(PendingRequest, &Answer<'_>)) {
         if let (Some(pending), Some(response)) = (self.pending.front(), self.parser.closed()) {
             take(*pending, &response);
             self.pending.pop_front();
@@ -207,7 +208,7 @@ impl Session {
     /// If the server has responded before, but sent nothing for the only pending request, keeps that request for the
     /// next connection and returns true. With several pending requests none is kept, because it is unknown which of
     /// them the server has seen.
-    pub fn keep_request(&mut self, not_before: Instant) -> bool {
+    pub(crate) fn keep_request(&mut self, not_before: Instant) -> bool {
         if self.receive_state != ReceiveState::Complete || self.pending.len() != 1 {
             return false;
         }
@@ -227,7 +228,7 @@ impl Session {
     }
 
     /// Resets the state after the connection was lost, and returns the requests that will get no response.
-    pub fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = PendingRequest> + use<> {
+    pub(crate) fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = PendingRequest> + use<> {
         let lost = std::mem::take(&mut self.pending);
         let method = self.method;
         *self = Session {

@@ -26,7 +26,7 @@ const DIGITS: u8 = 3;
 
 /// The operation type of a request. Reports list the types in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Op {
+pub(crate) enum Op {
     /// A read of one key, or of several with `/mget`.
     Get,
     Put,
@@ -38,10 +38,10 @@ pub enum Op {
 }
 
 impl Op {
-    pub const ALL: [Op; 6] = [Op::Get, Op::Put, Op::Delete, Op::Scan, Op::Batch, Op::Request];
+    pub(crate) const ALL: [Op; 6] = [Op::Get, Op::Put, Op::Delete, Op::Scan, Op::Batch, Op::Request];
 
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Op::Get => "get",
             Op::Put => "put",
@@ -55,7 +55,7 @@ impl Op {
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The connection was refused, or could not be opened in time.
     Connect,
     /// This machine has no free port: too many connections were closed a moment ago.
@@ -91,14 +91,14 @@ impl std::fmt::Display for Failure {
 
 /// A latency histogram up to `LATENCY_HIGH`, in nanoseconds.
 #[must_use]
-pub fn histogram() -> Histogram<u64> {
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(nanos(LATENCY_HIGH), DIGITS)
         .expect("bounds and digits are constants that hdrhistogram takes")
 }
 
 /// The statistics of one operation type.
 #[derive(Clone, Debug)]
-pub struct OpStats {
+pub(crate) struct OpStats {
     /// The time from sending a request to the last byte of its response, including failed responses.
     pub service: Histogram<u64>,
     /// The latencies measured from the scheduled send time. `None` in a closed loop, where they equal the service
@@ -115,7 +115,7 @@ pub struct OpStats {
 
 /// The statistics of one interval on one thread or, after merging, of several threads and intervals.
 #[derive(Clone, Debug, Default)]
-pub struct RequestStats {
+pub(crate) struct RequestStats {
     ops: [Option<Box<OpStats>>; Op::ALL.len()],
     pub statuses: BTreeMap<u16, u64>,
     pub failures: BTreeMap<Failure, u64>,
@@ -165,7 +165,7 @@ impl TimelyCounts {
 
 /// When a request was intended, sent and answered.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
+pub(crate) struct Times {
     /// `None` in a closed loop.
     pub intended: Option<Instant>,
     pub sent: Instant,
@@ -176,7 +176,7 @@ pub struct Times {
 
 /// The result of validating a response.
 #[derive(Clone, Copy, Debug)]
-pub struct ResponseResult {
+pub(crate) struct ResponseResult {
     pub status: u16,
     pub failure: Option<Failure>,
     pub missing: bool,
@@ -192,24 +192,24 @@ impl OpStats {
 impl RequestStats {
     /// Returns the statistics of one operation type, or `None` if there were no such requests.
     #[must_use]
-    pub fn op(&self, op: Op) -> Option<&OpStats> {
+    pub(crate) fn op(&self, op: Op) -> Option<&OpStats> {
         self.ops[op as usize].as_deref()
     }
 
     /// Returns the operation types that occurred, with their statistics, in the order of [`Op::ALL`].
-    pub fn ops(&self) -> impl Iterator<Item = (Op, &OpStats)> {
+    pub(crate) fn ops(&self) -> impl Iterator<Item = (Op, &OpStats)> {
         Op::ALL.into_iter().filter_map(|op| Some((op, self.op(op)?)))
     }
 
     /// Requests that ended, of all kinds.
     #[must_use]
-    pub fn ended(&self) -> u64 {
+    pub(crate) fn ended(&self) -> u64 {
         self.ops().map(|(_, of)| of.ended).sum()
     }
 
     /// Requests that failed, of all kinds.
     #[must_use]
-    pub fn failed(&self) -> u64 {
+    pub(crate) fn failed(&self) -> u64 {
         self.ops().map(|(_, of)| of.failed).sum()
     }
 
@@ -226,7 +226,7 @@ impl RequestStats {
 
     /// The service times of all kinds together.
     #[must_use]
-    pub fn service(&self) -> Histogram<u64> {
+    pub(crate) fn service(&self) -> Histogram<u64> {
         let mut all = histogram();
         for (_, of) in self.ops() {
             add(&mut all, &of.service);
@@ -236,7 +236,7 @@ impl RequestStats {
 
     /// The response times of all kinds together; `None` in a closed loop.
     #[must_use]
-    pub fn response(&self) -> Option<Histogram<u64>> {
+    pub(crate) fn response(&self) -> Option<Histogram<u64>> {
         let mut all = None;
         for (_, of) in self.ops() {
             if let Some(response) = &of.response {
@@ -248,7 +248,7 @@ impl RequestStats {
 
     /// How much later than intended all requests were sent; `None` in a closed loop.
     #[must_use]
-    pub fn lag(&self) -> Option<Histogram<u64>> {
+    pub(crate) fn lag(&self) -> Option<Histogram<u64>> {
         let mut all = None;
         for some in [&self.waited, &self.held_up].into_iter().flatten() {
             add(all.get_or_insert_with(histogram), some);
@@ -257,7 +257,7 @@ impl RequestStats {
     }
 
     /// Counts a response.
-    pub fn answered(&mut self, op: Op, times: Times, result: ResponseResult) {
+    pub(crate) fn answered(&mut self, op: Op, times: Times, result: ResponseResult) {
         let of = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
         of.service.saturating_record(nanos(times.ended - times.sent));
         if let Some(intended) = times.intended {
@@ -278,7 +278,7 @@ impl RequestStats {
     }
 
     /// Keeps the first line of the first response with this error status. Markup and control characters are dropped.
-    pub fn record_error_body(&mut self, status: u16, body: &[u8]) {
+    pub(crate) fn record_error_body(&mut self, status: u16, body: &[u8]) {
         const CHARS_KEPT: usize = 200;
         self.said.entry(status).or_insert_with(|| {
             let text = String::from_utf8_lossy(&body[..body.len().min(4 * CHARS_KEPT)]);
@@ -290,7 +290,7 @@ impl RequestStats {
     }
 
     /// Returns a description and a count for each kind of failure.
-    pub fn reasons(&self) -> impl Iterator<Item = (String, u64)> {
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = (String, u64)> {
         self.failures.iter().map(|(failure, count)| {
             let said = match failure {
                 Failure::Status(status) => self.said.get(status).filter(|text| !text.is_empty()),
@@ -305,7 +305,7 @@ impl RequestStats {
     }
 
     /// Counts a request that will get no response.
-    pub fn lost(&mut self, op: Op, failure: Failure) {
+    pub(crate) fn lost(&mut self, op: Op, failure: Failure) {
         let of = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
         of.ended += 1;
         of.failed += 1;
@@ -313,7 +313,7 @@ impl RequestStats {
     }
 
     /// Adds what another thread or interval has counted.
-    pub fn merge(&mut self, other: &RequestStats) {
+    pub(crate) fn merge(&mut self, other: &RequestStats) {
         for (op, theirs) in other.ops() {
             let ours = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
             add(&mut ours.service, &theirs.service);

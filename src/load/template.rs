@@ -12,12 +12,9 @@ use std::fmt::Write;
 
 use super::keys::KeyFormat;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_template::*;
-
 /// A parsed text with its placeholders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Template {
+pub(crate) struct Template {
     parts: Vec<Part>,
 }
 
@@ -31,7 +28,7 @@ enum Part {
 }
 
 /// The values for the placeholders of one request.
-pub struct PlaceholderValues<'a> {
+pub(crate) struct PlaceholderValues<'a> {
     pub number: u64,
     pub key: u64,
     pub keys: &'a KeyFormat,
@@ -40,7 +37,7 @@ pub struct PlaceholderValues<'a> {
 
 impl Template {
     /// Parses a template. An error holds the byte offset and a description of the mistake.
-    pub fn parse(text: &str) -> Result<Template, (usize, String)> {
+    pub(crate) fn parse(text: &str) -> Result<Template, (usize, String)> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, inside)) = rest.split_once("{{") {
@@ -56,7 +53,7 @@ impl Template {
 
     /// Parses a file, which may hold anything: braces that are no placeholder are sent as they stand.
     #[must_use]
-    pub fn of_file(bytes: &[u8]) -> Template {
+    pub(crate) fn of_file(bytes: &[u8]) -> Template {
         let mut parts = Vec::new();
         let mut rest = bytes;
         let mut searched = 0;
@@ -84,7 +81,7 @@ impl Template {
 
     /// Returns the template with `text` prepended.
     #[must_use]
-    pub fn after(self, text: &str) -> Template {
+    pub(crate) fn after(self, text: &str) -> Template {
         let mut parts = Vec::new();
         put_text(&mut parts, text.as_bytes());
         parts.extend(self.parts);
@@ -93,7 +90,7 @@ impl Template {
 
     /// The text again, with its placeholders.
     #[must_use]
-    pub fn source(&self) -> Vec<u8> {
+    pub(crate) fn source(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for part in &self.parts {
             match part {
@@ -109,17 +106,17 @@ impl Template {
 
     /// True if the template has a placeholder.
     #[must_use]
-    pub fn has_placeholders(&self) -> bool {
+    pub(crate) fn has_placeholders(&self) -> bool {
         let is_placeholder = |part: &Part| !matches!(part, Part::Text(_));
         self.parts.iter().any(is_placeholder)
     }
 
     #[must_use]
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         self.parts.contains(&Part::Key)
     }
 
-    pub fn put(&self, out: &mut Vec<u8>, values: &mut PlaceholderValues<'_>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>, values: &mut PlaceholderValues<'_>) {
         for part in &self.parts {
             match part {
                 Part::Text(text) => out.extend_from_slice(text),

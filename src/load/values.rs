@@ -14,7 +14,7 @@ use std::fmt;
 
 /// How long values are, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Sizes {
+pub(crate) enum Sizes {
     Fixed(usize),
     /// All lengths from the first to the last are equally likely.
     Between(usize, usize),
@@ -26,7 +26,7 @@ pub enum Sizes {
 }
 
 /// The longest value the generator makes, in bytes, which is the longest the server accepts.
-pub use crate::base::limits::VALUE_BYTES_MAX;
+pub(crate) use crate::base::limits::VALUE_BYTES_MAX;
 
 impl fmt::Display for Sizes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,7 +99,7 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 
 /// Generates values that can later be recognised as its own.
 #[derive(Clone, Debug)]
-pub struct Values {
+pub(crate) struct Values {
     sizes: Sizes,
     text: Vec<u8>,
     /// The text of JSON records, if fillers are taken from it.
@@ -108,7 +108,7 @@ pub struct Values {
 
 impl Values {
     #[must_use]
-    pub fn new(sizes: Sizes) -> Values {
+    pub(crate) fn new(sizes: Sizes) -> Values {
         // The same in every run, whatever its seed, so that one run can check what another has written. With longer
         // values the text is longer, but begins alike.
         let mut rng = fastrand::Rng::with_seed(0x6b76);
@@ -127,12 +127,13 @@ impl Values {
     }
 
     #[must_use]
-    pub fn sizes(&self) -> Sizes {
+    pub(crate) fn sizes(&self) -> Sizes {
         self.sizes
     }
 
     /// Appends the value that write number `write` gives to a key; each write has its own number.
-    pub fn put(&self, out: &mut Vec<u8>, rng: &mut fastrand::Rng, key: u64, write: u64) {
+    #[cfg(test)]
+    pub(crate) fn put(&self, out: &mut Vec<u8>, rng: &mut fastrand::Rng, key: u64, write: u64) {
         let filler = self.put_head(out, self.sizes.draw(rng), key, write);
         out.extend_from_slice(filler);
     }
@@ -177,7 +178,7 @@ impl Values {
 
     /// Whether this may be a value of the key. A value too short to hold the two numbers is the same for all writes.
     #[must_use]
-    pub fn is_of(&self, value: &[u8], key: u64) -> bool {
+    pub(crate) fn is_of(&self, value: &[u8], key: u64) -> bool {
         let (filler, text) = match value.split_at_checked(HEAD_BYTES) {
             None => (value, self.letters(key, 0)),
             Some((head, filler)) => {

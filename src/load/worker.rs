@@ -24,10 +24,7 @@ use super::seconds::IntervalStats;
 use super::session::{PendingRequest, Session, State};
 use super::stats::{Failure, Op, RequestStats};
 use crate::base::time::Instant;
-use crate::http::request::Method;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_worker::*;
+use crate::http::Method;
 
 /// A connection that could not be opened is tried again after this; each try costs one request of the run.
 const REOPEN_PAUSE: Duration = Duration::from_millis(10);
@@ -36,7 +33,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A socket operation that the worker asks the driver to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SocketAction {
+pub(crate) enum SocketAction {
     /// Connect the connection with the first index to the target with the second.
     Open(usize, usize),
     Close(usize),
@@ -45,7 +42,7 @@ pub enum SocketAction {
 }
 
 /// One thread's part of a run.
-pub struct Worker<'a> {
+pub(crate) struct Worker<'a> {
     plan: Cow<'a, LoadPlan>,
     requests: Requests<'a>,
     schedule: Schedule,
@@ -99,7 +96,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Does what is due, and leaves in `todo` what the driver must do now.
-    pub fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         self.seconds.advance(now);
         if now.since(self.last_sweep) >= SWEEP_INTERVAL || self.last_sweep == Instant(0) {
             self.last_sweep = now;
@@ -117,7 +114,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Records that the driver woke up this much too late.
-    pub fn woken(&mut self, late: Duration) {
+    pub(crate) fn woken(&mut self, late: Duration) {
         self.schedule.add_client_lag(late);
     }
 
@@ -140,7 +137,7 @@ impl<'a> Worker<'a> {
 
     /// When the driver must call [`Worker::tick`] again at the latest.
     #[must_use]
-    pub fn due(&self, now: Instant) -> Instant {
+    pub(crate) fn due(&self, now: Instant) -> Instant {
         let sweep = self.last_sweep + SWEEP_INTERVAL;
         let next = self.schedule.due(now, !self.available.is_empty());
         next.map_or(sweep, |next| sweep.min(next))
@@ -148,18 +145,18 @@ impl<'a> Worker<'a> {
 
     /// Whether everything is sent and answered, or the run was asked to stop and has waited long enough.
     #[must_use]
-    pub fn is_done(&self, now: Instant) -> bool {
+    pub(crate) fn is_done(&self, now: Instant) -> bool {
         self.schedule.is_stop_timed_out(now)
             || !self.schedule.may_send(now) && self.sessions.iter().all(|session| session.depth() == 0)
     }
 
     /// Stops sending requests.
-    pub fn stop(&mut self, now: Instant) {
+    pub(crate) fn stop(&mut self, now: Instant) {
         self.schedule.stop(now);
     }
 
     /// A connection is established.
-    pub fn opened(&mut self, at: usize, now: Instant) {
+    pub(crate) fn opened(&mut self, at: usize, now: Instant) {
         // A request has been waiting for it since then, or since the start of the run.
         let since = match self.sessions[at].state {
             State::Opening(since) => since.max(self.schedule.start),
@@ -174,18 +171,18 @@ impl<'a> Worker<'a> {
     }
 
     #[must_use]
-    pub fn is_open(&self, at: usize) -> bool {
+    pub(crate) fn is_open(&self, at: usize) -> bool {
         self.sessions[at].state == State::Open
     }
 
     /// Whether the connection is still being opened.
     #[must_use]
-    pub fn is_opening(&self, at: usize) -> bool {
+    pub(crate) fn is_opening(&self, at: usize) -> bool {
         matches!(self.sessions[at].state, State::Opening(_))
     }
 
     /// Takes bytes that have arrived. The connection is to be kept unless `todo` says otherwise.
-    pub fn received(&mut self, at: usize, now: Instant, bytes: &[u8]) {
+    pub(crate) fn received(&mut self, at: usize, now: Instant, bytes: &[u8]) {
         if !self.is_open(at) {
             return;
         }
@@ -212,7 +209,7 @@ impl<'a> Worker<'a> {
     }
 
     /// The server has closed the connection.
-    pub fn ended(&mut self, at: usize, now: Instant) {
+    pub(crate) fn ended(&mut self, at: usize, now: Instant) {
         if !self.is_open(at) {
             return;
         }
@@ -230,7 +227,7 @@ impl<'a> Worker<'a> {
     }
 
     /// A connection failed, and with it all requests in flight on it.
-    pub fn broken(&mut self, at: usize, now: Instant, failure: Failure) {
+    pub(crate) fn broken(&mut self, at: usize, now: Instant, failure: Failure) {
         let opening = self.is_opening(at);
         let is_stale_event = opening && failure == Failure::Closed;
         if self.is_closed(at) || is_stale_event {
@@ -300,17 +297,17 @@ impl<'a> Worker<'a> {
 
     /// The bytes to send. None before the connection is established: a request may be waiting for that.
     #[must_use]
-    pub fn output(&self, at: usize) -> &[u8] {
+    pub(crate) fn output(&self, at: usize) -> &[u8] {
         if self.is_open(at) { self.sessions[at].output() } else { &[] }
     }
 
-    pub fn wrote(&mut self, at: usize, bytes: usize) {
+    pub(crate) fn wrote(&mut self, at: usize, bytes: usize) {
         self.seconds.stats.bytes_out += bytes as u64;
         self.sessions[at].wrote(bytes);
     }
 
     /// All output of this connection has been written.
-    pub fn written(&mut self, at: usize, now: Instant) {
+    pub(crate) fn written(&mut self, at: usize, now: Instant) {
         self.sessions[at].written(now);
     }
 
@@ -391,12 +388,12 @@ impl<'a> Worker<'a> {
     }
 
     /// The intervals that are over since the last call, oldest first.
-    pub fn complete(&mut self) -> impl Iterator<Item = (u32, RequestStats)> + '_ {
+    pub(crate) fn complete(&mut self) -> impl Iterator<Item = (u32, RequestStats)> + '_ {
         self.seconds.complete.drain(..)
     }
 
     /// Adds the processor time this thread has used during the last `watched`.
-    pub fn busy(&mut self, busy: Duration, watched: Duration) {
+    pub(crate) fn busy(&mut self, busy: Duration, watched: Duration) {
         self.seconds.stats.busy += busy;
         self.seconds.stats.watched += watched;
     }
@@ -409,7 +406,7 @@ impl<'a> Worker<'a> {
     /// Finishes the thread's work. Returns the current second and its statistics, when the last request ended, and the
     /// number of requests that were due but never sent.
     #[must_use]
-    pub fn finish(self, now: Instant) -> (u32, RequestStats, Instant, u64) {
+    pub(crate) fn finish(self, now: Instant) -> (u32, RequestStats, Instant, u64) {
         let unsent = self.schedule.unsent(now);
         let mut seconds = self.seconds;
         seconds.stats.keys_end = self.requests.keys_end();

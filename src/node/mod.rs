@@ -66,9 +66,9 @@ mod admin;
 pub mod api;
 mod coordinator;
 mod event_loop;
-pub mod peer;
+pub(crate) mod peer;
 mod reconfig;
-pub mod repair;
+pub(crate) mod repair;
 mod replica;
 mod shards;
 pub(crate) mod shared;
@@ -114,13 +114,9 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::wire::key_groups::topology_text;
 
-pub use self::event_loop::credentials::Credentials;
-pub use self::shared::logging::LogHandler;
-pub use self::shared::opened_shards::Started;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::node::*;
-pub use crate::compat::node::{Config, NodeError, run};
+pub(crate) use self::event_loop::credentials::Credentials;
+pub(crate) use self::shared::logging::LogHandler;
+pub(crate) use self::shared::opened_shards::Started;
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
@@ -166,7 +162,7 @@ pub(crate) struct NodeConfig {
 }
 
 /// Called on core 0, once, when all shards of all cores are open and every core accepts connections.
-pub type Announce = Box<dyn FnOnce(&Started)>;
+pub(crate) type Announce = Box<dyn FnOnce(&Started)>;
 
 /// Serves on this core until `Rt::stop` is raised, or a part of the node fails (which raises it).
 ///

@@ -9,10 +9,10 @@ use super::dial::dial;
 use super::{RESPONSE_BYTES_MAX, Request, Server};
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
+use crate::http::Method;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::query::decode_path;
-use crate::http::request::Method;
 use crate::rt::threaded::Clock;
 use crate::rt::threaded::net::Sockets;
 
@@ -23,7 +23,7 @@ const RATE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RATE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A blocking HTTP client connection, owned by one thread. It connects on demand, and is reused as long as possible.
-pub struct Connection {
+pub(crate) struct Connection {
     clock: Clock,
     sockets: Sockets,
     /// The number of the only open socket.
@@ -62,7 +62,7 @@ pub(crate) struct LastFields {
 
 /// A response, with the headers that clients of kvstore use.
 #[derive(Debug)]
-pub struct Response {
+pub(crate) struct Response {
     pub status: u16,
     /// The value of `X-KV-Version`.
     pub version: Option<Version>,
@@ -75,7 +75,7 @@ pub struct Response {
 
 /// The failure of a request that got no response.
 #[derive(Debug)]
-pub struct ClientError {
+pub(crate) struct ClientError {
     /// True if any part of the request was written to the socket, so that the server may have executed it.
     pub sent: bool,
     /// The cause. `InvalidData` means that the response is not valid HTTP.
@@ -91,7 +91,7 @@ impl fmt::Display for ClientError {
 impl std::error::Error for ClientError {}
 
 impl Connection {
-    pub fn new(clock: Clock) -> io::Result<Connection> {
+    pub(crate) fn new(clock: Clock) -> io::Result<Connection> {
         Ok(Connection {
             clock,
             sockets: Sockets::new()?,
@@ -116,7 +116,7 @@ impl Connection {
     }
 
     /// Closes the connection, and discards any partial response.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.sockets.close(self.socket);
         self.server = None;
         self.input.clear();
@@ -125,7 +125,7 @@ impl Connection {
 
     /// Switches to streaming mode, in which [`Connection::send`] returns as soon as the first lines of an NDJSON
     /// response have arrived. Call [`Connection::close`] before the next request.
-    pub fn stream(&mut self) {
+    pub(crate) fn stream(&mut self) {
         self.take_chunk = Some(ResponseParser::take_lines);
     }
 
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Waits for the next chunk of a streamed response.
-    pub fn more_lines(&mut self, timeout: Duration) -> io::Result<Vec<u8>> {
+    pub(crate) fn more_lines(&mut self, timeout: Duration) -> io::Result<Vec<u8>> {
         if self.server.is_none() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
@@ -160,12 +160,17 @@ impl Connection {
     }
 
     /// Waits for `pause`, or less if the server closes the connection meanwhile.
-    pub fn wait_idle(&mut self, pause: Duration) -> io::Result<()> {
+    pub(crate) fn wait_idle(&mut self, pause: Duration) -> io::Result<()> {
         self.sockets.wait(pause, &mut Vec::new())
     }
 
     /// Sends one request, and waits at most `timeout` for the response.
-    pub fn send(&mut self, server: &Server, request: &Request, timeout: Duration) -> Result<Response, ClientError> {
+    pub(crate) fn send(
+        &mut self,
+        server: &Server,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
         let mut written = 0;
         let method = request.method;
         let bytes = request.bytes(&server.host);
@@ -320,7 +325,7 @@ impl Response {
     }
 
     /// Converts a parsed HTTP response. Fails if it has an invalid `X-KV-Version`, which no node sends.
-    pub fn of(answer: &Answer<'_>) -> Result<Response, &'static str> {
+    pub(crate) fn of(answer: &Answer<'_>) -> Result<Response, &'static str> {
         let version = match answer.field("x-kv-version") {
             None => None,
             Some(text) => Some(Version::parse(text).ok_or("X-KV-Version is not a valid version")?),

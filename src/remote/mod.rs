@@ -4,41 +4,38 @@
 //! failover, retries and typed errors.
 
 pub(crate) mod client;
-pub mod connection;
+pub(crate) mod connection;
 mod dial;
-pub mod once;
+pub(crate) mod once;
 
 use std::io;
 use std::net::SocketAddr;
 
+use crate::http::Method;
 use crate::http::client::request;
-use crate::http::request::Method;
 use crate::rt::blocking_fs;
 use crate::rt::threaded::net::Sockets;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::remote::*;
-
 /// The maximum size of a response body, in bytes. It exceeds any page of a scan, but keeps a response from exhausting
 /// the memory.
-pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The prefix of the name of a server that is reached over TLS.
-pub const HTTPS: &str = "https://";
+pub(crate) const HTTPS: &str = "https://";
 
 /// Returns whether the server `name` is reached over TLS, and its `host:port`.
 #[must_use]
-pub fn split_scheme(name: &str) -> (bool, &str) {
+pub(crate) fn split_scheme(name: &str) -> (bool, &str) {
     name.strip_prefix(HTTPS).map_or((false, name), |authority| (true, authority))
 }
 
 /// Resolves the server `name` to its addresses.
-pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     blocking_fs::resolve(split_scheme(name).1)
 }
 
 /// Starts a non-blocking connection from socket `number` to `address`, with TLS if `name` begins with [`HTTPS`].
-pub fn open(sockets: &mut Sockets, number: usize, name: &str, address: SocketAddr) -> io::Result<()> {
+pub(crate) fn open(sockets: &mut Sockets, number: usize, name: &str, address: SocketAddr) -> io::Result<()> {
     match split_scheme(name) {
         (true, authority) => sockets.open_tls(number, address, authority),
         (false, _) => sockets.open(number, address),
@@ -55,8 +52,8 @@ pub struct Server {
 
 impl Server {
     /// Resolves `host:port`, and chooses the first of its addresses that accepts connections.
-    pub fn find(authority: &str) -> io::Result<Server> {
-        Ok(Server { host: authority.to_owned(), address: once::reachable_as(authority, &resolve(authority)?)? })
+    pub(crate) fn find(authority: &str) -> io::Result<Server> {
+        Ok(Server { host: authority.to_owned(), address: once::reachable(authority, &resolve(authority)?)? })
     }
 }
 
@@ -68,7 +65,7 @@ impl From<&Server> for Server {
 
 /// An HTTP request that can be sent to any server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub(crate) struct Request {
     pub method: Method,
     /// The percent-encoded path and query.
     pub target: String,
@@ -79,13 +76,13 @@ pub struct Request {
 
 impl Request {
     #[must_use]
-    pub fn new(method: Method, target: impl Into<String>) -> Request {
+    pub(crate) fn new(method: Method, target: impl Into<String>) -> Request {
         Request { method, target: target.into(), fields: Vec::new(), body: None }
     }
 
     /// Adds a header, unless `value` is `None`.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: Option<&str>) -> Request {
+    pub(crate) fn with(mut self, name: &'static str, value: Option<&str>) -> Request {
         self.fields.extend(value.map(|value| (name, value.to_owned())));
         self
     }
@@ -97,7 +94,7 @@ impl Request {
 
     /// Encodes the request for the server `host`.
     #[must_use]
-    pub fn bytes(&self, host: &str) -> Vec<u8> {
+    pub(crate) fn bytes(&self, host: &str) -> Vec<u8> {
         let fields: Vec<(&str, &str)> = self.fields.iter().map(|of| (of.0, &*of.1)).collect();
         let mut out = Vec::new();
         let body = self.body.as_deref();

@@ -7,31 +7,22 @@ use std::time::Duration;
 use super::connection::{Connection, Response};
 use super::dial::dial;
 use super::{Request, Server};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::threaded::Clock;
 use crate::rt::threaded::net::Sockets;
 
 /// How long a server may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that `address` accepts connections.
-pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<()> {
-    dial(&mut Sockets::new()?, "", &[address], timeout).map(drop)
-}
-
-/// Returns the first of a server's addresses that accepts connections.
-pub fn reachable(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
-    reachable_as("", addresses)
-}
-
-/// Like [`reachable`], with a TLS handshake if `name` begins with `https://`.
-pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
+/// Returns the first of a server's addresses that accepts connections, with a TLS handshake if `name` begins with
+/// `https://`.
+pub(crate) fn reachable(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     Ok(addresses[dial(&mut Sockets::new()?, name, addresses, CONNECT_TIMEOUT)?])
 }
 
 /// Sends a GET, and returns the status and body of the response. `authorization` is the value of the `Authorization`
 /// header. Fails if no valid HTTP response arrives within `timeout`.
-pub fn get(
+pub(crate) fn get(
     server: impl Into<Server>,
     path: &str,
     authorization: Option<&str>,
@@ -43,7 +34,7 @@ pub fn get(
 
 /// True if a kvstore node answers at `server`.
 #[must_use]
-pub fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
+pub(crate) fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
     send_get(&server.into(), "/health", None, timeout).is_ok_and(|response| response.ours)
 }
 

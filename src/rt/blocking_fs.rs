@@ -12,25 +12,23 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-pub use crate::compat::private_file::read_private;
-
 /// A file this large is not a settings or identity file.
 const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads an entire file, or returns `None` if it does not exist. A file above 1 MiB gives `InvalidData`. A pipe gives
 /// `InvalidInput`, because it would make startup wait for a writer. /dev/null reads as an empty file.
-pub fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_within(path, SMALL_FILE_BYTES_MAX)
 }
 
 /// [`read_small`] with a limit of `bytes_max` bytes.
-pub fn read_within(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_within(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     read_if(path, bytes_max, |_| Ok(()))
 }
 
 /// Reads a small file with a secret. Only its owner may change it. Its group may read it, because Debian, systemd and
 /// Kubernetes provide secrets that way.
-pub fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_without(path, 0o026)
 }
 
@@ -74,12 +72,12 @@ fn read_if(
 }
 
 /// Resolves a `host:port` to its addresses. This may block for seconds.
-pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     super::lookup::addresses(name)
 }
 
 /// Atomically and durably replaces `path`: temporary file beside it, fsync, rename, fsync of the directory.
-pub fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
     super::dir_guard::check();
     let tmp = temp_path(path);
     let mut file = fs::File::create(&tmp)?;
@@ -96,7 +94,7 @@ pub fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Writes a file named on the command line, as [`replace_small`] does. A device, pipe or symbolic link is written to
 /// instead of being replaced.
-pub fn write_named(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_named(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if !is_replaceable(path) {
         let mut options = fs::OpenOptions::new();
         return options.write(true).truncate(true).open(path)?.write_all(bytes);
@@ -105,7 +103,7 @@ pub fn write_named(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Checks that [`write_named`] can work, by creating and removing its temporary file.
-pub fn check_named(path: &Path) -> io::Result<()> {
+pub(crate) fn check_named(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
@@ -118,17 +116,17 @@ pub fn check_named(path: &Path) -> io::Result<()> {
 }
 
 /// A regular file named on the command line, which is first read and then appended to.
-pub struct AppendFile(fs::File);
+pub(crate) struct AppendFile(fs::File);
 
 impl AppendFile {
-    pub fn open(path: &Path) -> io::Result<AppendFile> {
+    pub(crate) fn open(path: &Path) -> io::Result<AppendFile> {
         let file = fs::OpenOptions::new().read(true).append(true).open(path)?;
         if file.metadata()?.is_file() { Ok(AppendFile(file)) } else { Err(io::Error::other("not a plain file")) }
     }
 
     /// Returns a reader for the existing content, which can be read only once.
     #[must_use]
-    pub fn content(&self) -> impl Read {
+    pub(crate) fn content(&self) -> impl Read {
         &self.0
     }
 
@@ -137,11 +135,11 @@ impl AppendFile {
     }
 
     /// Truncates the file to `bytes` bytes.
-    pub fn truncate(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
     }
 
-    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all(bytes)
     }
 }
@@ -159,17 +157,17 @@ fn is_replaceable(path: &Path) -> bool {
 }
 
 /// Creates a folder and its missing parents. Each is durable once its parent is synced.
-pub fn create_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)
 }
 
 /// Makes the names in a folder durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
 /// Names in a folder; none when it does not exist.
-pub fn list(dir: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn list(dir: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -184,7 +182,7 @@ pub(crate) fn is_file_or_pipe(path: &Path) -> bool {
 
 /// True if `path`, which need not exist yet, is `dir` or is inside it.
 #[must_use]
-pub fn is_within(path: &Path, dir: &Path) -> bool {
+pub(crate) fn is_within(path: &Path, dir: &Path) -> bool {
     let (Ok(dir), Ok(path)) = (dir.canonicalize(), std::path::absolute(path)) else {
         return false;
     };
@@ -194,7 +192,7 @@ pub fn is_within(path: &Path, dir: &Path) -> bool {
 
 /// True if every user of the host can access the directory. Returns false if that cannot be determined.
 #[must_use]
-pub fn is_open_to_all(dir: &Path) -> bool {
+pub(crate) fn is_open_to_all(dir: &Path) -> bool {
     let allows = |path: &Path, bits: u32| fs::metadata(path).is_ok_and(|metadata| metadata.mode() & bits != 0);
     let Ok(dir) = dir.canonicalize() else {
         return false;

@@ -47,7 +47,7 @@ pub(super) enum BufInner {
 
 /// A whole file as bytes, for recovery and tools: a memory map in production. Never used while serving (a page fault
 /// would stall the core).
-pub struct Mapped(MappedInner);
+pub(crate) struct Mapped(MappedInner);
 
 pub(super) enum MappedInner {
     Map(linux::Mapped),
@@ -66,7 +66,7 @@ impl Rt {
     }
 
     /// Maps an existing file read-only. Bytes that a failed sync has left only in the page cache are discarded.
-    pub async fn map(&self, path: &Path) -> io::Result<Mapped> {
+    pub(crate) async fn map(&self, path: &Path) -> io::Result<Mapped> {
         Ok(Mapped(match &self.0 {
             Inner::Linux(core) => MappedInner::Map(core.map(path).await?),
             Inner::Sim(process) => MappedInner::Plain(process.map(path).await?),
@@ -112,12 +112,12 @@ impl Rt {
 
     /// Gives a file that no longer changes a second name, which must be free. Where a hard link cannot be made, the
     /// file is copied. Durable after `sync_dir` of its parent.
-    pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+    pub(crate) async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         either!(&self.0, runtime => runtime.link(from, to).await)
     }
 
     /// Removes an empty directory. Durable after `sync_dir` of the parent.
-    pub async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         either!(&self.0, runtime => runtime.remove_dir(dir).await)
     }
 
@@ -138,16 +138,12 @@ impl File {
 
     /// Length in bytes: as found at open, grown by writes.
     #[must_use]
+    #[expect(clippy::len_without_is_empty, reason = "callers need only the length")]
     pub fn len(&self) -> u64 {
         match &self.inner {
             FileInner::Linux(file) => file.len(),
             FileInner::Sim(file) => file.len(),
         }
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     /// Has a node end soon after this file is removed, as long as it is open.
@@ -237,7 +233,7 @@ impl File {
 
     /// Gives an empty file this length, and all the space it needs, without writing to it. `Unsupported` on some file
     /// systems.
-    pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) async fn allocate(&self, bytes: u64) -> io::Result<()> {
         match &self.inner {
             FileInner::Linux(file) => file.allocate(bytes).await,
             FileInner::Sim(file) => file.allocate(bytes).await,
@@ -279,7 +275,7 @@ impl DerefMut for Buf {
 
 impl Mapped {
     /// Releases the memory of the bytes before offset `upto`, which the caller will not need again soon.
-    pub fn release_before(&self, upto: usize) {
+    pub(crate) fn release_before(&self, upto: usize) {
         if let MappedInner::Map(map) = &self.0 {
             map.release_before(upto);
         }

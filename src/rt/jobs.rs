@@ -7,18 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::threaded::threads::run;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::rt::in_jobs::*;
-
 /// The number of threads this machine runs at once.
 #[must_use]
-pub fn jobs_at_once() -> usize {
+pub(crate) fn jobs_at_once() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `on_result`. Once
 /// `on_result` returns `false`, no further work is started.
-pub fn run_parallel<T: Send>(
+pub(crate) fn run_parallel<T: Send>(
     numbers: Range<u64>,
     jobs: usize,
     work: impl Fn(u64) -> T + Sync,

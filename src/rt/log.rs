@@ -39,7 +39,7 @@ const TERMINAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a line goes besides the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Echo {
+pub(crate) enum Echo {
     Stdout,
     Stderr,
     FileOnly,
@@ -47,13 +47,13 @@ pub enum Echo {
 
 /// A handle through which any thread can log. All clones feed one writer.
 #[derive(Clone)]
-pub struct LogSink {
+pub(crate) struct LogSink {
     lines: SyncSender<Option<(Echo, String)>>,
     dropped: Arc<AtomicU64>,
 }
 
 /// The two writer threads. Owned by `main`.
-pub struct LogWriter {
+pub(crate) struct LogWriter {
     lines: SyncSender<Option<(Echo, String)>>,
     file: JoinHandle<()>,
     /// Disconnects once all lines have been written to the terminal.
@@ -61,7 +61,7 @@ pub struct LogWriter {
 }
 
 /// Opens `path` for appending and starts the writers.
-pub fn start(path: &Path) -> io::Result<(LogSink, LogWriter)> {
+pub(crate) fn start(path: &Path) -> io::Result<(LogSink, LogWriter)> {
     start_with(path, show)
 }
 
@@ -147,7 +147,7 @@ impl LineReceiver {
 impl LogSink {
     /// Queues complete lines, each with its line feed. Never blocks: if the queue is full, the text is dropped and
     /// counted.
-    pub fn send(&self, echo: Echo, text: String) {
+    pub(crate) fn send(&self, echo: Echo, text: String) {
         if self.lines.try_send(Some((echo, text))).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -157,7 +157,7 @@ impl LogSink {
 impl LogWriter {
     /// Waits until everything sent so far is in the file and, unless nobody reads there, on the terminal. What other
     /// handles send later is lost.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         // An error means that the writer is gone already, which the join reports.
         self.lines.send(None).unwrap_or_default();
         self.file.join().expect("the log writer does not panic");

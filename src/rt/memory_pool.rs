@@ -29,7 +29,7 @@ const PROGRESS_CHECKS: u32 = 10;
 
 /// The memory budget of requests, shared by all cores of a node. Clones are handles on the same pool.
 #[derive(Clone, Debug)]
-pub struct MemoryPool(Arc<Inner>);
+pub(crate) struct MemoryPool(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -51,7 +51,7 @@ struct PoolState {
 
 /// Memory that a request has reserved. It is released when this is dropped.
 #[derive(Debug)]
-pub struct Grant {
+pub(crate) struct Grant {
     pool: MemoryPool,
     bytes: u64,
 }
@@ -69,19 +69,19 @@ impl Default for MemoryPool {
 
 impl MemoryPool {
     /// Sets the bytes for all requests together.
-    pub fn resize(&self, size: u64) {
+    pub(crate) fn resize(&self, size: u64) {
         self.0.size.store(size, Ordering::Relaxed);
         self.change(|queue| queue.resize(size));
     }
 
     #[must_use]
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.0.size.load(Ordering::Relaxed)
     }
 
     /// Bytes that requests hold, as far as they have been counted.
     #[must_use]
-    pub fn held(&self) -> u64 {
+    pub(crate) fn held(&self) -> u64 {
         self.0.held.load(Ordering::Relaxed)
     }
 
@@ -102,20 +102,20 @@ impl MemoryPool {
     }
 
     /// Adjusts the count of bytes that requests hold without a reservation.
-    pub fn count(&self, more: i64) {
+    pub(crate) fn count(&self, more: i64) {
         self.change(|queue| queue.add_unreserved(more));
     }
 
     /// Reserves `bytes` if enough memory is free and no request is waiting.
     #[must_use]
-    pub fn take(&self, bytes: u64) -> Option<Grant> {
+    pub(crate) fn take(&self, bytes: u64) -> Option<Grant> {
         let taken = self.change(|queue| queue.take(bytes));
         taken.then(|| self.grant(bytes))
     }
 
     /// Reserves `bytes`, waiting in FIFO order. Returns `None` if the queue has not advanced for `timeout`. There is
     /// no timeout while the queue advances: no request can overtake, and a retry would start again at the back.
-    pub async fn wait(&self, rt: &Rt, bytes: u64, timeout: Duration) -> Option<Grant> {
+    pub(crate) async fn wait(&self, rt: &Rt, bytes: u64, timeout: Duration) -> Option<Grant> {
         if let Some(grant) = self.take(bytes) {
             return Some(grant);
         }
@@ -212,12 +212,12 @@ impl Drop for Waiter<'_> {
 
 impl Grant {
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Enlarges the reservation without waiting. Returns false if there is not enough memory.
-    pub fn extend(&mut self, bytes: u64) -> bool {
+    pub(crate) fn extend(&mut self, bytes: u64) -> bool {
         let extended = self.pool.change(|queue| queue.extend(bytes));
         self.bytes += if extended { bytes } else { 0 };
         extended

@@ -112,7 +112,7 @@ pub fn mesh<M: Send>(cores: usize) -> Vec<Port<M>> {
 impl<M: Send> Port<M> {
     /// Cores in the mesh, this one included.
     #[must_use]
-    pub fn cores(&self) -> usize {
+    pub(crate) fn cores(&self) -> usize {
         self.outboxes.len()
     }
 

@@ -17,33 +17,33 @@
 //! [`mesh`], [`stop`], [`memory_pool`], `core_loads`, `disk`, [`resolve`], [`reload`], [`tls`] and [`log`].
 
 pub(crate) mod arena;
-pub mod blocking_fs;
+pub(crate) mod blocking_fs;
 pub(crate) mod core_loads;
 pub(crate) mod dir_guard;
 pub(crate) mod disk;
 mod epoll;
 pub mod file;
-pub mod jobs;
-pub(crate) mod linux;
-pub mod log;
+pub(crate) mod jobs;
+pub mod linux;
+pub(crate) mod log;
 mod lookup;
-pub mod memory_pool;
+pub(crate) mod memory_pool;
 pub mod mesh;
 pub mod net;
-pub mod notify;
+pub(crate) mod notify;
 pub(crate) mod rate_limit;
-pub mod read_handle;
-pub mod reload;
-pub mod resolve;
+pub(crate) mod read_handle;
+pub(crate) mod reload;
+pub(crate) mod resolve;
 pub(crate) mod semaphore;
 pub mod sim;
 pub(crate) mod spool;
 pub mod stop;
 mod tcp;
 pub mod threaded;
-pub mod tls;
+pub(crate) mod tls;
 pub(crate) mod tree;
-pub mod usage;
+pub(crate) mod usage;
 pub(crate) mod xattr;
 
 use std::future::Future;
@@ -52,10 +52,6 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use crate::base::time::Instant;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::rt::*;
-pub use crate::compat::uring;
 
 /// A handle on the runtime of one core. It never leaves that core, and clones share the same state.
 #[derive(Clone)]
@@ -124,13 +120,13 @@ impl Rt {
 
     /// Wall clock, milliseconds since 1970. May jump either way.
     #[must_use]
-    pub fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         either!(&self.0, runtime => runtime.wall_ms())
     }
 
     /// 64 unpredictable bits (in simulation: from the seed), for salts and identities.
     #[must_use]
-    pub fn entropy(&self) -> u64 {
+    pub(crate) fn entropy(&self) -> u64 {
         either!(&self.0, runtime => runtime.entropy())
     }
 
@@ -149,7 +145,7 @@ impl Rt {
     /// Called by the event loop between two iterations. Lets the other tasks run, and the reactor too if it is due.
     /// Queued disk operations are submitted at once, unless `is_busy` is set: many requests are then waiting, and their
     /// operations are batched.
-    pub async fn yield_event_loop(&self, is_busy: bool) {
+    pub(crate) async fn yield_event_loop(&self, is_busy: bool) {
         either!(&self.0, runtime => runtime.yield_event_loop(is_busy).await);
     }
 
@@ -175,7 +171,7 @@ impl Rt {
 
     /// Reports that a lot of memory has been freed, so that a background thread returns it to the operating system
     /// after a delay. The calling core only wakes that thread.
-    pub fn trim_heap(&self) {
+    pub(crate) fn trim_heap(&self) {
         if let Inner::Linux(core) = &self.0 {
             core.trim_heap();
         }
@@ -183,7 +179,7 @@ impl Rt {
 
     /// The memory budget that all requests of this node share.
     #[must_use]
-    pub fn memory_pool(&self) -> &memory_pool::MemoryPool {
+    pub(crate) fn memory_pool(&self) -> &memory_pool::MemoryPool {
         either!(&self.0, runtime => runtime.memory_pool())
     }
 

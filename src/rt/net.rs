@@ -93,7 +93,7 @@ impl Rt {
 impl Net {
     /// Enables TLS for new connections. Simulated connections never use TLS.
     #[must_use]
-    pub fn with_tls(self, tls: Option<Tls>) -> Net {
+    pub(crate) fn with_tls(self, tls: Option<Tls>) -> Net {
         Net(match (self.0, tls) {
             (NetInner::Linux(net), Some(tls)) => NetInner::Tls(Box::new(linux::TlsNet::new(net, tls))),
             (net, _) => net,
@@ -101,7 +101,7 @@ impl Net {
     }
 
     /// Replaces the TLS configuration that was passed to [`Net::with_tls`]. Open connections keep their sessions.
-    pub fn renew(&mut self, tls: Tls) {
+    pub(crate) fn renew(&mut self, tls: Tls) {
         if let NetInner::Tls(net) = &mut self.0 {
             net.tls = tls;
         }
@@ -110,14 +110,14 @@ impl Net {
     /// Returns the TLS channel binding, which only the two endpoints know, or `None` if the connection is not
     /// encrypted.
     #[must_use]
-    pub fn binding(&self, token: Token) -> Option<Binding> {
+    pub(crate) fn binding(&self, token: Token) -> Option<Binding> {
         self.session(token)?.binding()
     }
 
     /// Returns whether a TLS handshake is in progress, and the memory in bytes of the session and its buffered records.
     #[inline]
     #[must_use]
-    pub fn tls_progress(&self, token: Token) -> (bool, usize) {
+    pub(crate) fn tls_progress(&self, token: Token) -> (bool, usize) {
         match &self.0 {
             NetInner::Tls(net) => net.progress(token),
             _ => (false, 0),
@@ -189,7 +189,7 @@ impl Net {
 
     /// Like [`Net::connect`], but with TLS if this node has it. The server must then present a certificate for the host
     /// of `authority`. The handshake needs read interest.
-    pub fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
+    pub(crate) fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
         match &mut self.0 {
             NetInner::Tls(net) => net.dial(to, authority),
             _ => self.connect(to),

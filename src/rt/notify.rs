@@ -10,12 +10,9 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::rt::in_notify::*;
-
 /// A state of the node that is reported to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServiceState {
+pub(crate) enum ServiceState {
     /// Clients are served.
     Ready,
     /// Shutdown has begun.
@@ -23,7 +20,7 @@ pub enum ServiceState {
 }
 
 /// Reports a state to the service manager, if there is one. Any thread may call this, and it never blocks.
-pub fn notify(state: ServiceState) {
+pub(crate) fn notify(state: ServiceState) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         // A failure is ignored, because there is nowhere to report it.
         send(&socket, state).unwrap_or_default();

@@ -20,7 +20,7 @@ use super::semaphore::Permits;
 use super::{Inner, Rt};
 
 /// A handle on a read-only file. The file must not be renamed or removed, because it may be reopened by its path.
-pub struct ReadHandle {
+pub(crate) struct ReadHandle {
     rt: Rt,
     path: PathBuf,
     len: u64,
@@ -30,7 +30,7 @@ pub struct ReadHandle {
 
 impl Rt {
     /// Opens `path` for reading, now and later.
-    pub async fn open_reader(&self, path: &Path) -> io::Result<ReadHandle> {
+    pub(crate) async fn open_reader(&self, path: &Path) -> io::Result<ReadHandle> {
         let mut reader = ReadHandle { rt: self.clone(), path: path.to_owned(), len: 0, cached: RefCell::default() };
         let len = reader.file().await?.0.len();
         reader.len = len;
@@ -41,17 +41,12 @@ impl Rt {
 impl ReadHandle {
     /// Length in bytes, as found at open.
     #[must_use]
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// As [`File::read_at`].
-    pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(crate) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         self.read_as(IoClass::Read, pos, len).await
     }
 

@@ -20,15 +20,12 @@ use std::time::Duration;
 
 use super::blocking_fs;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::rt::in_resolve::*;
-
 /// Pause between two rounds of lookups.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// The cached addresses of a growing list of host names. Clones share one cache.
 #[derive(Clone, Debug)]
-pub struct AddressCache(Arc<(Mutex<Vec<Entry>>, Condvar)>);
+pub(crate) struct AddressCache(Arc<(Mutex<Vec<Entry>>, Condvar)>);
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -52,7 +49,7 @@ impl FromIterator<Vec<SocketAddr>> for AddressCache {
 impl AddressCache {
     /// Returns the address to try after `tried` failed attempts at this name; `None` if none is known.
     #[must_use]
-    pub fn nth(&self, name: usize, tried: usize) -> Option<SocketAddr> {
+    pub(crate) fn nth(&self, name: usize, tried: usize) -> Option<SocketAddr> {
         let entries = self.locked();
         let addresses = &entries.get(name)?.addresses;
         addresses.get(tried % addresses.len().max(1)).copied()
@@ -60,7 +57,7 @@ impl AddressCache {
 
     /// Returns the index of `name`. A new name is added and looked up at once.
     #[must_use]
-    pub fn enter(&self, name: &str) -> usize {
+    pub(crate) fn enter(&self, name: &str) -> usize {
         let mut entries = self.locked();
         entries.iter().position(|entry| entry.name.as_deref() == Some(name)).unwrap_or_else(|| {
             entries.push(Entry { name: Some(name.to_owned()), ..Entry::default() });
@@ -70,14 +67,14 @@ impl AddressCache {
     }
 
     /// Marks the addresses of a name as stale because they do not work, so that it is looked up again.
-    pub fn mark_stale(&self, name: usize) {
+    pub(crate) fn mark_stale(&self, name: usize) {
         if let Some(entry) = self.locked().get_mut(name) {
             entry.is_stale = true;
         }
     }
 
     /// Stores the addresses found. Returns whether they have changed.
-    pub fn set(&self, name: usize, mut addresses: Vec<SocketAddr>) -> bool {
+    pub(crate) fn set(&self, name: usize, mut addresses: Vec<SocketAddr>) -> bool {
         // Resolvers return them in a different order each time.
         addresses.sort_unstable();
         let mut entries = self.locked();
@@ -94,7 +91,7 @@ impl AddressCache {
     }
 
     /// Returns the indexes of the unresolved and stale names, and clears the stale flags.
-    pub fn take_pending(&self) -> Vec<usize> {
+    pub(crate) fn take_pending(&self) -> Vec<usize> {
         let mut entries = self.locked();
         let pending = entries.iter_mut().enumerate().filter_map(|(name, entry)| {
             let is_stale = std::mem::replace(&mut entry.is_stale, false);
@@ -110,7 +107,7 @@ impl AddressCache {
 
 /// Starts the thread that looks up `names`, which are `host:port` in the order of the cache; `None` is skipped. The
 /// thread ends with the process, because it may be blocked in the resolver and has nothing to finish.
-pub fn start(
+pub(crate) fn start(
     cache: &AddressCache,
     mut names: Vec<Option<String>>,
     log: impl Fn(&str) + Send + 'static,

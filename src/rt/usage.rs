@@ -115,7 +115,7 @@ impl Rt {
     /// Returns the space on the file system of `dir`, which must exist. Returns `None` if the query fails, the file
     /// system reports no size (ramfs, some FUSE file systems), or a simulated disk has unlimited capacity.
     #[must_use]
-    pub fn space(&self, dir: &Path) -> Option<Space> {
+    pub(crate) fn space(&self, dir: &Path) -> Option<Space> {
         let space = match &self.0 {
             Inner::Linux(_) => linux::known_space(dir),
             Inner::Sim(process) => process.space(),
@@ -129,7 +129,7 @@ impl Rt {
 
     /// The longest file that this process may write (`ulimit -f`).
     #[must_use]
-    pub fn file_bytes_max(&self) -> u64 {
+    pub(crate) fn file_bytes_max(&self) -> u64 {
         match &self.0 {
             Inner::Linux(_) => linux::file_bytes_max(),
             Inner::Sim(_) => u64::MAX,

@@ -49,7 +49,7 @@ impl Client {
         Client {
             rt: rt.clone(),
             id,
-            encoding: config.wording.clone(),
+            encoding: config.encoding.clone(),
             workload: client::Client::new(id, plan.seed, config).with_reverse_scans(),
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
@@ -84,7 +84,7 @@ impl Client {
     pub(super) async fn work_in_zone(mut self, zone: usize) {
         let plan = Rc::clone(&self.plan);
         let recorder = Rc::clone(&self.recorder);
-        let odds = OpMix { explicit: 0, ..plan.odds };
+        let op_mix = OpMix { explicit: 0, ..plan.op_mix };
         for _ in 0..plan.bursts {
             let membership = |node| recorder.zones.borrow().membership(node);
             let mut nodes = recorder.stable_members.borrow().clone();
@@ -94,7 +94,7 @@ impl Client {
             if let Some(node) = self.workload.rng.choice(nodes) {
                 self.node = node;
                 self.local_to = membership(node);
-                let mut op = self.workload.draw(&odds, 0..plan.keys, || recorder.next_value());
+                let mut op = self.workload.draw(&op_mix, 0..plan.keys, || recorder.next_value());
                 op.level = ConsistencyLevel::LocalQuorum;
                 self.execute(node, &[op]).await;
             }
@@ -128,7 +128,7 @@ impl Client {
         let plan = &self.plan;
         let recorder = &self.recorder;
         let new_value = || recorder.next_value();
-        self.workload.draw(&plan.odds, 0..plan.keys, new_value)
+        self.workload.draw(&plan.op_mix, 0..plan.keys, new_value)
     }
 
     /// Sends a burst and records the results. Returns true if every request succeeded.
@@ -226,7 +226,7 @@ impl Client {
 mod tests {
     use super::*;
     use crate::base::hash::partitioner::Partitioner;
-    use crate::http::request::Method;
+    use crate::http::Method;
     use crate::sim::cluster::{HostResources, SimCluster};
     use crate::sim::connection::json_request;
     use crate::sim::plan::{Changes, Faults};
@@ -258,13 +258,13 @@ mod tests {
     fn a_client_reconnects_to_a_member_that_was_added_again() {
         let plan = Rc::new(Plan {
             nodes: 3,
-            copies: 2,
+            replication_factor: 2,
             write_quorum: 2,
             read_quorum: 1,
             zones: false,
             faults: Faults::default(),
             victim: None,
-            changes: Some(Changes { founders: 3, varies_copies: false, pause_ms: 1, move_rate: 64 << 20 }),
+            changes: Some(Changes { founders: 3, varies_replication_factor: false, pause_ms: 1, move_rate: 64 << 20 }),
             ..Plan::draw(0, 3)
         });
         let recorder = Rc::default();

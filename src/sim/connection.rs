@@ -11,8 +11,8 @@ use super::recorder::Recorder;
 use crate::base::history::read_time::ReadTime;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
+use crate::http::Method;
 use crate::http::client::{self, ParsedResponse, ResponseParser};
-use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 

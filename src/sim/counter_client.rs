@@ -48,8 +48,8 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
     let mut client = CounterClient::new(cluster, count(plan), plan, recorder);
     client.client.rt.clone().spawn(async move {
         for key in FIRST_KEY..=key_of(client.client.plan.bursts) {
-            let ends_ms = client.client.rt.wall_ms() + 60_000;
-            for op in [CounterOp::Get, CounterOp::Increment { max: None, ends_ms }] {
+            let expiry_ms = client.client.rt.wall_ms() + 60_000;
+            for op in [CounterOp::Get, CounterOp::Increment { max: None, expiry_ms }] {
                 let node = client.workload.rng.u16(1..=client.client.plan.nodes);
                 let wall_ms = client.client.rt.wall_ms();
                 client.execute(node, &CounterRequest { key, op, wall_ms }, true).await;
@@ -114,7 +114,7 @@ mod tests {
     /// Returns short runs on three replicas, in which broken links make several nodes propose for the same key.
     fn contended_plans() -> impl Iterator<Item = Plan> {
         let plans = (0..3_000).map(|seed| Plan::draw(seed, NODES_MAX));
-        let plans = plans.filter(|plan| plan.copies == 3 && count(plan) == 6 && !plan.has_shortage());
+        let plans = plans.filter(|plan| plan.replication_factor == 3 && count(plan) == 6 && !plan.has_shortage());
         plans.map(|plan| Plan {
             clients: 1,
             contenders: 1,

@@ -21,7 +21,7 @@ use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::cluster::purge::Watermarks;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::peer::purge_file;
 use crate::rt::Rt;
 

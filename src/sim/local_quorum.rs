@@ -109,7 +109,7 @@ mod tests {
     #[ignore = "long run"]
     fn a_local_quorum_of_one_replica_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
-        let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);
+        let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.replication_factor >= 3);
         bugs::inject(Some(Bug::OneLocalReplicaSuffices));
         let caught =
             plans.find(|plan| run_plan(plan).is_err_and(|violation| violation.0.contains("no order explains")));

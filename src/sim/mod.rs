@@ -29,10 +29,10 @@ mod local_quorum;
 mod nemesis;
 mod operator;
 mod past_client;
-pub mod plan;
+pub(crate) mod plan;
 mod prefix_client;
 mod recorder;
-pub mod report;
+pub(crate) mod report;
 mod rush;
 pub mod scenarios;
 mod slowness;
@@ -67,10 +67,6 @@ use crate::checker::request::{Operation, Rows};
 use crate::checker::{counters, history, linearizability};
 use crate::rt::sim::wall_ms_at;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::sim::*;
-pub use crate::compat::sim::{Report, run};
-
 /// A violated guarantee, described so that it can be understood without repeating the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
@@ -96,7 +92,7 @@ const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs the plan of a seed, with the scenarios and key groups that the seed selects, and checks it.
-pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
+pub(crate) fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     let (plan, variation) = variation::draw(seed);
     if large_data::is_selected(seed) {
         large_data::run(&plan, variation.history)?;
@@ -127,6 +123,7 @@ pub(crate) fn describe_seed(seed: u64) -> String {
 }
 
 /// Runs one plan without transactions or key groups, and checks the history of its clients.
+#[cfg(test)]
 pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
     run_recorded(plan, Variation::default(), Partitioner::UNGROUPED, Scenarios::default(), &Rc::default())
 }

@@ -218,10 +218,10 @@ impl Operator {
         }
         let list = self.latest().list.clone();
         let rng = &mut self.zone_rng;
-        let total = if self.plan.changes?.varies_copies {
+        let total = if self.plan.changes?.varies_replication_factor {
             rng.u16(self.plan.replication_factor_min()..=5)
         } else {
-            self.plan.copies
+            self.plan.replication_factor
         };
         let zones = list.seats.iter().map(|member| member.zone.as_str()).collect();
         let replicas = if list.has_zone_replicas() && rng.u8(..3) == 0 {
@@ -255,7 +255,7 @@ impl Operator {
             }
             (0..=5, _) if members.len() > usize::from(members_min) => change.remove = vec![name],
             _ if lost.is_some() => change.replace = [(name.clone(), name)].into(),
-            (_, _) if self.plan.changes.is_some_and(|changes| changes.varies_copies) && self.rng.bool() => {
+            (_, _) if self.plan.changes.is_some_and(|changes| changes.varies_replication_factor) && self.rng.bool() => {
                 change.set = [("n".to_owned(), Setting::Number(self.rng.u32(u32::from(members_min)..=5)))].into();
             }
             _ => change.set = [("virtual_nodes".to_owned(), Setting::Number([1, 4, 16][self.rng.usize(..3)]))].into(),
@@ -332,8 +332,8 @@ impl Operator {
             change.force = true;
         } else if !spares.is_empty() {
             change.add = spares.into_iter().map(|node| self.prepare_to_join(cluster, node)).collect();
-        } else if self.latest().list.n != self.plan.copies {
-            change.set = [("n".to_owned(), Setting::Number(self.plan.copies.into()))].into();
+        } else if self.latest().list.n != self.plan.replication_factor {
+            change.set = [("n".to_owned(), Setting::Number(self.plan.replication_factor.into()))].into();
         } else {
             let is_done = |stored: &EpochFile| {
                 stored.number() == self.latest().number

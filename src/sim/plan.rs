@@ -7,30 +7,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::checker::client::ClientConfig;
-pub use crate::checker::client::OpMix;
+pub(crate) use crate::checker::client::OpMix;
 use crate::checker::encoding::{Encoding, Keys};
 use crate::checker::history::Rules;
 use crate::checker::linearizability::Tolerance;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::sim::in_plan::*;
-
 /// The maximum number of nodes wherever a seed is reported or replayed. It is fixed so that a seed always draws the
 /// same plan.
-pub const NODES_MAX: u16 = 5;
+pub(crate) const NODES_MAX: u16 = 5;
 
 /// The sizes, operation mix and faults of one simulation.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub seed: u64,
     pub nodes: u16,
     /// The maximum number of cores. A node draws its number of cores at each start.
     pub cores_max: usize,
     pub shards: u16,
     /// The replication factor (N).
-    pub copies: u16,
+    pub replication_factor: u16,
     /// The nodes' default W.
     pub write_quorum: u16,
     /// The nodes' default R.
@@ -56,7 +53,7 @@ pub struct Plan {
     pub think_ms_max: u64,
     pub value_bytes_max: usize,
     /// The mix of operations.
-    pub odds: OpMix,
+    pub op_mix: OpMix,
     pub faults: Faults,
     /// If set, only this node terminates or has disk faults, and clients send it no requests until all faults are
     /// healed. So the writes that it missed must reach it by hinted handoff, without read repair.
@@ -77,11 +74,11 @@ pub struct Plan {
 
 /// How the membership changes while the clients work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// The number of initial members. The other nodes wait to be added.
     pub founders: u16,
     /// True if N changes too. There may then be fewer members than N.
-    pub varies_copies: bool,
+    pub varies_replication_factor: bool,
     /// The maximum pause between two change requests.
     pub pause_ms: u64,
     /// The rate at which a node streams rows, in bytes per second.
@@ -90,7 +87,7 @@ pub struct Changes {
 
 /// The kinds of faults that are injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub(crate) struct Faults {
     /// Network partitions.
     pub cuts: bool,
     /// Processes are killed (SIGKILL).
@@ -118,13 +115,13 @@ pub struct Faults {
 impl Faults {
     /// True if no fault is injected.
     #[must_use]
-    pub fn are_none(self) -> bool {
+    pub(crate) fn are_none(self) -> bool {
         self == Faults::default()
     }
 
     /// True if processes may terminate, and may lose the hints that they hold.
     #[must_use]
-    pub fn end_nodes(self) -> bool {
+    pub(crate) fn end_nodes(self) -> bool {
         // A node terminates if it cannot open a table.
         let has_disk_faults = self.full_disks || self.failing_disks || self.rot;
         self.kills || self.crashes || self.stops || has_disk_faults || self.new_disk
@@ -151,7 +148,7 @@ impl Plan {
 
     /// Draws a plan with at most `nodes_max` nodes from `seed` alone.
     #[must_use]
-    pub fn draw(seed: u64, nodes_max: u16) -> Plan {
+    pub(crate) fn draw(seed: u64, nodes_max: u16) -> Plan {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x636c_7573);
         let nodes = [1, 2, 3, 3, 3, 4, 5][rng.usize(..7)].min(nodes_max);
         let replication_factor = nodes.min([1, 2, 3, 3, 3, 4][rng.usize(..6)]);
@@ -167,7 +164,7 @@ impl Plan {
             nodes,
             cores_max: rng.usize(1..=2),
             shards: rng.u16(1..=3),
-            copies: replication_factor,
+            replication_factor,
             write_quorum,
             read_quorum,
             virtual_nodes: [1, 4, 16][rng.usize(..3)],
@@ -183,7 +180,7 @@ impl Plan {
             burst_max: [1, 1, 3][rng.usize(..3)],
             think_ms_max,
             value_bytes_max: [0, 100, 2_000][rng.usize(..3)],
-            odds: draw_op_mix(&mut rng),
+            op_mix: draw_op_mix(&mut rng),
             faults: Faults::draw(&mut rng, nodes),
             victim: None,
             fault_ms: [50, 400, 2_000][rng.usize(..3)],
@@ -204,12 +201,12 @@ impl Plan {
 
     /// Returns the same plan with membership changes.
     #[must_use]
-    pub fn changing(mut self, rng: &mut fastrand::Rng) -> Plan {
-        self.nodes = self.nodes.max(NODES_MAX.min(self.copies + rng.u16(1..=2)));
+    pub(crate) fn changing(mut self, rng: &mut fastrand::Rng) -> Plan {
+        self.nodes = self.nodes.max(NODES_MAX.min(self.replication_factor + rng.u16(1..=2)));
         let varies_n = rng.u8(..3) == 0;
         let mut changes = Changes {
             founders: self.nodes,
-            varies_copies: varies_n,
+            varies_replication_factor: varies_n,
             pause_ms: [20, 200, 1_000][rng.usize(..3)],
             move_rate: [2 << 10, 64 << 20][rng.usize(..2)],
         };
@@ -218,7 +215,7 @@ impl Plan {
         self.changes = Some(changes);
         if varies_n {
             // An explicit replica count would have a different meaning for each N.
-            self.odds.explicit = 0;
+            self.op_mix.explicit = 0;
         }
         // The run must last long enough for several changes.
         self.think_ms_max = self.think_ms_max.max(200);
@@ -228,10 +225,10 @@ impl Plan {
     /// Returns the lower bound for the replication factor and for the number of members during the run.
     pub(super) fn replication_factor_min(&self) -> u16 {
         let is_safe = !self.faults.new_disk && !self.faults.flip;
-        if self.changes.is_some_and(|changes| changes.varies_copies) && is_safe {
+        if self.changes.is_some_and(|changes| changes.varies_replication_factor) && is_safe {
             self.write_quorum.max(self.read_quorum)
         } else {
-            self.copies
+            self.replication_factor
         }
     }
 
@@ -268,7 +265,7 @@ impl Plan {
     fn with_rolling(mut self) -> Plan {
         let quorum = self.write_quorum.max(self.read_quorum);
         let is_damaged = self.faults.rot || self.faults.flip;
-        let able = self.copies >= 3 && quorum < self.copies && !is_damaged;
+        let able = self.replication_factor >= 3 && quorum < self.replication_factor && !is_damaged;
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x726f_6c6c);
         self.rolling = able && rng.u8(..3) == 0;
         self
@@ -291,14 +288,14 @@ impl Plan {
     /// Adds a lost disk to a fifth of the plans that can tolerate it. Majority quorums put every acknowledged or read
     /// row on at least two replicas.
     fn with_new_disk(mut self, rng: &mut fastrand::Rng) -> Plan {
-        let able = self.copies >= 3 && self.victim.is_none() && !self.faults.are_none();
+        let able = self.replication_factor >= 3 && self.victim.is_none() && !self.faults.are_none();
         if able && rng.u8(..5) == 0 {
             self.faults.new_disk = true;
-            self.write_quorum = self.copies / 2 + 1;
+            self.write_quorum = self.replication_factor / 2 + 1;
             self.read_quorum = self.write_quorum;
-            self.odds.explicit = 0;
+            self.op_mix.explicit = 0;
             // A scan can return a row that only one replica has, without repairing the others.
-            self.odds.scan = 0;
+            self.op_mix.scan = 0;
         }
         self.with_flip(rng)
     }
@@ -306,13 +303,13 @@ impl Plan {
     /// Adds a permanently flipped bit to a quarter of the plans that can tolerate it and lose no disk. Like a lost
     /// disk, it needs majority quorums and no scans.
     fn with_flip(mut self, rng: &mut fastrand::Rng) -> Plan {
-        let able = self.copies >= 3 && self.victim.is_none() && !self.faults.are_none();
+        let able = self.replication_factor >= 3 && self.victim.is_none() && !self.faults.are_none();
         if able && !self.faults.new_disk && rng.u8(..4) == 0 {
             self.faults.flip = true;
-            self.write_quorum = self.copies / 2 + 1;
+            self.write_quorum = self.replication_factor / 2 + 1;
             self.read_quorum = self.write_quorum;
-            self.odds.explicit = 0;
-            self.odds.scan = 0;
+            self.op_mix.explicit = 0;
+            self.op_mix.scan = 0;
             // Small memtables and large values ensure that tables are written.
             self.options.memtable_bytes = 2 << 10;
             self.value_bytes_max = 2_000;
@@ -331,13 +328,13 @@ impl Plan {
             self.cache_bytes = 0;
             self.options.memtable_bytes = 2 << 10;
             self.value_bytes_max = 2_000;
-        } else if self.copies > 1 && rng.u8(..3) == 0 {
+        } else if self.replication_factor > 1 && rng.u8(..3) == 0 {
             self.victim = Some(rng.u16(1..=self.nodes));
             self.faults.full_disks = true;
             // Writes that the victim misses must still be acknowledged.
-            self.write_quorum = self.write_quorum.min(self.copies - 1);
+            self.write_quorum = self.write_quorum.min(self.replication_factor - 1);
             // Read repair updates replicas, so many reads would hide a lost hint.
-            self.odds.get = 5;
+            self.op_mix.get = 5;
         }
         self
     }
@@ -345,7 +342,7 @@ impl Plan {
     /// True if the run ends by exhausting memory and disks. Only one plan in a hundred does, because it takes many
     /// megabytes.
     #[must_use]
-    pub fn has_shortage(&self) -> bool {
+    pub(crate) fn has_shortage(&self) -> bool {
         self.seed % 100 == 99
     }
 
@@ -383,13 +380,13 @@ impl Plan {
     /// True if no hint can be lost. Hints are lost when the node that holds them terminates or leaves, but a victim
     /// holds none.
     #[must_use]
-    pub fn keeps_all_hints(&self) -> bool {
+    pub(crate) fn keeps_all_hints(&self) -> bool {
         self.victim.is_some() || !self.faults.end_nodes() && self.changes.is_none()
     }
 
     /// Returns the node that gets a request meant for `node`. It differs only if `node` is the victim.
     #[must_use]
-    pub fn target_node(&self, node: u16) -> u16 {
+    pub(crate) fn target_node(&self, node: u16) -> u16 {
         if self.victim == Some(node) { node % self.nodes + 1 } else { node }
     }
 
@@ -397,8 +394,8 @@ impl Plan {
     #[must_use]
     pub(super) fn client_config(&self) -> ClientConfig {
         ClientConfig {
-            wording: Encoding { keys: Keys::Odd, value_bytes_max: self.value_bytes_max },
-            copies: self.copies,
+            encoding: Encoding { keys: Keys::Odd, value_bytes_max: self.value_bytes_max },
+            replication_factor: self.replication_factor,
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum,
         }
@@ -414,8 +411,13 @@ impl Plan {
 
     /// Returns the guarantees that the history is checked against.
     #[must_use]
-    pub fn rules(&self) -> Rules {
-        Rules { copies: self.copies, ordered: true, deletions_told: !self.purges(), moves: self.changes.is_some() }
+    pub(crate) fn rules(&self) -> Rules {
+        Rules {
+            replication_factor: self.replication_factor,
+            ordered: true,
+            deletions_told: !self.purges(),
+            moves: self.changes.is_some(),
+        }
     }
 }
 
@@ -476,9 +478,9 @@ mod tests {
     fn plans_are_valid_and_cover_every_kind_of_fault() {
         let plans: Vec<Plan> = (0..500).map(|seed| Plan::draw(seed, 5)).collect();
         for plan in &plans {
-            assert!((1..=plan.nodes).contains(&plan.copies), "{plan:?}");
-            assert!((1..=plan.copies).contains(&plan.write_quorum), "{plan:?}");
-            assert!((1..=plan.copies).contains(&plan.read_quorum), "{plan:?}");
+            assert!((1..=plan.nodes).contains(&plan.replication_factor), "{plan:?}");
+            assert!((1..=plan.replication_factor).contains(&plan.write_quorum), "{plan:?}");
+            assert!((1..=plan.replication_factor).contains(&plan.read_quorum), "{plan:?}");
             assert!(!plan.faults.cuts || plan.nodes > 1, "{plan:?}");
         }
         for nodes in 1..=5 {

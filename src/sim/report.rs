@@ -3,7 +3,7 @@
 /// The counts of what happened in a simulation. Tests use them to show that they exercised something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[non_exhaustive]
-pub struct Report {
+pub(crate) struct Report {
     /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
     pub acked: u64,
     /// Writes that were certainly not applied.
@@ -142,7 +142,7 @@ impl Report {
     }
 
     /// Adds the counts of `other`. The trace hash is not changed.
-    pub fn add(&mut self, other: &Report) {
+    pub(crate) fn add(&mut self, other: &Report) {
         self.acked += other.acked;
         self.not_applied += other.not_applied;
         self.unknown += other.unknown;

@@ -24,7 +24,7 @@ use crate::checker::transactions::Versions;
 use crate::checker::transactions::call::{Action, Call, CallResult, Operation};
 use crate::checker::transactions::expiry::Clocks;
 use crate::checker::transactions::workload::Workload;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::sim::wall_ms_at;
 
 /// The id of the client that audits. The other clients have the following ids.

@@ -120,8 +120,8 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x7261_7265);
     if plan.changes.is_some() && rng.u8(..3) == 0 {
         // A batch is split only if the epoch changes while it is under way.
-        plan.odds.batch = 60;
-        plan.odds.get = 15;
+        plan.op_mix.batch = 60;
+        plan.op_mix.get = 15;
         plan.keys = 8;
         plan.cores_max = 2;
     }
@@ -233,7 +233,9 @@ impl Limit {
             // Purging needs anti-entropy passes that complete between two faults.
             Limit::PageEntries => plan.short_grace().is_none(),
             // A node that drops a hint can make up for it only if it is a replica itself.
-            Limit::HintSpace => plan.nodes == plan.copies || !plan.keeps_all_hints() || plan.repair_every.is_some(),
+            Limit::HintSpace => {
+                plan.nodes == plan.replication_factor || !plan.keeps_all_hints() || plan.repair_every.is_some()
+            }
             // The plan must allow for failed requests, and for the hints that the final restart loses.
             _ if OVERLOADING.contains(&self) => plan.faults.end_nodes() && plan.victim.is_none(),
             _ => true,

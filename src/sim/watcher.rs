@@ -20,8 +20,8 @@ use super::{Violation, until_idle};
 use crate::base::limits::WATCH_HEARTBEAT;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::rt::Rt;
 
 /// The id of this client.
@@ -77,7 +77,7 @@ impl Mirror {
 impl Plan {
     /// True if the plan has a watcher, which every third seed has.
     #[must_use]
-    pub fn is_watched(&self) -> bool {
+    pub(crate) fn is_watched(&self) -> bool {
         self.seed % 3 == 2
     }
 }

@@ -25,7 +25,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 impl Store {
     /// Creates a checkpoint with every acknowledged write, as a shard of the data directory `to`, whose `node_uuid` is
     /// `node`. The checkpoint is durable on return. After an error, the caller must remove what was created.
-    pub async fn checkpoint(&self, to: &Path, node: u128) -> io::Result<()> {
+    pub(crate) async fn checkpoint(&self, to: &Path, node: u128) -> io::Result<()> {
         let rt = &self.rt;
         let shard = self.options.shard;
         let dir = to.join(shard_dir(shard));

@@ -5,9 +5,6 @@ use std::task::{Context, Poll};
 
 use crate::base::notify::Notify;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::store::in_completions::*;
-
 /// Outcome of one accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion {
@@ -50,7 +47,7 @@ impl Completions {
 
     /// Returns the fatal error of a shard of this core, if there is one. The caller should send the responses that it
     /// can, and then exit with status 74. A restart recovers the shard.
-    pub fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
 

@@ -229,12 +229,12 @@ impl Memtable {
         self.tree.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries() == 0
     }
 
     /// Returns the accounted size of the memtable: the arena bytes in use, and a fixed cost per entry.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let displaced = self.displaced.as_ref().map_or(0, |displaced| displaced.borrow().slots.len());
         self.slots.arena_bytes() + ENTRY_OVERHEAD_BYTES * (self.slots.len() + displaced)
     }
@@ -248,7 +248,7 @@ impl Memtable {
         slots.row_bytes() + ENTRY_OVERHEAD_BYTES * slots.len()
     }
 
-    pub fn max_version(&self) -> Version {
+    pub(crate) fn max_version(&self) -> Version {
         self.max_version
     }
 
@@ -256,7 +256,7 @@ impl Memtable {
         self.min_version
     }
 
-    pub fn last_seq(&self) -> u64 {
+    pub(crate) fn last_seq(&self) -> u64 {
         self.last_seq
     }
 

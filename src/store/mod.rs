@@ -29,8 +29,8 @@ mod boundary;
 mod cached_rows;
 mod checkpoint;
 pub(crate) mod compaction;
-pub mod completions;
-pub mod error;
+pub(crate) mod completions;
+pub(crate) mod error;
 pub(crate) mod feed;
 pub mod format;
 pub(crate) mod history;
@@ -39,17 +39,17 @@ mod levels;
 mod manifest;
 pub mod memtable;
 mod merge;
-pub mod offline;
+pub(crate) mod offline;
 pub mod options;
 mod paxos;
 pub(crate) mod prefetch;
 pub(crate) mod read;
-pub mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod repair_state;
 pub(crate) mod scan;
 pub mod shared;
 pub(crate) mod sizes;
-pub mod space;
+pub(crate) mod space;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -102,9 +102,6 @@ use crate::store::history::displaced::Keeper;
 
 pub(crate) use self::table::cache::sizing::CacheGrowth;
 pub(crate) use self::table::scan_buffers::ScanBuffers;
-#[doc(hidden)]
-pub use crate::compat::aliases::store::*;
-pub use crate::compat::scans::{Page, ScanRange};
 
 /// The LSM tree of one shard. One core owns it, so calls can overlap only as futures on that core.
 pub struct Store {
@@ -220,7 +217,7 @@ enum Missing {
 impl Miss {
     /// Returns the length of the missing block, partition or blob. The value may turn out to be longer.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match &self.0 {
             Missing::Part(table, part) => table.location(*part).bytes as usize,
             Missing::Blob(blob) => blob.value_bytes(),
@@ -292,13 +289,13 @@ impl Store {
 
     /// Returns the size and free space of the shard's file system, or `None` if they are unknown.
     #[must_use]
-    pub fn disk_space(&self) -> Option<Space> {
+    pub(crate) fn disk_space(&self) -> Option<Space> {
         self.rt.space(&self.dir)
     }
 
     /// Returns an upper bound on the versions of all rows and the ballots of all promises in this shard.
     #[must_use]
-    pub fn newest_version(&self) -> Version {
+    pub(crate) fn newest_version(&self) -> Version {
         self.state.borrow().max_version().max(self.acceptor.highest_ballot())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::wal::WalPolicy;
 
 /// The `Options::wal_segment_bytes` that a node uses.
-pub const WAL_SEGMENT_BYTES: u64 = 64 << 20;
+pub(crate) const WAL_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Settings of one shard. Sizes in bytes.
 #[derive(Clone, Debug)]

@@ -113,12 +113,7 @@ pub(crate) async fn visit_rows(
 
 impl Store {
     /// Returns one page of the range. The page has at most `rows_max` rows, and ends early when it reaches `bytes_max`.
-    pub(crate) async fn scan_page(
-        &self,
-        range: &ScanRange,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<Page, ReadError> {
+    pub async fn scan_page(&self, range: &ScanRange, rows_max: usize, bytes_max: usize) -> Result<Page, ReadError> {
         self.read_page(&PageRequest::new(self, range, rows_max, bytes_max)).await
     }
 

@@ -121,7 +121,7 @@ impl Shared {
 
     /// Raises the WAL queue limit of shards that are opened from now on to the memory budget of requests. This is safe
     /// because their writes have reserved memory from that budget, or are small.
-    pub fn use_request_memory_for_wal_queues(&self, rt: &Rt) {
+    pub(crate) fn use_request_memory_for_wal_queues(&self, rt: &Rt) {
         self.queue_bytes_max.set(rt.memory_pool().size() as usize);
     }
 
@@ -142,7 +142,7 @@ impl Shared {
 
     /// Limits the memory of the block cache together with the indexes and filters of all tables. Indexes and filters
     /// that do not fit are read on demand.
-    pub fn limit_table_memory(&self, bytes: u64) {
+    pub(crate) fn limit_table_memory(&self, bytes: u64) {
         self.table_memory.limit.set(bytes);
         self.fit_table_memory();
     }
@@ -178,7 +178,7 @@ impl Shared {
 
     /// Sets the length from which values are written to blob files. With `None`, which is the initial setting, all
     /// values are written to tables, and those in blob files move back in the background.
-    pub fn separate_values(&self, threshold: Option<usize>) {
+    pub(crate) fn separate_values(&self, threshold: Option<usize>) {
         self.blob_threshold.set(threshold.map(|bytes| bytes.max(1)));
     }
 
@@ -247,19 +247,20 @@ impl Shared {
 
     /// Returns the numbers of hits and misses of the block cache.
     #[must_use]
-    pub fn cache_stats(&self) -> (u64, u64) {
+    pub(crate) fn cache_stats(&self) -> (u64, u64) {
         self.cache().stats()
     }
 
     /// Bytes of blocks in the cache.
     #[must_use]
-    pub fn cache_bytes(&self) -> u64 {
+    pub(crate) fn cache_bytes(&self) -> u64 {
         self.cache().bytes()
     }
 
     /// Returns the number of flushes and compactions that failed and were postponed.
     #[must_use]
-    pub fn job_failures(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn job_failures(&self) -> u64 {
         self.job_failures.get()
     }
 
@@ -268,7 +269,7 @@ impl Shared {
     ///
     /// Each shard budgets with its share of the free space, and keeps a reserve file. Without this call, a shard
     /// budgets with all free space and keeps no reserve.
-    pub fn divide_disk(&self, shards: u16) {
+    pub(crate) fn divide_disk(&self, shards: u16) {
         self.shards_on_disk.set(shards);
     }
 
@@ -298,7 +299,7 @@ impl Shared {
     /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
     /// purged (unless `GC_GRACE` is `0s`), because a clock that is weeks ahead would purge tombstones that absent
     /// members still lack.
-    pub fn trust_clock(&self, is_trusted: bool) {
+    pub(crate) fn trust_clock(&self, is_trusted: bool) {
         self.clock_is_trusted.set(is_trusted);
     }
 
@@ -327,7 +328,7 @@ impl Shared {
 
     /// Starts cleanup in all open shards: the removal of the rows of these slices, which are no longer read or written
     /// on this node.
-    pub fn start_cleanup(&self, slices: &Slices) {
+    pub(crate) fn start_cleanup(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
         stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices, true));
     }

@@ -101,7 +101,7 @@ impl Store {
 
     /// Whether puts are refused now.
     #[must_use]
-    pub fn refuses_puts(&self) -> bool {
+    pub(crate) fn refuses_puts(&self) -> bool {
         self.wal.is_rejecting_puts()
     }
 
@@ -117,7 +117,7 @@ impl Store {
 
     /// Returns true if the WAL queue is more than half full. The other half is meant for the clients of this node.
     #[must_use]
-    pub fn is_queue_half_full(&self) -> bool {
+    pub(crate) fn is_queue_half_full(&self) -> bool {
         self.wal.is_queue_half_full()
     }
 

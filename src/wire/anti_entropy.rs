@@ -2,8 +2,8 @@
 //! range and, if that differs, the versions of its keys.
 //!
 //! ```text
-//! 06 Compare  shard u16, of u16, part u16, young_from u64, young_to u64,
-//!             graves_from u64, rows u32, sum u64, flags u8, [after], to, slices 512
+//! 06 Compare  shard u16, of u16, part u16, recent_from u64, recent_to u64,
+//!             tombstones_from u64, rows u32, sum u64, flags u8, [after], to, slices 512
 //! 08 Compare  since u64 (not 0), and then as 06
 //! 09 TimelineRequest  shard u16
 //! 87 Same
@@ -40,7 +40,7 @@ const _: () = assert!(size_of::<KeyVersion>() <= 2 * KEY_VERSION_BYTES);
 
 /// A request to compare a key range. `after` is exclusive, or `None` to start at the first key, and `to` is inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Compare<'a> {
+pub(crate) struct Compare<'a> {
     /// The shard of the responder.
     pub shard: u16,
     /// The sender's number of shards.
@@ -59,26 +59,26 @@ pub struct Compare<'a> {
 
 /// Selects the rows that are compared. The others may still be in flight, or may already have been purged on one side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RepairFilter {
+pub(crate) struct RepairFilter {
     /// The start of the range of timestamps ([`Version::hlc`]) whose rows are too recent to compare.
-    pub young_from: u64,
+    pub recent_from: u64,
     /// The exclusive end of the range of recent timestamps. A later timestamp was assigned by a clock that was far
     /// ahead, and says nothing about the row's age.
-    pub young_to: u64,
+    pub recent_to: u64,
     /// The tombstone cutoff: tombstones with an earlier timestamp are too old to compare.
-    pub graves_from: u64,
+    pub tombstones_from: u64,
 }
 
 /// The checksum of a key range: the number of rows, and the wrapping sum of the hashes of their keys and versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RangeDigest {
+pub(crate) struct RangeDigest {
     pub rows: u32,
     pub sum: u64,
 }
 
 /// The hash of a key, with the version of its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyVersion {
+pub(crate) struct KeyVersion {
     /// The token of the key, which is half of its 128-bit hash.
     pub key: u64,
     pub version: Version,
@@ -87,33 +87,33 @@ pub struct KeyVersion {
 impl RepairFilter {
     /// True if a row with this version is too recent to compare.
     #[must_use]
-    pub fn is_recent(&self, version: Version) -> bool {
-        (self.young_from..self.young_to).contains(&version.hlc)
+    pub(crate) fn is_recent(&self, version: Version) -> bool {
+        (self.recent_from..self.recent_to).contains(&version.hlc)
     }
 
     /// True if the row is included in the comparison.
     #[must_use]
-    pub fn includes(&self, entry: &Entry<'_>) -> bool {
+    pub(crate) fn includes(&self, entry: &Entry<'_>) -> bool {
         let recent = self.is_recent(entry.version);
         // An expired value is treated like a tombstone, because one side may have converted it into one and purged
         // that.
-        let now = Version { hlc: self.young_to, origin: 0 };
+        let now = Version { hlc: self.recent_to, origin: 0 };
         let is_retained =
-            entry.is_live(now.wall_ms()) || entry.version.hlc >= self.graves_from || entry.intent().is_some();
+            entry.is_live(now.wall_ms()) || entry.version.hlc >= self.tombstones_from || entry.intent().is_some();
         !recent && is_retained
     }
 }
 
 impl KeyVersion {
     #[must_use]
-    pub fn of(hash: KeyHash, version: Version) -> KeyVersion {
+    pub(crate) fn of(hash: KeyHash, version: Version) -> KeyVersion {
         let key = hash.fingerprint();
         KeyVersion { key, version }
     }
 }
 
 impl RangeDigest {
-    pub fn add(&mut self, key_version: KeyVersion) {
+    pub(crate) fn add(&mut self, key_version: KeyVersion) {
         self.rows = self.rows.wrapping_add(1);
         self.sum = self.sum.wrapping_add(KeyHash::of(&key_version.to_bytes()).fingerprint());
     }
@@ -125,7 +125,7 @@ impl<'a> Compare<'a> {
             out.extend_from_slice(&number.to_le_bytes());
         }
         let filter = &self.window;
-        for clock in [filter.young_from, filter.young_to, filter.graves_from] {
+        for clock in [filter.recent_from, filter.recent_to, filter.tombstones_from] {
             out.extend_from_slice(&clock.to_le_bytes());
         }
         out.extend_from_slice(&self.sum.rows.to_le_bytes());
@@ -140,7 +140,11 @@ impl<'a> Compare<'a> {
             shard: cursor.u16()?,
             of: cursor.u16()?,
             part: cursor.u16()?,
-            window: RepairFilter { young_from: cursor.u64()?, young_to: cursor.u64()?, graves_from: cursor.u64()? },
+            window: RepairFilter {
+                recent_from: cursor.u64()?,
+                recent_to: cursor.u64()?,
+                tombstones_from: cursor.u64()?,
+            },
             sum: RangeDigest { rows: cursor.u32()?, sum: cursor.u64()? },
             after: read_optional(cursor)?,
             to: read_key(cursor)?,
@@ -247,7 +251,7 @@ mod tests {
 
     #[test]
     fn recent_rows_and_purgeable_tombstones_are_excluded() {
-        let filter = RepairFilter { young_from: 100, young_to: 200, graves_from: 50 };
+        let filter = RepairFilter { recent_from: 100, recent_to: 200, tombstones_from: 50 };
         let live = State::Live { value: b"", text: true };
         for (hlc, state, includes) in [
             (99, live, true),

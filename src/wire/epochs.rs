@@ -12,32 +12,28 @@ use serde::{Deserialize, Serialize};
 
 use super::hello::{append_field, field};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::wire::in_epochs::*;
-pub use crate::compat::wire::epochs::EpochMessage;
-
 /// The generation counter of a data directory, which reveals a rollback.
 ///
 /// The lower 32 bits count. The upper 32 bits are chosen at random when the counter starts, and generations that differ
 /// in them cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation(pub(super) u64);
+pub(crate) struct Generation(pub(super) u64);
 
 impl Generation {
     /// Starts a new counter, whose upper half is taken from `entropy`.
     #[must_use]
-    pub fn first(entropy: u64) -> Generation {
+    pub(crate) fn first(entropy: u64) -> Generation {
         Generation(entropy << 32)
     }
 
     #[must_use]
-    pub fn next(self) -> Generation {
+    pub(crate) fn next(self) -> Generation {
         Generation(self.0.wrapping_add(1))
     }
 
     /// True if both generations are of the same counter, and this one is later.
     #[must_use]
-    pub fn is_after(self, other: Generation) -> bool {
+    pub(crate) fn is_after(self, other: Generation) -> bool {
         self.0 >> 32 == other.0 >> 32 && self.0 > other.0
     }
 }
@@ -49,7 +45,7 @@ const SEEN_GENERATION: &str = "X-KV-Heard";
 const PURGED: &str = "X-KV-Purged";
 
 /// Adds the sender's epoch to a handshake head, unless it is 0.
-pub fn put_epoch(head: &mut Vec<u8>, number: u64) {
+pub(crate) fn put_epoch(head: &mut Vec<u8>, number: u64) {
     if number > 0 {
         append_field(head, EPOCH, number);
     }
@@ -57,12 +53,12 @@ pub fn put_epoch(head: &mut Vec<u8>, number: u64) {
 
 /// Returns the sender's epoch from the fields of a handshake head, or 0 if there is none.
 #[must_use]
-pub fn epoch<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
+pub(crate) fn epoch<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
     field(fields, EPOCH).unwrap_or(0)
 }
 
 /// Adds to a handshake head the latest generation of the other node that the sender has seen.
-pub fn put_seen_generation(head: &mut Vec<u8>, generation: Option<Generation>) {
+pub(crate) fn put_seen_generation(head: &mut Vec<u8>, generation: Option<Generation>) {
     if let Some(generation) = generation {
         append_field(head, SEEN_GENERATION, generation.0);
     }
@@ -70,7 +66,7 @@ pub fn put_seen_generation(head: &mut Vec<u8>, generation: Option<Generation>) {
 
 /// Returns the latest generation of this node that the sender of a handshake head has seen.
 #[must_use]
-pub fn seen_generation<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Generation> {
+pub(crate) fn seen_generation<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Generation> {
     field(fields, SEEN_GENERATION).map(Generation)
 }
 
@@ -87,12 +83,12 @@ pub(crate) fn purged<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) 
 }
 
 /// Marks a handshake request as a connection for one membership RPC.
-pub fn put_rpc(request_head: &mut Vec<u8>) {
+pub(crate) fn put_rpc(request_head: &mut Vec<u8>) {
     append_field(request_head, RPC, "yes");
 }
 
 /// True if a handshake request opens a connection for one membership RPC.
 #[must_use]
-pub fn is_rpc<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
+pub(crate) fn is_rpc<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
     field::<String>(fields, RPC).is_some_and(|value| value == "yes")
 }

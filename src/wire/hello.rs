@@ -36,17 +36,14 @@ use std::fmt::{self, Display, Write};
 use super::proof::{HandshakeContext, Mac, Role, Secret};
 use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::wire::in_hello::*;
-
 /// The HTTP path to which peers connect. It is not for clients.
-pub const PATH: &str = "/internal/peer";
+pub(crate) const PATH: &str = "/internal/peer";
 /// The protocol requested in the `Upgrade` field, with the version of its frames.
-pub const PROTOCOL: &str = "kvpeer/1";
+pub(crate) const PROTOCOL: &str = "kvpeer/1";
 /// The first protocol version with row metadata and the messages of [`crate::wire::paxos`].
-pub const PROTOCOL_VERSION_PAXOS: u16 = 2;
+pub(crate) const PROTOCOL_VERSION_PAXOS: u16 = 2;
 /// The first protocol version with the messages of [`crate::wire::watch`].
-pub const PROTOCOL_VERSION_WATCH: u16 = 3;
+pub(crate) const PROTOCOL_VERSION_WATCH: u16 = 3;
 /// The first protocol version with the messages of [`crate::wire::epochs`].
 pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
 /// The first protocol version with the messages of `protocol::scan`.
@@ -82,17 +79,17 @@ pub(crate) const PROTOCOL_VERSION_PULLS: u16 = 12;
 /// The first protocol version whose members read the past within a group of transactions.
 pub(crate) const PROTOCOL_VERSION_GROUP_COMMIT: u16 = 12;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_GROUP_COMMIT;
+pub(crate) const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_GROUP_COMMIT;
 
 /// The beginning of the text of a topology [`Mismatch`].
-pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
+pub(crate) const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
 /// The suffix of a topology refusal if the refusing node has met more than half of the members with its own member
 /// list.
-pub const MAJORITY_LIST_SUFFIX: &str = "; most members have had this list";
+pub(crate) const MAJORITY_LIST_SUFFIX: &str = "; most members have had this list";
 
 /// What a node says about itself in a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hello<'a> {
+pub(crate) struct Hello<'a> {
     /// The ring name of the sender; see [`is_ring_name`].
     pub from: &'a str,
     /// The ring name of the receiver. In a response, that is the initiator.
@@ -113,37 +110,37 @@ pub struct Hello<'a> {
 }
 
 /// Adds to a request the initiator's core that opens the connection.
-pub fn put_initiator_core(request_head: &mut Vec<u8>, core: u16) {
+pub(crate) fn put_initiator_core(request_head: &mut Vec<u8>, core: u16) {
     append_field(request_head, DIALLER, core);
 }
 
 /// Returns the initiator's core that has opened the connection, or `None` for release 0.1.0, which does not send it.
 #[must_use]
-pub fn initiator_core<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
+pub(crate) fn initiator_core<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
     field(fields, DIALLER)
 }
 
 /// Adds to a response that the initiator's data directory was accepted in place of an earlier one.
-pub fn put_replaced(answer_head: &mut Vec<u8>) {
+pub(crate) fn put_replaced(answer_head: &mut Vec<u8>) {
     append_field(answer_head, REPLACED, "yes");
 }
 
 /// True if a response says that the initiator's data directory was accepted in place of an earlier one. Releases before
 /// 0.3.0 never say so.
 #[must_use]
-pub fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
+pub(crate) fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
     let mut fields = fields.into_iter();
     fields.any(|(name, value)| name.eq_ignore_ascii_case(REPLACED) && value.trim_ascii() == b"yes")
 }
 
 /// Adds the sender's protocol version to a request or response head.
-pub fn put_protocol_version(head: &mut Vec<u8>) {
+pub(crate) fn put_protocol_version(head: &mut Vec<u8>) {
     append_field(head, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_CURRENT);
 }
 
 /// Returns the protocol version of a head's sender. Releases before 0.5.0 do not send one, and have version 1.
 #[must_use]
-pub fn protocol_version<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
+pub(crate) fn protocol_version<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
     field(fields, PROTOCOL_VERSION_FIELD).unwrap_or(1)
 }
 
@@ -166,7 +163,7 @@ pub(super) fn append_field(head: &mut Vec<u8>, name: &str, value: impl Display) 
 
 /// The response to a [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HelloResponse<'a> {
+pub(crate) struct HelloResponse<'a> {
     pub hello: Hello<'a>,
     /// The responder's number of cores, which is at least one.
     pub cores: u16,
@@ -179,7 +176,7 @@ pub struct HelloResponse<'a> {
 /// The error that a head is not a valid handshake. A responder replies 400, or 426 if `field` is `Upgrade`. An
 /// initiator closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BadHandshake {
+pub(crate) struct BadHandshake {
     pub field: &'static str,
     pub problem: &'static str,
 }
@@ -187,7 +184,7 @@ pub struct BadHandshake {
 /// The reason why two nodes refuse to serve each other. Its text names both nodes, so that it makes sense in the log of
 /// either.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mismatch {
+pub(crate) struct Mismatch {
     pub field: Field,
     pub mine: String,
     pub theirs: String,
@@ -197,7 +194,7 @@ pub struct Mismatch {
 
 /// The item in which two hellos disagree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Field {
+pub(crate) enum Field {
     /// The other node meant to reach a different node than this one.
     Dialled,
     /// This node meant to reach a different node than the one that has responded.
@@ -213,7 +210,7 @@ pub enum Field {
 
 /// The reason why the initiator closes the connection after a 101.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     Mismatch(Mismatch),
     /// The node with this ring name has a different secret, or is not a member.
     Unproven {
@@ -223,7 +220,7 @@ pub enum Refusal {
 
 /// True if the text is a valid ring name: printable ASCII without spaces, and without the separators of name lists.
 #[must_use]
-pub fn is_ring_name(text: &str) -> bool {
+pub(crate) fn is_ring_name(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_graphic() && !b",;".contains(&byte);
     (1..=RING_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain)
 }
@@ -235,7 +232,7 @@ impl<'a> Hello<'a> {
     /// If a name is not a ring name, or `host` or `fields` contain characters that a header field cannot. All of these
     /// are checked at startup.
     #[must_use]
-    pub fn request_head(&self, host: &str) -> Vec<u8> {
+    pub(crate) fn request_head(&self, host: &str) -> Vec<u8> {
         assert!(is_text(host) && is_text(self.fields), "checked at start");
         let mut head = format!("GET {PATH} HTTP/1.1\r\nHost: {host}\r\n");
         self.put(&mut head);
@@ -250,7 +247,7 @@ impl<'a> Hello<'a> {
     /// # Panics
     /// If a name is not a ring name, or if `self.secret` does not match the presence of `secret`.
     #[must_use]
-    pub fn answer_head(&self, request: &Hello<'_>, cores: u16, shards: u16, secret: Option<&Secret>) -> Vec<u8> {
+    pub(crate) fn answer_head(&self, request: &Hello<'_>, cores: u16, shards: u16, secret: Option<&Secret>) -> Vec<u8> {
         assert_eq!(self.secret, secret.is_some(), "the hello must match the secret");
         let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
         self.put(&mut head);
@@ -280,14 +277,18 @@ impl<'a> Hello<'a> {
     }
 
     /// Reads the header fields of a request to [`PATH`].
-    pub fn read_request(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Hello<'a>, BadHandshake> {
+    pub(crate) fn read_request(
+        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<Hello<'a>, BadHandshake> {
         HandshakeFields::collect(fields)?.hello()
     }
 }
 
 impl<'a> HelloResponse<'a> {
     /// Reads the header fields of a 101.
-    pub fn read(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<HelloResponse<'a>, BadHandshake> {
+    pub(crate) fn read(
+        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<HelloResponse<'a>, BadHandshake> {
         let fields = HandshakeFields::collect(fields)?;
         let hello = fields.hello()?;
         let proof = fields.get(PROOF).map(mac_of).transpose()?;
@@ -306,7 +307,7 @@ impl<'a> HelloResponse<'a> {
 
     /// Validates the response on the initiator. Returns the proof to send as the first frame, or `None` if there is no
     /// secret. The initiator's proof is produced only after the responder's has been verified.
-    pub fn accept(&self, mine: &Hello<'_>, secret: Option<&Secret>) -> Result<Option<Mac>, Refusal> {
+    pub(crate) fn accept(&self, mine: &Hello<'_>, secret: Option<&Secret>) -> Result<Option<Mac>, Refusal> {
         assert_eq!(mine.secret, secret.is_some(), "the hello must match the secret");
         check_compatible(mine, &self.hello).map_err(Refusal::Mismatch)?;
         let Some(secret) = secret else {
@@ -323,7 +324,7 @@ impl<'a> HelloResponse<'a> {
 
 /// Checks whether two nodes may serve each other. Each node calls this with its own hello and the one that it has
 /// received. In the responder's own hello, `to` is the initiator.
-pub fn check_compatible(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
+pub(crate) fn check_compatible(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
     let describe = |has: bool| if has { "a secret" } else { "none" }.to_string();
     let (field, here, there) = if mine.node == theirs.node {
         let node = format!("{:032x}", mine.node);

@@ -29,19 +29,15 @@
 //! This module has no sockets, timeouts, table of requests in flight, HTTP parser or encryption (see `rt::tls`).
 //! Without TLS, anyone who can alter bytes in transit can alter frames, because a checksum is not a signature.
 
-pub mod anti_entropy;
+pub(crate) mod anti_entropy;
 mod codec;
-pub mod epochs;
-pub mod hello;
+pub(crate) mod epochs;
+pub(crate) mod hello;
 pub(crate) mod key_groups;
-pub mod proof;
+pub(crate) mod proof;
 pub(crate) mod protocol;
 pub(crate) mod secrets;
 pub(crate) mod small_list;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::wire::*;
-pub use crate::compat::wire::{frame, message, paxos, watch};
 
 /// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]

@@ -26,28 +26,25 @@ use sha2::Sha256;
 
 use super::hello::Hello;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::wire::in_proof::*;
-
 /// The minimum length of the cluster secret. A node with a shorter secret does not start.
-pub const SECRET_BYTES_MIN: usize = 16;
+pub(crate) const SECRET_BYTES_MIN: usize = 16;
 
 /// A proof of the cluster secret: an HMAC-SHA256 tag.
-pub type Mac = [u8; 32];
+pub(crate) type Mac = [u8; 32];
 
 const LABEL: &[u8; 8] = b"kvpeer/1";
 
 /// The cluster secret, which only the members know. It is never printed.
 #[derive(Clone)]
-pub struct Secret(Box<[u8]>);
+pub(crate) struct Secret(Box<[u8]>);
 
 /// The error that a secret is shorter than [`SECRET_BYTES_MIN`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooShort;
+pub(crate) struct TooShort;
 
 /// The node that a proof comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// The initiator, which has opened the connection.
     Dialler,
     /// The responder, which has accepted the connection.
@@ -57,7 +54,7 @@ pub enum Role {
 /// The nonces and node identities of one handshake, which distinguish its connection from all others. The responder
 /// keeps them until the initiator's proof arrives, possibly on another core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HandshakeContext {
+pub(crate) struct HandshakeContext {
     initiator_nonce: u64,
     responder_nonce: u64,
     initiator_node: u128,
@@ -66,7 +63,7 @@ pub struct HandshakeContext {
 
 impl HandshakeContext {
     #[must_use]
-    pub fn of(initiator: &Hello<'_>, responder: &Hello<'_>) -> HandshakeContext {
+    pub(crate) fn of(initiator: &Hello<'_>, responder: &Hello<'_>) -> HandshakeContext {
         HandshakeContext {
             initiator_nonce: initiator.nonce,
             responder_nonce: responder.nonce,
@@ -78,7 +75,7 @@ impl HandshakeContext {
 
 impl Secret {
     /// Returns the secret with exactly these bytes. The caller must strip the trailing newline of a file first.
-    pub fn new(bytes: &[u8]) -> Result<Secret, TooShort> {
+    pub(crate) fn new(bytes: &[u8]) -> Result<Secret, TooShort> {
         if bytes.len() < SECRET_BYTES_MIN {
             return Err(TooShort);
         }
@@ -87,19 +84,19 @@ impl Secret {
 
     /// Returns the proof that the node in `role` knows the secret.
     #[must_use]
-    pub fn prove(&self, role: Role, context: &HandshakeContext) -> Mac {
+    pub(crate) fn prove(&self, role: Role, context: &HandshakeContext) -> Mac {
         self.mac(role, context).finalize().into_bytes().into()
     }
 
     /// True if `mac` proves that the node in `role` knows the secret. The comparison takes constant time.
     #[must_use]
-    pub fn verify(&self, role: Role, context: &HandshakeContext, mac: &Mac) -> bool {
+    pub(crate) fn verify(&self, role: Role, context: &HandshakeContext, mac: &Mac) -> bool {
         self.mac(role, context).verify_slice(mac).is_ok()
     }
 
     /// Derives a secret whose proofs are valid only on the TLS connection with this channel binding.
     #[must_use]
-    pub fn bound_to(&self, binding: &[u8; 32]) -> Secret {
+    pub(crate) fn bound_to(&self, binding: &[u8; 32]) -> Secret {
         Secret(self.begin(3).chain_update(binding).finalize().into_bytes()[..].into())
     }
 

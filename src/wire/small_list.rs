@@ -19,6 +19,7 @@ impl<T> SmallList<T> {
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn into_vec(self) -> Vec<T> {
         match self {
             SmallList::One(item) => vec![item],

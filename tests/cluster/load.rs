@@ -31,8 +31,9 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
         let plan = plan.clone();
         let nodes = nodes.clone();
         let over = over.clone();
+        let workloads = live::Workloads { conditions: true, ..Default::default() };
         // Not in a scope: a failed assertion would wait for the clients.
-        std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
+        std::thread::spawn(move || live::run_clients(&plan, &nodes, clock, &over, workloads, None))
     };
     for round in 0..ROUNDS {
         kill_and_pause(&mut cluster, round % 3, (round + 1) % 3);
@@ -41,10 +42,10 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
     let mut watched = at_work.join().expect("the clients end");
     let stop = Stop::default();
     let timeout = Duration::from_secs(60);
-    let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
+    let settled = live::await_convergence(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
-    assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));
+    assert_eq!((watched.invalid_responses, watched.refusal), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
     assert!(watched.calls.len() > 100, "{}", watched.calls.len());
     if let Err(broken) = plan.check_history(&watched.history).and(plan.check_calls(&watched.calls)) {

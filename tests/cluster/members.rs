@@ -30,8 +30,9 @@ pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
         let plan = plan.clone();
         let nodes = servers.to_vec();
         let over = over.clone();
+        let workloads = live::Workloads { conditions: true, ..Default::default() };
         // Not in a scope: a failed assertion would wait for the clients.
-        std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
+        std::thread::spawn(move || live::run_clients(&plan, &nodes, clock, &over, workloads, None))
     };
     act();
     over.raise();
@@ -39,11 +40,11 @@ pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
     let (_, nodes) = live::present(servers, None);
     let stop = Stop::default();
     let timeout = Duration::from_secs(60);
-    let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
+    let settled = live::await_convergence(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
     assert!(live::is_checkable(&watched.history) && !watched.calls.is_empty());
-    assert_eq!((&watched.wrong, &watched.refused), (&Vec::new(), &None));
+    assert_eq!((&watched.invalid_responses, &watched.refusal), (&Vec::new(), &None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
     let judged = plan.check_history_across_changes(&watched.history, true);
     if let Err(broken) = judged.and(plan.check_calls(&watched.calls)) {

@@ -171,7 +171,7 @@ fn upgrade_and_downgrade(released: &Path) {
         let servers = servers.clone();
         let over = over.clone();
         // Not in a scope: a failed assertion would wait for the clients.
-        std::thread::spawn(move || live::work(&plan, &servers, clock, &over))
+        std::thread::spawn(move || live::run_clients(&plan, &servers, clock, &over, live::Workloads::default(), None))
     };
     for program in [None, Some(released)] {
         for at in 0..3 {
@@ -182,10 +182,10 @@ fn upgrade_and_downgrade(released: &Path) {
     let mut watched = at_work.join().expect("the clients end");
     let stop = Stop::default();
     let timeout = Duration::from_secs(60);
-    let settled = live::settle(&plan, &servers, clock, &stop, timeout, &mut watched);
+    let settled = live::await_convergence(&plan, &servers, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
-    assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));
+    assert_eq!((watched.invalid_responses, watched.refusal), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
     if let Err(broken) = plan.check_history(&watched.history) {
         panic!("key {}: {}", broken.key, broken.text);

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use kvstore::http::request::Method;
+use kvstore::http::Method;
 
 use crate::client::{Answer, Connection};
 use crate::http::server::{ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed};

@@ -74,20 +74,20 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
 fn ends_works_wherever_ttl_does_and_a_time_in_the_past_deletes() {
     let server = Server::start();
     for (head, body) in WRITES_WITH_EXPIRY {
-        let write = |ends_ms: u64, status| {
-            let with = |text: &str| text.replace("MS", &ends_ms.to_string());
+        let write = |expiry_ms: u64, status| {
+            let with = |text: &str| text.replace("MS", &expiry_ms.to_string());
             expect_exchange(&server, &with(head), &with(body), status)
         };
-        let ends_ms = in_an_hour_ms();
+        let expiry_ms = in_an_hour_ms();
         expect_exchange(&server, "PUT /kv/k", "old", 200);
-        write(ends_ms, 200);
+        write(expiry_ms, 200);
         for (wrong, words) in
-            [(ends_ms / 1000, "looks like seconds"), (ends_ms * 1000, "10 years"), (u64::MAX, "10 years")]
+            [(expiry_ms / 1000, "looks like seconds"), (expiry_ms * 1000, "10 years"), (u64::MAX, "10 years")]
         {
             assert!(String::from_utf8_lossy(&write(wrong, 400).body).contains(words), "{head}");
         }
-        assert_eq!(rows(&server)[0]["ends"], ends_ms, "{head} {body}");
-        write(ends_ms - 7_200_000, 200);
+        assert_eq!(rows(&server)[0]["ends"], expiry_ms, "{head} {body}");
+        write(expiry_ms - 7_200_000, 200);
         expect_exchange(&server, "GET /kv/k", "", 404);
     }
 }

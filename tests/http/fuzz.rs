@@ -2,7 +2,7 @@
 //! result however the input is split, and must accept nothing that httparse rejects.
 
 use fastrand::Rng;
-use kvstore::http::parser::{Next, Parser};
+use kvstore::http::server::parser::{Next, Parser};
 
 use crate::http::scenarios::{body_limit, load, replay};
 use crate::test_size::sized;
@@ -118,7 +118,7 @@ fn every_accepted_request_is_also_accepted_by_httparse() {
 fn a_parser_never_holds_more_than_it_was_given() {
     let head = b"POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: 67108864\r\n\r\n";
     let mut parser = Parser::default();
-    let limit = |_: &kvstore::http::request::Request<'_>| Some(64 << 20);
+    let limit = |_: &kvstore::http::server::request::Request<'_>| Some(64 << 20);
     assert!(matches!(parser.next(head, &limit), Next::NeedMore { .. }));
     let piece = vec![b'x'; 40_000];
     for n in 1..100 {

@@ -42,6 +42,6 @@ fn a_read_returns_its_range_if_its_conditions_hold() {
         }
     }
     let head = request("HEAD /kv/k | Range: bytes=1-2", "");
-    let want = [(kvstore::http::request::Method::Head, 200)];
+    let want = [(kvstore::http::Method::Head, 200)];
     server.exchange("HEAD", head.as_bytes(), &want, crate::http::server::ConnectionEnd::Kept);
 }

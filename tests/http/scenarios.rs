@@ -5,8 +5,8 @@ use crate::test_size::sized;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use kvstore::http::parser::{Next, Parser, Phase};
-use kvstore::http::request::Request;
+use kvstore::http::server::parser::{Next, Parser, Phase};
+use kvstore::http::server::request::Request;
 
 /// One scenario: the input, the pieces in which it arrives, and the events that the golden file expects.
 pub(crate) struct Scenario {

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
-use kvstore::http::request::Method;
+use kvstore::http::Method;
 
 use crate::client::{Answer, Connection};
 use crate::http::tls;

@@ -2,7 +2,7 @@
 
 use std::slice::Iter;
 
-use kvstore::http::request::Method;
+use kvstore::http::Method;
 
 use crate::client::Connection;
 use crate::http::scenarios::{Scenario, load};

@@ -108,7 +108,7 @@ pub(crate) fn plan(prefix: &str) -> Plan {
     Plan {
         clients: 6,
         keys: 24,
-        copies: 3,
+        replication_factor: 3,
         write_quorum: 2,
         read_quorum: 2,
         seed: 1,

@@ -2,7 +2,7 @@
 
 use crate::source::{Source, is_word_char, leading_word};
 
-/// A path in the code that begins with `crate`, `kvstore`, `self` or `super`.
+/// A path in the code that begins with `crate`, `self` or `super`.
 pub(crate) struct Import {
     pub(crate) line: usize,
     /// The segments below the root of the crate, such as `["store", "wal", "Wal"]`.
@@ -44,28 +44,28 @@ fn expand<'a>(mut text: &'a str, mut path: Vec<&'a str>, paths: &mut Vec<Vec<&'a
     }
 }
 
-/// Returns the paths in a file that begin with one of `roots`, in the product and in its tests.
-pub(crate) fn imports_from(source: &Source, roots: &[&str]) -> Vec<Import> {
+/// Returns the paths into the crate that a file of `src` uses outside its tests.
+pub(crate) fn product_imports(source: &Source) -> Vec<Import> {
     let code = &source.code;
     let module = module_of(&source.path);
     let mut imports = Vec::new();
-    for root in roots {
+    for root in ["crate", "self", "super"] {
         for (at, _) in code.match_indices(&format!("{root}::")) {
             let before = &code[..at];
             if before.ends_with(is_word_char) || before.ends_with("::") || before.ends_with("(in ") {
                 continue;
             }
             let line = source.line_of(at);
+            if line > source.tests_from {
+                continue;
+            }
             let mut paths = Vec::new();
             expand(&code[at..], Vec::new(), &mut paths);
             for segments in paths {
                 let mut path = module.clone();
-                if source.tests_from > 0 && line > source.tests_from {
-                    path.push("tests".to_owned());
-                }
                 for segment in segments {
                     match segment {
-                        "crate" | "kvstore" => path.clear(),
+                        "crate" => path.clear(),
                         "self" => {}
                         "super" => drop(path.pop()),
                         name => path.push(name.to_owned()),
@@ -75,12 +75,5 @@ pub(crate) fn imports_from(source: &Source, roots: &[&str]) -> Vec<Import> {
             }
         }
     }
-    imports
-}
-
-/// Returns the paths into the crate that a file of `src` uses outside its tests.
-pub(crate) fn product_imports(source: &Source) -> Vec<Import> {
-    let mut imports = imports_from(source, &["crate", "self", "super"]);
-    imports.retain(|import| import.line <= source.tests_from);
     imports
 }

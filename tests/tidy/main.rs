@@ -28,7 +28,7 @@ use std::sync::LazyLock;
 
 use layout::{check_comment_width, check_test_layout};
 use modules::{check_import_cycles, check_methods, check_node_modules};
-use paths::{Names, check_released_aliases};
+use paths::Names;
 use rules::*;
 use source::Source;
 
@@ -78,12 +78,7 @@ fn the_repository_is_tidy() {
     complaints.extend(check_node_modules(&layer_table(&node), sources));
     complaints.extend(check_import_cycles(sources));
     complaints.extend(check_methods(sources));
-    complaints.extend(check_released_aliases(sources));
     for source in sources {
-        // These files are generated, with one line for each released item.
-        if source.path.starts_with("tests/compat/api/v") {
-            continue;
-        }
         let exists = |name: &str| root.join(name).exists();
         if source.path.starts_with("src/") {
             complaints.extend(check_layers(&table, source));

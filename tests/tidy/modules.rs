@@ -56,9 +56,9 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
     complaints
 }
 
-/// Returns the files that each file of `src` imports, except for its ancestors and descendants and `compat`.
+/// Returns the files that each file of `src` imports, except for its ancestors and descendants.
 fn import_graph(sources: &[Source]) -> BTreeMap<&str, BTreeSet<&str>> {
-    let is_counted = |source: &&Source| source.path.starts_with("src/") && !source.has_released_names();
+    let is_counted = |source: &&Source| source.path.starts_with("src/");
     let files: BTreeMap<Vec<String>, &Source> =
         sources.iter().filter(is_counted).map(|source| (module_of(&source.path), source)).collect();
     let mut graph = BTreeMap::new();

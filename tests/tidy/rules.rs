@@ -58,7 +58,7 @@ pub(crate) fn check_table(table: &[Layer], sources: &[Source]) -> Vec<String> {
     complaints
 }
 
-/// A module names only the layers its row allows, except that it may re-export from `compat`.
+/// A module names only the layers its row allows.
 pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
     let Some(own) = table.iter().find(|layer| layer.name == source.layer()) else {
         return Vec::new();
@@ -77,10 +77,6 @@ pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
     named
         .into_iter()
         .filter(|(_, name)| is_layer(name) && *name != own.name && !own.may_name.contains(name))
-        .filter(|(at, _)| {
-            let line = source.code.lines().nth(source.line_of(*at) - 1);
-            !line.is_some_and(|line| line.starts_with("pub use crate::compat::"))
-        })
         .map(|(at, name)| source.complain(source.line_of(at), format!("{} must not name {name}", own.name)))
         .collect()
 }
@@ -119,14 +115,14 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
     found
 }
 
-/// Only `rt` names files, sockets, threads and clocks. `cli` and `compat` may use `std::process` and `std::env`.
+/// Only `rt` names files, sockets, threads and clocks. `cli` may use `std::process` and `std::env`.
 pub(crate) fn check_io(source: &Source) -> Vec<String> {
     let allowed_in_cli = ["std::process", "std::env"];
     io_uses(source)
         .into_iter()
         .filter(|(_, name)| match source.layer() {
             "rt" => false,
-            "cli" | "compat" | "" => !allowed_in_cli.contains(&name.as_str()),
+            "cli" | "" => !allowed_in_cli.contains(&name.as_str()),
             _ => true,
         })
         .map(|(at, name)| source.complain(source.line_of(at), format!("only rt may name {name}")))

@@ -63,11 +63,6 @@ impl Source {
         (1..).zip(self.text.lines()).filter(|(_, line)| line.trim_start().starts_with("//"))
     }
 
-    /// Returns true for the files that define or test the released API, and therefore contain old names.
-    pub(crate) fn has_released_names(&self) -> bool {
-        self.path.starts_with("src/compat/") || self.path.starts_with("tests/compat/api/")
-    }
-
     pub(crate) fn line_of(&self, offset: usize) -> usize {
         self.line_ends.partition_point(|end| *end < offset) + 1
     }

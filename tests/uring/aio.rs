@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use kvstore::rt::Rt;
 use kvstore::rt::file::{File, Mode};
-use kvstore::rt::uring::file_system;
+use kvstore::rt::linux::file_system;
 
 use crate::files::{pattern, written};
 use crate::{assert_succeeded, command, data_dir, forbid_io_uring, on_one_core, output_of, run_if_child, seccomp};

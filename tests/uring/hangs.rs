@@ -11,8 +11,8 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
 
+use kvstore::rt::linux::{Cores, RunError, run};
 use kvstore::rt::stop::Stop;
-use kvstore::rt::uring::{RunError, run, run_unwatched};
 use signal_hook::consts::{SIGCONT, SIGSTOP};
 
 use crate::{
@@ -99,7 +99,9 @@ fn a_stopped_process_resumes() {
         let count = Arc::new(AtomicU64::new(0));
         answer(Arc::clone(&count));
         let dir = data_dir();
-        let ended = run_unwatched(&cpus(1), dir.path(), &Stop::default(), vec![count], {
+        // The watchdog is not started, because it would end the hang.
+        let cores = Cores::start(None, &cpus(1), dir.path()).expect("the core starts");
+        let ended = cores.run(&Stop::default(), vec![count], {
             |rt, count| async move {
                 while !rt.stop().is_raised() {
                     rt.yield_now().await;

@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use kvstore::rt::Rt;
 use kvstore::rt::file::Mode;
+use kvstore::rt::linux::{RunError, available_cpus, preflight, run};
 use kvstore::rt::stop::Stop;
-use kvstore::rt::uring::{RunError, available_cpus, preflight, run};
 
 const CHILD: &str = "KVSTORE_TEST_CHILD";
 /// Set for a child that is to refuse io_uring to itself.

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvstore::rt::linux::{Holder, RunError, StartError, claim_port, lock_dir, preflight, raise_on_signals, run};
 use kvstore::rt::stop::Stop;
-use kvstore::rt::uring::{Holder, RunError, StartError, claim_port, lock_dir, preflight, raise_on_signals, run};
 use signal_hook::consts::SIGTERM;
 
 use crate::durable::{fill, is_filled_with, zeroed};

@@ -119,7 +119,7 @@ pub(crate) struct Verdict {
     pub version: Version,
     pub result: Result<Output, Rejection>,
     /// The expiry time of that version, if it has one and the proposal wants it.
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 /// What a write that has taken effect returns to its client.
@@ -238,7 +238,7 @@ impl Output {
 impl Verdict {
     /// Returns a verdict without an expiry time.
     pub(crate) fn new(version: Version, result: Result<Output, Rejection>) -> Verdict {
-        Verdict { version, result, ends_ms: None }
+        Verdict { version, result, expiry_ms: None }
     }
 
     /// Returns the verdict on a write that has taken effect and has no output.

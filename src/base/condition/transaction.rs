@@ -32,7 +32,7 @@ pub(crate) struct ItemResult {
     /// The value that was read, or the result of an increment.
     pub value: Option<Box<[u8]>>,
     /// The expiry time of a value that was read.
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 /// An item that cannot be applied, with what was found under its key.

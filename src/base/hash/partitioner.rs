@@ -91,13 +91,6 @@ impl PlacementHash {
     pub(crate) fn whole_key(self) -> KeyHash {
         self.whole_key
     }
-
-    /// Ignores the separator, as the released `KeyHash::shard` must. Like that function, it is missing from the build
-    /// of the unit tests, so the product cannot use it.
-    #[cfg(not(test))]
-    pub(crate) fn ungrouped(whole_key: KeyHash) -> PlacementHash {
-        PlacementHash { group: whole_key, whole_key }
-    }
 }
 
 /// Parses a separator. The error describes the allowed values.

@@ -22,13 +22,13 @@ pub(crate) const NEVER: u64 = u64::MAX;
 
 /// Selects the rows of a read of the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PastView {
+pub struct PastView {
     pub at: Version,
     pub selection: Selection,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Selection {
+pub enum Selection {
     /// For each key, the row with the highest version among those that begin by the time.
     State,
     /// Like `State`, but it also finds a tombstone that had been purged by then, at the cost of reading all runs.

@@ -44,7 +44,7 @@ fn the_longest_prefix_gives_the_window_and_records_have_the_longest_of_all() {
 
 #[test]
 fn the_tombstone_of_an_expired_value_begins_at_the_expiry_also_if_it_is_stored_again() {
-    let value = Metadata { ends_ms: Some(50), ..Metadata::default() }.wrap(Version::at_ms(10), State::text("v"));
+    let value = Metadata { expiry_ms: Some(50), ..Metadata::default() }.wrap(Version::at_ms(10), State::text("v"));
     let tombstone = value.as_entry().tombstone_if_expired(90).unwrap();
     let (meta, state) = tombstone.as_entry().metadata();
     let lineage = Metadata::rewritten(value.version).lineage;

@@ -13,7 +13,7 @@ pub(super) const PUT_STEP: i64 = 1_000_000_000;
 
 /// One request that has had, or may have had, an effect or an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CounterCall {
+pub struct CounterCall {
     pub key: u16,
     pub invoke: Instant,
     pub complete: Instant,
@@ -25,21 +25,21 @@ pub(crate) struct CounterCall {
 
 /// A request for a counter. Expiry times are absolute, so that a read shows which request has set them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CounterOp {
+pub enum CounterOp {
     /// Adds 1.
     Increment {
         max: Option<i64>,
-        ends_ms: u64,
+        expiry_ms: u64,
     },
     /// `/expire`, possibly with `if=present,VERSION`.
     Expire {
         if_version: Option<Version>,
-        ends_ms: u64,
+        expiry_ms: u64,
     },
     /// A plain put to a majority.
     Put {
         value: i64,
-        ends_ms: u64,
+        expiry_ms: u64,
     },
     /// A put with `ttl=keep`.
     PutKeepingExpiry {
@@ -50,7 +50,7 @@ pub(crate) enum CounterOp {
 
 /// The response to a request for a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CounterResult {
+pub enum CounterResult {
     /// The write was acknowledged. `count` is the answer to an increment, and 0 for other writes.
     Applied {
         version: Version,
@@ -65,7 +65,7 @@ pub(crate) enum CounterResult {
     Saw {
         version: Version,
         value: i64,
-        ends_ms: u64,
+        expiry_ms: u64,
     },
 }
 
@@ -104,7 +104,7 @@ impl fmt::Display for CounterCall {
             CounterResult::Unknown => f.write_str("unknown"),
             CounterResult::Unmet(version) => write!(f, "unmet by {version}"),
             CounterResult::Absent(version) => write!(f, "saw nothing {version}"),
-            CounterResult::Saw { version, value, ends_ms } => write!(f, "saw {value} until {ends_ms} ms {version}"),
+            CounterResult::Saw { version, value, expiry_ms } => write!(f, "saw {value} until {expiry_ms} ms {version}"),
         }
     }
 }

@@ -120,8 +120,8 @@ impl<'c> Counter<'c> {
         self.last = Some(call);
         match call.result {
             CounterResult::Applied { count, .. } => self.apply(call, count, version),
-            CounterResult::Saw { value, ends_ms, .. } => {
-                self.expiries.retain(|expiry| *expiry == ends_ms);
+            CounterResult::Saw { value, expiry_ms, .. } => {
+                self.expiries.retain(|expiry| *expiry == expiry_ms);
                 if self.expiries.is_empty() {
                     return Err("the expiry was not kept or changed as answered");
                 }
@@ -149,11 +149,11 @@ impl<'c> Counter<'c> {
             CounterOp::Increment { max: Some(max), .. } if count > max => {
                 return Err("the result is above max");
             }
-            CounterOp::Increment { ends_ms, .. } if count == 1 => {
+            CounterOp::Increment { expiry_ms, .. } if count == 1 => {
                 if !self.may_be_expired(call) {
                     return Err("the counter has started again before its expiry");
                 }
-                self.expiries = BTreeSet::from([ends_ms]);
+                self.expiries = BTreeSet::from([expiry_ms]);
                 self.set_value(count);
             }
             CounterOp::Increment { .. } => {
@@ -164,12 +164,12 @@ impl<'c> Counter<'c> {
             CounterOp::Expire { if_version, .. } if if_version.is_some_and(|expected| expected < previous) => {
                 return Err("the condition was false");
             }
-            CounterOp::Expire { ends_ms, .. } => {
+            CounterOp::Expire { expiry_ms, .. } => {
                 self.require_present(call)?;
-                self.expiries = BTreeSet::from([ends_ms]);
+                self.expiries = BTreeSet::from([expiry_ms]);
             }
-            CounterOp::Put { value, ends_ms } => {
-                self.expiries = BTreeSet::from([ends_ms]);
+            CounterOp::Put { value, expiry_ms } => {
+                self.expiries = BTreeSet::from([expiry_ms]);
                 self.set_value(value);
             }
             CounterOp::PutKeepingExpiry { value } => {
@@ -193,14 +193,14 @@ impl<'c> Counter<'c> {
     fn allow_unordered_writes(&mut self, call: &CounterCall) -> bool {
         let ops: Vec<CounterOp> = self.unordered_before(call.complete).collect();
         for op in &ops {
-            if let CounterOp::Expire { ends_ms, .. } | CounterOp::Put { ends_ms, .. } = op {
-                self.expiries.insert(*ends_ms);
+            if let CounterOp::Expire { expiry_ms, .. } | CounterOp::Put { expiry_ms, .. } = op {
+                self.expiries.insert(*expiry_ms);
             }
         }
         if !ops.is_empty() && self.may_be_expired(call) {
             self.may_have_restarted = true;
             self.expiries.extend(ops.iter().filter_map(|op| match op {
-                CounterOp::Increment { ends_ms, .. } => Some(*ends_ms),
+                CounterOp::Increment { expiry_ms, .. } => Some(*expiry_ms),
                 CounterOp::PutKeepingExpiry { .. } => Some(NEVER_MS),
                 _ => None,
             }));

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const INCREMENT: CounterOp = CounterOp::Increment { max: None, ends_ms: 50_000 };
+const INCREMENT: CounterOp = CounterOp::Increment { max: None, expiry_ms: 50_000 };
 
 /// Checks calls that follow each other, one in each second. Each has a version of its own, except for reads.
 fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
@@ -11,7 +11,7 @@ fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
         version.hlc += u64::from(op != CounterOp::Get);
         let result = match (op, number) {
             (_, None) => CounterResult::Unknown,
-            (CounterOp::Get, Some(value)) => CounterResult::Saw { version, value, ends_ms: 50_000 },
+            (CounterOp::Get, Some(value)) => CounterResult::Saw { version, value, expiry_ms: 50_000 },
             (_, Some(count)) => CounterResult::Applied { version, count },
         };
         let invoke = Instant(second * 1_000_000_000);
@@ -44,11 +44,11 @@ fn an_unknown_increment_explains_one_skipped_number_and_no_more() {
 
 #[test]
 fn a_counter_starts_again_exactly_when_it_expires() {
-    let expire = |ends_ms| {
+    let expire = |expiry_ms| {
         let if_version = None;
-        (CounterOp::Expire { if_version, ends_ms }, Some(0))
+        (CounterOp::Expire { if_version, expiry_ms }, Some(0))
     };
-    let then = |ends_ms, next| verdict(&[(INCREMENT, Some(1)), expire(ends_ms), next]);
+    let then = |expiry_ms, next| verdict(&[(INCREMENT, Some(1)), expire(expiry_ms), next]);
     assert_eq!(then(2_500, (INCREMENT, Some(1))), "ok");
     assert_eq!(then(3_500, (INCREMENT, Some(2))), "ok");
     assert_eq!(then(50_000, (CounterOp::Get, Some(1))), "ok");

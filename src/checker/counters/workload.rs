@@ -10,8 +10,8 @@ use crate::base::version::Version;
 use crate::checker::encoding::Keys;
 use crate::checker::record::Outcome;
 use crate::checker::response::{Reply, write_outcome};
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::Request;
 
 /// The number of the first key of this workload. Other workloads use only lower numbers.
@@ -64,19 +64,19 @@ impl CounterWorkload {
             CounterResult::Applied { count: value, .. } | CounterResult::Saw { value, .. } => Some(value),
             _ => None,
         });
-        let ends_ms = match self.rng.u8(..8) {
+        let expiry_ms = match self.rng.u8(..8) {
             0 => wall_ms + self.rng.u64(1..400),
             1..4 => NEVER_MS,
             _ => wall_ms + DISTANT_MS + unique,
         };
         let value = unique.cast_signed() * PUT_STEP;
         let op = match self.rng.u8(..40) * u8::from(self.is_supported) {
-            0..22 => CounterOp::Increment { max: None, ends_ms },
-            22..26 => CounterOp::Increment { max: last_value.map(|value| value + self.rng.i64(1..4)), ends_ms },
+            0..22 => CounterOp::Increment { max: None, expiry_ms },
+            22..26 => CounterOp::Increment { max: last_value.map(|value| value + self.rng.i64(1..4)), expiry_ms },
             roll @ 26..31 => {
-                CounterOp::Expire { if_version: last.and_then(|call| call.version()).filter(|_| roll < 28), ends_ms }
+                CounterOp::Expire { if_version: last.and_then(|call| call.version()).filter(|_| roll < 28), expiry_ms }
             }
-            31 => CounterOp::Put { value, ends_ms },
+            31 => CounterOp::Put { value, expiry_ms },
             32 => CounterOp::PutKeepingExpiry { value },
             _ => CounterOp::Get,
         };
@@ -85,17 +85,17 @@ impl CounterWorkload {
 
     pub(crate) fn request(&self, request: &CounterRequest) -> Request {
         let name = self.keys.name(request.key);
-        let ends = |ends_ms| (ends_ms != NEVER_MS).then(|| format!("&ends={ends_ms}"));
+        let ends = |expiry_ms| (expiry_ms != NEVER_MS).then(|| format!("&ends={expiry_ms}"));
         let (path, value, parameters) = match request.op {
-            CounterOp::Increment { max, ends_ms } => {
-                ("/incr", None, [ends(ends_ms), max.map(|max| format!("&max={max}"))])
+            CounterOp::Increment { max, expiry_ms } => {
+                ("/incr", None, [ends(expiry_ms), max.map(|max| format!("&max={max}"))])
             }
-            CounterOp::Expire { if_version, ends_ms } => {
-                let expiry = ends(ends_ms).or(Some("&ttl=none".to_owned()));
+            CounterOp::Expire { if_version, expiry_ms } => {
+                let expiry = ends(expiry_ms).or(Some("&ttl=none".to_owned()));
                 let condition = if_version.map(|version| format!("&if=present,{version}"));
                 ("/expire", None, [expiry, condition])
             }
-            CounterOp::Put { value, ends_ms } => ("/put", Some(value), [ends(ends_ms), None]),
+            CounterOp::Put { value, expiry_ms } => ("/put", Some(value), [ends(expiry_ms), None]),
             CounterOp::PutKeepingExpiry { value } => ("/put", Some(value), [Some("&ttl=keep".to_owned()), None]),
             // Only this form of a read shows the exact expiry time.
             CounterOp::Get => ("/mget", None, [Some("&format=ndjson".to_owned()), None]),
@@ -154,7 +154,7 @@ fn read_result(status: u16, body: &[u8]) -> Result<Option<CounterResult>, String
         Some(CounterResult::Saw {
             version: Version::parse(row.version.as_bytes())?,
             value: parse_integer(row.value.as_bytes())?,
-            ends_ms: row.ends.unwrap_or(NEVER_MS),
+            expiry_ms: row.ends.unwrap_or(NEVER_MS),
         })
     });
     seen.map(Some).ok_or_else(|| "an answer that no read gets".to_owned())

@@ -2,8 +2,8 @@
 
 use super::*;
 
-const THREE_REPLICAS: Rules = Rules { moves: false, copies: 3, ordered: false, deletions_told: true };
-const ONE_REPLICA: Rules = Rules { moves: false, copies: 1, ordered: true, deletions_told: false };
+const THREE_REPLICAS: Rules = Rules { moves: false, replication_factor: 3, ordered: false, deletions_told: true };
+const ONE_REPLICA: Rules = Rules { moves: false, replication_factor: 1, ordered: true, deletions_told: false };
 
 fn version(digits: &str) -> Version {
     Version { hlc: digits.parse().expect("a number"), origin: 1 }

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of waiting for the replicas to converge.
 #[derive(Debug, Default)]
-pub(crate) struct Convergence {
+pub struct Convergence {
     /// The number of keys whose replicas still differ.
     pub unequal: usize,
     /// The indices of the nodes that did not answer for some key.
@@ -37,7 +37,7 @@ pub(crate) struct Convergence {
 
 impl Convergence {
     /// True if every replica was read, and the wait was not interrupted.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.silent.is_empty() && !self.interrupted
     }
 }
@@ -53,7 +53,7 @@ struct Reader<'n> {
 /// Reads every written key from each member among `nodes` separately, until all replicas are equal or `timeout` has
 /// passed. The last reads of each key are added to the history only if all members answered until the end. Otherwise a
 /// replica may legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node.
-pub(crate) fn await_convergence(
+pub fn await_convergence(
     plan: &Plan,
     nodes: &[Node],
     clock: Clock,
@@ -182,7 +182,7 @@ mod tests {
         Plan {
             clients: 1,
             keys: 1,
-            copies: 3,
+            replication_factor: 3,
             write_quorum: 2,
             read_quorum: 2,
             seed: 1,

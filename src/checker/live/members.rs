@@ -12,7 +12,7 @@ use crate::checker::client_request::ClientRequest;
 use crate::checker::history::ReadKind;
 use crate::checker::request::Operation;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::connection::Connection;
 use crate::remote::{Request, once};
 use crate::rt::threaded::Clock;
@@ -25,9 +25,9 @@ const PROBE: u16 = u16::MAX;
 
 /// Returns the indices of two nodes that belong to different clusters: the second does not find a key that the first
 /// has just stored. Returns `None` if there are no such nodes, or if no node accepts writes now.
-pub fn find_cluster_mismatch(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option<(usize, usize)>> {
+pub(crate) fn find_cluster_mismatch(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option<(usize, usize)>> {
     // The probe uses majorities, whatever the run's quorums are, because any two majorities overlap.
-    let level = ConsistencyLevel::Exactly(plan.copies / 2 + 1);
+    let level = ConsistencyLevel::Exactly(plan.replication_factor / 2 + 1);
     let mut http = TimedClient::new(plan, clock)?;
     let mut status = |ask: Operation, at: usize| {
         let timed = http.execute(&nodes[at], &ClientRequest { ask, level });
@@ -51,7 +51,7 @@ pub fn find_cluster_mismatch(plan: &Plan, nodes: &[Node], clock: Clock) -> io::R
 
 /// Returns the number of members in a node's cluster, or `None` if the node does not report it.
 #[must_use]
-pub fn members_of(node: &Node, authorization: Option<&str>) -> Option<usize> {
+pub(crate) fn members_of(node: &Node, authorization: Option<&str>) -> Option<usize> {
     let (_, body) = once::get(node, "/health", authorization, REQUEST_TIMEOUT).ok()?;
     let health: Value = serde_json::from_slice(&body).ok()?;
     health["status"].as_str()?;
@@ -86,7 +86,7 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
 
 /// Returns a node's replication factor (N), or `None` if it is unknown. It is found by raising R until the node rejects
 /// the read.
-pub fn replication_factor_of(node: &Node, authorization: Option<&str>, clock: Clock) -> io::Result<Option<u16>> {
+pub(crate) fn replication_factor_of(node: &Node, authorization: Option<&str>, clock: Clock) -> io::Result<Option<u16>> {
     let mut connection = Connection::new(clock)?;
     for r in 1..=REPLICAS_MAX + 1 {
         let request = Request::new(Method::Get, format!("/get?key=kvstore-verify&r={r}"));

@@ -12,7 +12,7 @@ mod members;
 pub(crate) mod observations;
 mod past_bank;
 mod plan;
-pub(crate) mod summary;
+pub mod summary;
 mod timed_client;
 mod zones;
 
@@ -20,11 +20,14 @@ use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
-pub(crate) use self::convergence::{Convergence, await_convergence, delete_keys};
-pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
+pub use self::convergence::await_convergence;
+pub(crate) use self::convergence::{Convergence, delete_keys};
+pub use self::members::present;
+pub(crate) use self::members::{find_cluster_mismatch, members_of, replication_factor_of};
 use self::past_bank::PastBank;
 pub use self::plan::Plan;
-pub use self::summary::{is_checkable, summary};
+pub use self::summary::is_checkable;
+pub use self::summary::summary;
 use self::timed_client::TimedClient;
 pub(crate) use self::zones::Zones;
 use super::cas_workload::CasWorkload;
@@ -44,8 +47,6 @@ pub use crate::remote::Server as Node;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{Clock, threads, wall_ms};
 
-pub use crate::compat::live::{Observations, Settled, clear_up, settle, work, work_with_conditions};
-
 /// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
 const REQUEST_PAUSE: Duration = Duration::from_millis(3);
 /// The pause after a request that got no response.
@@ -53,7 +54,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The requests that the clients send beside the plain ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Workloads {
+pub struct Workloads {
     pub conditions: bool,
     pub counters: bool,
     pub transactions: bool,
@@ -77,7 +78,7 @@ enum ClientEvent {
 
 /// Runs the clients until the plan's duration has passed or `stop` is raised. With `zones`, the plain requests use
 /// `local_quorum`.
-pub(crate) fn run_clients(
+pub fn run_clients(
     plan: &Plan,
     nodes: &[Node],
     clock: Clock,
@@ -139,7 +140,7 @@ fn client(
     // Each client has its own sequence of value numbers.
     let mut values = (1..).map(|nth| nth * u64::from(plan.clients) + u64::from(number));
     let mut new_value = || values.next().expect("numbers do not end");
-    let encoding = plan.client_config().wording;
+    let encoding = plan.client_config().encoding;
     let mut counter_workload = CounterWorkload::new(number, plan.seed, encoding.keys.clone());
     let mut cas_workload = CasWorkload::new(number, plan.seed, encoding.clone());
     let nodes = zones.map_or(nodes, |zones| zones.nodes_of(number));

@@ -13,7 +13,7 @@ const INVALID_RESPONSES_MAX: usize = 5;
 
 /// Everything that the clients have observed.
 #[derive(Debug, Default)]
-pub(crate) struct Observations {
+pub struct Observations {
     pub history: Vec<Record>,
     /// The operations on the keys with conditional writes.
     pub calls: Vec<Call>,

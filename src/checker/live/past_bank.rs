@@ -13,8 +13,8 @@ use crate::checker::encoding::Keys;
 use crate::checker::response::Reply;
 use crate::checker::transactions::bank::ACCOUNTS;
 use crate::checker::transactions::call::CallResult;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::Request;
 
 const PAGE_ROWS: usize = 3;

@@ -51,7 +51,7 @@ pub struct Plan {
     /// The number of keys in one generation.
     pub keys: u16,
     /// The replication factor (N).
-    pub copies: u16,
+    pub replication_factor: u16,
     pub write_quorum: u16,
     pub read_quorum: u16,
     pub seed: u64,
@@ -111,13 +111,13 @@ impl Plan {
     }
 
     fn tolerance(&self) -> Tolerance {
-        Tolerance { clocks: None, forgets: self.copies == 1 }
+        Tolerance { clocks: None, forgets: self.replication_factor == 1 }
     }
 
     pub(super) fn client_config(&self) -> ClientConfig {
         ClientConfig {
-            wording: Encoding { keys: Keys::Prefixed(self.prefix.clone()), value_bytes_max: VALUE_BYTES_MAX },
-            copies: self.copies,
+            encoding: Encoding { keys: Keys::Prefixed(self.prefix.clone()), value_bytes_max: VALUE_BYTES_MAX },
+            replication_factor: self.replication_factor,
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum,
         }
@@ -133,8 +133,11 @@ impl Plan {
         }
         let quorum = if operation.is_write() { self.write_quorum } else { self.read_quorum };
         // The level `quorum` remains a majority when N changes.
-        let level =
-            if quorum == self.copies / 2 + 1 { ConsistencyLevel::Quorum } else { ConsistencyLevel::Exactly(quorum) };
+        let level = if quorum == self.replication_factor / 2 + 1 {
+            ConsistencyLevel::Quorum
+        } else {
+            ConsistencyLevel::Exactly(quorum)
+        };
         ClientRequest { ask: operation, level }
     }
 
@@ -152,11 +155,11 @@ impl Plan {
     pub(super) fn rules(&self, moves: bool) -> Rules {
         Rules {
             moves,
-            copies: self.copies,
+            replication_factor: self.replication_factor,
             // Members before 0.5.0 do not guarantee this order. For later members, `check_calls` checks it.
             ordered: false,
             // A standalone node does not report the versions of tombstones.
-            deletions_told: self.copies > 1,
+            deletions_told: self.replication_factor > 1,
         }
     }
 }
@@ -169,7 +172,7 @@ mod tests {
         Plan {
             clients: 2,
             keys,
-            copies: 3,
+            replication_factor: 3,
             write_quorum: 2,
             read_quorum: 2,
             seed: 7,

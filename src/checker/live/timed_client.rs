@@ -37,7 +37,7 @@ pub(super) struct TimedReply {
 impl<'p> TimedClient<'p> {
     pub(super) fn new(plan: &'p Plan, clock: Clock) -> io::Result<TimedClient<'p>> {
         Ok(TimedClient {
-            encoding: plan.client_config().wording,
+            encoding: plan.client_config().encoding,
             authorization: plan.authorization.as_deref(),
             clock,
             connection: Connection::new(clock)?,

@@ -10,14 +10,14 @@ use super::summary::has_write_and_read;
 use super::timed_client::REQUEST_TIMEOUT;
 use super::{Node, Plan};
 use crate::checker::history::{Anomaly, Record, Rules, check_with_zones};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::Request;
 use crate::remote::connection::Connection;
 use crate::rt::threaded::Clock;
 
 /// The nodes that take `local_quorum` requests, by zone.
 #[derive(Debug)]
-pub(crate) struct Zones {
+pub struct Zones {
     /// The name and the nodes of each zone. There is at least one zone, and each has a node.
     zones: Vec<(String, Vec<Node>)>,
     /// The oldest epoch in which one of the nodes has reported its zone.
@@ -141,7 +141,7 @@ mod tests {
         let plan = Plan {
             clients: 4,
             keys: 1,
-            copies: 6,
+            replication_factor: 6,
             write_quorum: 4,
             read_quorum: 4,
             seed: 1,

@@ -258,7 +258,7 @@ fn is_transaction(call: &Call) -> bool {
 }
 
 fn is_absent_at(item: &Item, at: Version) -> bool {
-    item.action == Action::Delete || item.ends_ms.is_some_and(|ends_ms| ends_ms <= at.wall_ms())
+    item.action == Action::Delete || item.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= at.wall_ms())
 }
 
 impl fmt::Display for Snapshot {

@@ -27,7 +27,7 @@ fn each_time_has_exactly_one_right_value() {
     let writes = [
         (Operation::Single(Action::Put(10).on(0)), done(&[10])),
         (Operation::Single(Action::Delete.on(0)), done(&[20])),
-        (Operation::Single(Item { ends_ms: Some(40), ..Action::Put(30).on(0) }), done(&[30])),
+        (Operation::Single(Item { expiry_ms: Some(40), ..Action::Put(30).on(0) }), done(&[30])),
     ];
     for (at_ms, right) in [(9, 0), (10, 10), (19, 10), (20, 0), (30, 30), (39, 30), (40, 0)] {
         for value in [0, 5, 10, 30] {

@@ -33,7 +33,7 @@ pub(crate) fn draw_on_popular_key(rng: &mut fastrand::Rng, key: u16, value: i64,
 pub(crate) fn draw(rng: &mut fastrand::Rng, value: i64, now_ms: Option<u64>) -> Operation {
     let write = |rng: &mut fastrand::Rng, key| match rng.u8(..8) {
         0 => Action::Delete.on(key),
-        1 => Item { ends_ms: now_ms.map(|now_ms| now_ms + rng.u64(50..2_000)), ..Action::Put(value).on(key) },
+        1 => Item { expiry_ms: now_ms.map(|now_ms| now_ms + rng.u64(50..2_000)), ..Action::Put(value).on(key) },
         _ => Action::Put(value).on(key),
     };
     let condition = rng.choice([Condition::Any, Condition::Present, Condition::Present, Condition::Absent]);

@@ -43,7 +43,7 @@ pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
 
 /// The results of all clients of the bank.
 #[derive(Debug, Default)]
-pub(crate) struct BankResults {
+pub struct BankResults {
     committed: u64,
     rejected: u64,
     unknown: u64,

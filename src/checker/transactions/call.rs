@@ -21,7 +21,7 @@ pub(crate) struct Item {
     pub action: Action,
     pub condition: Option<Condition>,
     /// The expiry time of a value that is put.
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 /// A request to at least a majority of the replicas.
@@ -62,7 +62,7 @@ pub(crate) struct Call {
 impl Action {
     /// Returns an item without a condition.
     pub(crate) fn on(self, key: u16) -> Item {
-        Item { key, action: self, condition: None, ends_ms: None }
+        Item { key, action: self, condition: None, expiry_ms: None }
     }
 
     /// Returns the value that this action leaves in a key that has the value `before`, regardless of any bound.
@@ -136,7 +136,7 @@ impl fmt::Display for Item {
             Action::Increment { by, min: None } => write!(f, "incr {key} by {by}"),
             Action::Increment { by, min: Some(min) } => write!(f, "incr {key} by {by} min {min}"),
         }?;
-        self.ends_ms.map_or(Ok(()), |ends_ms| write!(f, " until {ends_ms}"))?;
+        self.expiry_ms.map_or(Ok(()), |expiry_ms| write!(f, " until {expiry_ms}"))?;
         self.condition.map_or(Ok(()), |condition| write!(f, " if {condition}"))
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Clocks {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stored {
     pub state: KeyState,
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 impl Clocks {
@@ -31,11 +31,11 @@ impl Clocks {
             Operation::Transaction(_) => last_invoke.max(call.invoke),
             Operation::Single(_) => call.invoke,
         };
-        let may_be_live = stored.ends_ms.is_none_or(|ends_ms| wall_ms(earliest) < ends_ms + self.skew_ms);
+        let may_be_live = stored.expiry_ms.is_none_or(|expiry_ms| wall_ms(earliest) < expiry_ms + self.skew_ms);
         let has_reached =
-            |ends_ms| call.result == CallResult::Unknown || ends_ms <= wall_ms(call.complete) + self.skew_ms;
-        let expired = Stored { state: KeyState { value: None, ..stored.state }, ends_ms: None };
-        may_be_live.then_some(stored).into_iter().chain(stored.ends_ms.is_some_and(has_reached).then_some(expired))
+            |expiry_ms| call.result == CallResult::Unknown || expiry_ms <= wall_ms(call.complete) + self.skew_ms;
+        let expired = Stored { state: KeyState { value: None, ..stored.state }, expiry_ms: None };
+        may_be_live.then_some(stored).into_iter().chain(stored.expiry_ms.is_some_and(has_reached).then_some(expired))
     }
 }
 
@@ -47,8 +47,8 @@ impl Stored {
             (Action::Read, Operation::Single(_)) => {
                 Stored { state: KeyState { value: self.state.value, ..state }, ..self }
             }
-            (Action::Read | Action::Increment { .. }, _) => Stored { state, ends_ms: view.ends_ms },
-            (Action::Put(_) | Action::Delete, _) => Stored { state, ends_ms: item.ends_ms },
+            (Action::Read | Action::Increment { .. }, _) => Stored { state, expiry_ms: view.expiry_ms },
+            (Action::Put(_) | Action::Delete, _) => Stored { state, expiry_ms: item.expiry_ms },
         }
     }
 }

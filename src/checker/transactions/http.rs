@@ -6,8 +6,8 @@ use super::call::{Action, CallResult, Item, KeyState, Operation};
 use crate::base::version::Version;
 use crate::checker::encoding::Keys;
 use crate::checker::response::Reply;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::Request;
 
 impl Operation {
@@ -51,7 +51,7 @@ fn single_request(item: &Item, keys: &Keys, consistency: &str) -> Request {
     put_query_value(&mut name, keys.name(item.key).as_bytes());
     let mut query = format!("consistency={consistency}");
     query.extend(item.condition.map(|condition| format!("&if={condition}")));
-    query.extend(item.ends_ms.map(|ends_ms| format!("&ends={ends_ms}")));
+    query.extend(item.expiry_ms.map(|expiry_ms| format!("&ends={expiry_ms}")));
     let target = format!("/kv/{name}?{query}");
     match item.action {
         Action::Read => Request::new(Method::Get, target),
@@ -75,8 +75,8 @@ fn item_json(item: &Item, keys: &Keys) -> Value {
         Action::Increment { by, min } => json!({ "by": by, "min": min }),
     };
     json["key"] = keys.name(item.key).into();
-    if let Some(ends_ms) = item.ends_ms {
-        json["ends"] = ends_ms.into();
+    if let Some(expiry_ms) = item.expiry_ms {
+        json["ends"] = expiry_ms.into();
     }
     if let Some(condition) = item.condition {
         json["if"] = condition.to_string().into();

@@ -97,7 +97,7 @@ struct Search<'c> {
 impl Search<'_> {
     /// Looks for an order of all required calls. The error is the prefix that has most of them.
     fn run(&self) -> Result<(), Prefix> {
-        let unwritten = Stored { state: KeyState { value: None, version: Some(Version::ZERO) }, ends_ms: None };
+        let unwritten = Stored { state: KeyState { value: None, version: Some(Version::ZERO) }, expiry_ms: None };
         let mut longest = Prefix { done: 0, states: vec![unwritten; self.keys.len()], order: Vec::new() };
         let rank = |prefix: &Prefix| ((prefix.done & self.required).count_ones(), Reverse(prefix.order.len()));
         let mut waiting = BinaryHeap::from([(rank(&longest), longest.clone())]);
@@ -182,7 +182,7 @@ impl Search<'_> {
         };
         matches!((&call.operation, &call.result), (Operation::Transaction(_), CallResult::Done(_)))
             && item.is_write()
-            && (item.action == Action::Delete || item.ends_ms.is_some() || self.calls.iter().any(overwrites))
+            && (item.action == Action::Delete || item.expiry_ms.is_some() || self.calls.iter().any(overwrites))
     }
 
     fn explain(&self, longest: &Prefix) -> String {

@@ -122,7 +122,7 @@ fn only_a_plain_write_that_nobody_reads_may_be_out_of_version_order() {
 
 #[test]
 fn a_value_expires_within_the_skew_of_the_clocks_and_only_once_for_transactions() {
-    let lease = call((0, 1), &[Item { ends_ms: Some(100), ..Put(7).on(0) }], done(&[(7, 1)]));
+    let lease = call((0, 1), &[Item { expiry_ms: Some(100), ..Put(7).on(0) }], done(&[(7, 1)]));
     let read = |at_ms: u64, value| get(at_ms * 1_000, 0, (value, 1));
     let snapshot = |at_ms, value| Call { operation: Operation::snapshot(0..1), ..read(at_ms, value) };
     let passes = |first, second| check(&[lease.clone(), first, second]).is_ok();

@@ -76,8 +76,8 @@ impl Workload {
     fn with_expiry(&mut self, item: Item, one_in: u8) -> Item {
         let expires = matches!(item.action, Action::Put(_)) && self.rng.u8(..one_in) == 0;
         let ttl_ms_max = [16, 64, 512][self.rng.usize(..3)];
-        let ends_ms = self.now_ms.filter(|_| expires).map(|now_ms| now_ms + self.rng.u64(1..ttl_ms_max));
-        Item { ends_ms, ..item }
+        let expiry_ms = self.now_ms.filter(|_| expires).map(|now_ms| now_ms + self.rng.u64(1..ttl_ms_max));
+        Item { expiry_ms, ..item }
     }
 
     /// Adds a condition to one of every `one_in` items.

@@ -8,7 +8,7 @@ pub(super) mod parser;
 pub(super) mod shell;
 pub(super) mod subcommand;
 pub(super) mod suggest;
-pub mod url;
+pub(crate) mod url;
 
 use std::ops::Range;
 
@@ -21,11 +21,10 @@ use super::config::join::join_hint;
 use super::config::settings::{SETTINGS, Setting};
 
 pub(super) use self::parser::{describe_error, normalize_flags};
-pub use crate::compat::sim_command::{Sim, parse_sim};
 
 /// The parsed command line of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Args {
+pub(crate) struct Args {
     pub help: bool,
     pub version: bool,
     /// The file to read instead of `.env`.
@@ -35,7 +34,7 @@ pub struct Args {
 }
 
 /// Parses `argv` (without the program name).
-pub fn parse(argv: &[String]) -> Result<Args, StartError> {
+pub(crate) fn parse(argv: &[String]) -> Result<Args, StartError> {
     let line = node_syntax().try_parse(argv, ALL_FLAGS).map_err(|error| usage_error(error, argv))?;
     // Defaults are left out, because a flag overrides the environment and a default does not.
     let given = |name: &str| line.texts(name).pop().map(str::to_owned);
@@ -66,7 +65,7 @@ pub(super) fn node_syntax() -> Syntax {
 
 /// Returns the text of `-help`, which is generated from the settings table.
 #[must_use]
-pub fn help() -> String {
+pub(crate) fn help() -> String {
     overview::overview(&node_syntax())
 }
 
@@ -85,7 +84,7 @@ pub(crate) enum SimArgs {
 }
 
 /// The usage text of `kvstore sim`.
-pub const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]";
+pub(crate) const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]";
 
 /// The command line of `kvstore sim`.
 pub(super) fn sim_syntax() -> Syntax {

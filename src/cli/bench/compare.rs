@@ -31,7 +31,7 @@ struct CompareOptions {
 }
 
 /// Runs `kvstore bench compare` with the arguments that follow `compare`.
-pub fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+pub(crate) fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }

@@ -4,7 +4,7 @@
 //! An optional load phase writes the keys first. During the run, the threads' statistics feed a progress line and the
 //! HdrHistogram log once a second. The text, JSON, CSV and HTML reports are made from the totals at the end.
 
-pub mod compare;
+pub(crate) mod compare;
 mod dataset;
 pub(super) mod flags;
 mod host;
@@ -38,9 +38,6 @@ use crate::remote::{HTTPS, once, resolve, split_scheme};
 use crate::rt::stop::Stop;
 use crate::rt::{linux, threaded};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cli::in_bench::*;
-
 /// The exit code when more requests have failed than allowed, or no request has completed.
 const EXIT_FAILED: u8 = 3;
 const EXIT_INTERRUPTED: u8 = 130;
@@ -53,7 +50,7 @@ const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
 
 /// Runs `kvstore bench` with the arguments that follow `bench`.
-pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
+pub(crate) fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
     if let Some((word, rest)) = argv.split_first()
         && word == "compare"
     {
@@ -176,7 +173,7 @@ fn target(url: &Url, options: &BenchOptions) -> Result<Target, StartError> {
     let host = format!("{scheme}{}", host.unwrap_or(authority));
     let addresses = resolve(connect_to)
         .map_err(|error| StartError::new(format!("{connect_to}: {error}"), "is the name spelt right?"))?;
-    let address = once::reachable_as(&host, &addresses).map_err(|error| {
+    let address = once::reachable(&host, &addresses).map_err(|error| {
         let why = format!("no answer from {connect_to}: {error}");
         StartError::new(why, tls::hint(&error).unwrap_or("is the server running, and is this its port?"))
     })?;

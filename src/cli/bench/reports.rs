@@ -108,7 +108,7 @@ impl Reports {
 fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8], extras: Extras<'_>) -> String {
     match kind {
         ReportFormat::Text => text::text(outcome),
-        ReportFormat::Json => json::with_extras(outcome, extras),
+        ReportFormat::Json => json::json(outcome, extras),
         ReportFormat::Csv => csv::csv(outcome),
         ReportFormat::Hdr => String::from_utf8_lossy(hlog).into_owned(),
         ReportFormat::Html => html::html(outcome),

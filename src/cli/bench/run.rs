@@ -68,8 +68,8 @@ pub(super) fn run(plan: &LoadPlan, run_info: &Run, stop: &Stop, mut show: Progre
         }
     };
     drive::run_workers(plan, clock, start, stop, |message| match message {
-        ThreadReport::Second { thread, second, tally: stats } => report_seconds(recorder.take(thread, second, &stats)),
-        ThreadReport::Done { thread, second, tally: stats, last, unsent } => {
+        ThreadReport::Second { thread, second, stats } => report_seconds(recorder.take(thread, second, &stats)),
+        ThreadReport::Done { thread, second, stats, last, unsent } => {
             report_seconds(recorder.end(thread, second, &stats));
             last_completed = last_completed.max(last);
             all_unsent += unsent;

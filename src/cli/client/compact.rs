@@ -4,7 +4,7 @@
 use super::per_node::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, for_each_node, request_status};
 use super::progress::{Progress, megabytes};
 use crate::cli::StartError;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::client::{Client, Options};
 use crate::store::compaction::manual::CompactionStatus;
 

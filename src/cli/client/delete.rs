@@ -14,8 +14,8 @@ use super::{confirm, not_done, print, warn};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
 use crate::cli::server::log::escape;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::client::{Client, Error, Kind, Options, WriteOptions, put_parameter};
 
 /// The number of keys that the node deletes for one request, which must take less than `-timeout`.

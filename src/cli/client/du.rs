@@ -15,7 +15,7 @@ use super::{print, warn};
 use crate::base::quote::escape_invisible;
 use crate::base::units::show_bytes;
 use crate::cli::StartError;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::remote::Request;
 use crate::remote::client::{Client, RequestKind};

@@ -20,7 +20,7 @@ use crate::cli::{StartError, text_table};
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch::CANCEL;
 use crate::cluster::ring::{Topology, ring_name};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::Request;
 use crate::remote::client::{Client, Error, Kind, Options, RequestKind};
 use crate::rt::threaded::Clock;

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::{not_done, print};
 use crate::cli::StartError;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::client::{Client, Error, Options, RequestKind};
 
 /// The first and the longest pause between two requests for the status of a task.

@@ -8,7 +8,7 @@ use super::{not_done, print};
 use crate::base::units::{parse_duration, parse_size};
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::settings_report::{ReportedSetting, SettingsReport};
 use crate::remote::client::{Cause, Client, Error, Options, RequestKind};
 

@@ -7,7 +7,7 @@ use super::print;
 use crate::base::quote::escape_invisible;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::top::{Accesses, Counted, Key, Top};
 use crate::remote::client::{Client, Error, RequestKind};
 

@@ -5,7 +5,7 @@ use super::{UNKNOWN, not_done, print, read_standard_input};
 use crate::base::limits::TRANSACTION_BODY_BYTES_MAX;
 use crate::base::text;
 use crate::cli::StartError;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::client::{Client, WriteOptions};
 
 /// Sends a transaction and prints the response. It is never sent again after an attempt that may have been applied.

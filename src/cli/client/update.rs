@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::failure::explain;
 use super::{print, version_line};
 use crate::cli::StartError;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::client::{Client, Ttl, WriteOptions, key_target, put_parameter};
 
 /// The arguments of `kvstore incr`.

@@ -3,6 +3,6 @@
 
 pub(super) mod completion;
 pub(super) mod dev;
-pub mod sim;
-pub mod status;
-pub mod verify;
+pub(crate) mod sim;
+pub(crate) mod status;
+pub(crate) mod verify;

@@ -24,8 +24,6 @@ use crate::sim;
 use crate::sim::excuses::common_excuse;
 use crate::sim::report::Report;
 
-pub use crate::compat::sim_command::run;
-
 /// A progress line is printed after every this many seeds.
 const SEEDS_PER_LINE: u64 = 500;
 /// In a shorter range, one unusual seed could make an excuse look common.

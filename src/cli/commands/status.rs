@@ -84,7 +84,7 @@ enum Health {
 }
 
 /// Runs `kvstore status` with the arguments that follow the subcommand.
-pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+pub(crate) fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }

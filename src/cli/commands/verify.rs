@@ -76,7 +76,7 @@ struct Members {
 }
 
 /// Runs `kvstore verify` with the arguments that follow the subcommand.
-pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+pub(crate) fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
@@ -166,7 +166,7 @@ fn print_plan(plan: &Plan, nodes: &[Node], zones: Option<&Zones>, out: &mut dyn 
         &format!(
             "{} nodes, N={} {level}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
             nodes.len(),
-            plan.copies,
+            plan.replication_factor,
             plan.clients,
             plan.keys,
             show_duration(plan.duration),
@@ -289,7 +289,7 @@ fn resolve_nodes(options: &VerifyOptions) -> Result<Vec<Node>, StartError> {
             exit: EXIT_INCONCLUSIVE,
             ..StartError::new(format!("{host}: {error}"), "is the name right? Omit a node that is permanently gone")
         })?;
-        let answers = match once::reachable_as(host, &found) {
+        let answers = match once::reachable(host, &found) {
             Ok(address) => Some(address),
             Err(error) => {
                 why = format!("no answer from {host}: {error}");
@@ -346,7 +346,7 @@ fn plan(options: &VerifyOptions, authorization: Option<String>, replication_fact
     Ok(Plan {
         clients: options.clients,
         keys: options.keys,
-        copies: replication_factor,
+        replication_factor,
         write_quorum: quorum("w", options.write_quorum)?,
         read_quorum: quorum("r", options.read_quorum)?,
         seed: options.seed.unwrap_or_else(|| fastrand::u64(..)),
@@ -369,7 +369,7 @@ fn report_results(
     if observations.is_full {
         print_to(out, "the run ended early: the limit of recorded observations was reached\n");
     }
-    if plan.write_quorum + plan.read_quorum <= plan.copies {
+    if plan.write_quorum + plan.read_quorum <= plan.replication_factor {
         print_to(out, "W + R is not more than N, so reads may miss writes; that is not checked\n");
     }
     let is_consistent = report_violations(plan, observations, members, out);

@@ -24,13 +24,11 @@ use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOpti
 use crate::rt::reload::Latest;
 use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
 
-pub use crate::compat::settings::{ClusterSetup, validate};
-
 /// The effective N, W and R, and the number of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replication {
+pub(crate) struct Replication {
     /// The replication factor N: the configured value, capped at the number of members.
-    pub copies: u32,
+    pub replication_factor: u32,
     pub write_quorum: u32,
     pub read_quorum: u32,
     pub members: u32,
@@ -83,7 +81,7 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
         write_quorum: settings.write_quorum.min(quorum_max) as u16,
         read_quorum: settings.read_quorum.min(quorum_max) as u16,
         timeout: settings.network_timeout,
-        comparing: AntiEntropyConfig {
+        anti_entropy: AntiEntropyConfig {
             every: (!settings.repair_interval.is_zero()).then_some(settings.repair_interval),
             age_min: ANTI_ENTROPY_AGE_MIN.min(settings.gc_grace),
             ..AntiEntropyConfig::default()
@@ -91,17 +89,17 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
         gc_grace: settings.gc_grace,
         secrets: secret(settings)?.map(|secret| Latest::new(secret.into())),
         accept: accepted(settings, &topology, me, has_voted)?,
-        changes: membership_settings,
+        reconfig: membership_settings,
         topology,
     };
     Ok(MemberSetup { replication, cluster: Some(cluster), notes })
 }
 
 /// Returns the effective N, W and R.
-fn replication(settings: &Settings, copies: u32, members: u32) -> Replication {
-    let configured = [settings.write_quorum, settings.read_quorum].map(|quorum| quorum.min(copies) as u16);
-    let (w, r) = settings.default_level.quorums(configured.into(), copies as u16);
-    Replication { copies, write_quorum: w.into(), read_quorum: r.into(), members }
+fn replication(settings: &Settings, replication_factor: u32, members: u32) -> Replication {
+    let configured = [settings.write_quorum, settings.read_quorum].map(|quorum| quorum.min(replication_factor) as u16);
+    let (w, r) = settings.default_level.quorums(configured.into(), replication_factor as u16);
+    Replication { replication_factor, write_quorum: w.into(), read_quorum: r.into(), members }
 }
 
 /// Returns the messages for the log of a member that starts.
@@ -192,7 +190,7 @@ fn membership_settings(settings: &Settings, own_name: &str) -> Result<ReconfigOp
         ));
     }
     Ok(ReconfigOptions {
-        copies: settings.replication_factor.min(REPLICAS_MAX as u32) as u16,
+        replication_factor: settings.replication_factor.min(REPLICAS_MAX as u32) as u16,
         waits,
         asks: if waits && settings.join == Join::Asks { peers } else { Vec::new() },
         accept: ring_names(&settings.accept_member),

@@ -17,7 +17,7 @@ use crate::base::limits::GROUP_SEPARATOR_BYTES_MAX;
 
 /// One `KEY=VALUE` assignment.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     /// The line number, counted from 1.
     pub line: usize,
     pub key: String,
@@ -29,7 +29,7 @@ pub struct Assignment {
 
 /// A line that cannot be parsed, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Malformed {
+pub(crate) struct Malformed {
     /// The line number, counted from 1.
     pub line: usize,
     pub why: &'static str,
@@ -55,7 +55,8 @@ pub(in crate::cli) struct ParsedFile {
 }
 
 /// Returns all assignments in file order, or the first malformed line.
-pub fn parse(text: &str) -> Result<Vec<Assignment>, Malformed> {
+#[cfg(test)]
+pub(crate) fn parse(text: &str) -> Result<Vec<Assignment>, Malformed> {
     let parsed = parse_lenient(text, |_| false);
     match parsed.malformed.into_iter().next() {
         Some((error, _)) => Err(error),
@@ -192,7 +193,7 @@ pub(super) fn unquoted(raw: &str) -> Option<String> {
 /// Strips the inline comment and the surrounding white space from an unquoted value. This is also applied to
 /// environment variables, because `docker --env-file` and systemd do not remove inline comments.
 #[must_use]
-pub fn plain_value(raw: &str) -> &str {
+pub(crate) fn plain_value(raw: &str) -> &str {
     let comment = raw.char_indices().find(|&(at, c)| c == '#' && (at == 0 || raw[..at].ends_with(char::is_whitespace)));
     match comment {
         Some((at, _)) => raw[..at].trim(),

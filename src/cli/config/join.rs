@@ -4,7 +4,7 @@ use super::parse::boolean;
 
 /// What a node does if `peers` does not list it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Join {
+pub(crate) enum Join {
     /// The node considers itself a member, in addition to those in `peers`.
     #[default]
     No,

@@ -2,10 +2,10 @@
 //! validation.
 
 mod addresses;
-pub mod cluster;
+pub(crate) mod cluster;
 pub(super) mod cpus;
 mod env;
-pub mod env_file;
+pub(crate) mod env_file;
 pub(in crate::cli) mod exit_code;
 mod hostnames;
 pub(super) mod join;
@@ -18,7 +18,7 @@ pub(super) mod prefix_rules;
 pub(super) mod report;
 pub(super) mod secrets;
 pub mod settings;
-pub mod tls;
+pub(crate) mod tls;
 mod tls_settings;
 pub(super) mod tokens;
 mod zones;

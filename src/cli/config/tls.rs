@@ -17,7 +17,7 @@ use crate::rt::blocking_fs;
 use crate::rt::threaded::wall_ms;
 use crate::rt::tls::{Certificates, Key, Mode, Tls, TlsError, Trust};
 
-pub use super::tls_settings::TlsSettings;
+pub(crate) use super::tls_settings::TlsSettings;
 
 /// The paths of the system's CA bundle on Debian, Red Hat, SUSE and Alpine.
 const SYSTEM_CA_BUNDLES: [&str; 4] = [
@@ -85,7 +85,7 @@ pub(in crate::cli) fn install_trust<'a>(nodes: impl IntoIterator<Item = &'a Stri
         _ if configured.is_some() => Trust::new(configured),
         _ => Trust::new(system_authorities()),
     };
-    trust.replace_installed();
+    trust.install();
     Ok(())
 }
 

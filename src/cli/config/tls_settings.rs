@@ -4,7 +4,7 @@ use crate::rt::tls::Mode;
 
 /// The `TLS_` settings. All fields except `mode` are file paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsSettings {
+pub(crate) struct TlsSettings {
     pub mode: Mode,
     pub certificate: Option<String>,
     pub key: Option<String>,

@@ -141,7 +141,7 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
         for listed in load_tokens(settings, source, name)? {
             check_scope(&listed, right, &earlier)?;
             for form in &listed.forms {
-                tokens.add_with_scope(form, right, listed.scope.clone());
+                tokens.add(form, right, listed.scope.clone());
                 for grant in tokens.grants_mut(form) {
                     grant.rate.clone_from(&listed.rate);
                     grant.may_back_up = listed.may_back_up;

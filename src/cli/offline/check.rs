@@ -25,7 +25,7 @@ use crate::store::offline;
 use crate::store::offline::{CheckStats, Damage};
 
 /// Runs `kvstore check` with the arguments that follow the subcommand.
-pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+pub(crate) fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }

@@ -1,8 +1,8 @@
 //! Commands that work on the data directory of a stopped node: `check`, `salvage` and `reshard`.
 
-pub mod check;
+pub(crate) mod check;
 pub(super) mod damage_report;
 pub(super) mod incomplete;
 pub(super) mod offline_dir;
 pub(super) mod reshard;
-pub mod salvage;
+pub(crate) mod salvage;

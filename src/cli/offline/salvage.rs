@@ -38,7 +38,7 @@ use crate::store::offline::{Damage, ShardFiles};
 const LOST: &str = "LOST.txt";
 
 /// Runs `kvstore salvage` with the arguments that follow the subcommand.
-pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+pub(crate) fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }

@@ -13,13 +13,11 @@ use crate::node::Started;
 use crate::rt::linux::Backend;
 use crate::rt::tls::Mode;
 
-pub use crate::compat::settings::starting;
-
 const RULE: &str = "===============================================";
 
 /// The values in the banner that are determined at startup and are not settings.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     pub replication: Replication,
     pub shards: u16,
     pub cores: usize,
@@ -43,7 +41,7 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
         ("Data Directory:", escape(&settings.dir)),
         ("MemTable Size:", show_size(facts.memtable_bytes)),
         ("Virtual Nodes:", settings.virtual_nodes.to_string()),
-        ("Replication (N):", replication.copies.to_string()),
+        ("Replication (N):", replication.replication_factor.to_string()),
         ("Write Quorum (W):", replication.write_quorum.to_string()),
         ("Read Quorum (R):", replication.read_quorum.to_string()),
         ("Shards:", facts.shards.to_string()),
@@ -74,11 +72,11 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
     }
     // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
-    if replication.copies < settings.replication_factor && !may_wait {
+    if replication.replication_factor < settings.replication_factor && !may_wait {
         let nodes = if members == 1 { "node" } else { "nodes" };
         text.push_str(&format!(
             "{:<18}{members} {nodes}, so N is {} instead of {}\n",
-            "Copies:", replication.copies, settings.replication_factor
+            "Copies:", replication.replication_factor, settings.replication_factor
         ));
     }
     if !settings.history.is_zero() {
@@ -104,7 +102,7 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
 /// True if keys have several replicas, or may have by a vote, and nobody has chosen W or R.
 fn may_read_stale_by_default(settings: &Settings, has_voted: bool, replication: &Replication) -> bool {
     let may_follow_vote = has_voted || settings.join != Join::No;
-    let is_replicated = replication.copies > 1 || (may_follow_vote && settings.replication_factor > 1);
+    let is_replicated = replication.replication_factor > 1 || (may_follow_vote && settings.replication_factor > 1);
     // A restored backup brings its own quorums.
     is_replicated && !settings.has_chosen_quorums() && (settings.write_quorum, settings.read_quorum) == (1, 1)
 }
@@ -117,7 +115,7 @@ fn status_page(settings: &Settings) -> String {
 
 /// Returns the second part of the banner, which is printed once all shards are open and every core accepts connections.
 #[must_use]
-pub fn running(port: u16, started: &Started) -> String {
+pub(crate) fn running(port: u16, started: &Started) -> String {
     format!(
         "✓ Loaded {} SSTables in {}\n\
          ✓ Replayed {} WAL entries in {}\n\
@@ -143,7 +141,7 @@ mod tests {
     fn the_banner_keeps_the_lines_and_order_of_the_original() {
         let settings = Settings { replication_factor: 1, ..Settings::defaults() };
         let facts = Facts {
-            replication: Replication { copies: 1, write_quorum: 1, read_quorum: 1, members: 1 },
+            replication: Replication { replication_factor: 1, write_quorum: 1, read_quorum: 1, members: 1 },
             shards: 2,
             cores: 2,
             memtable_bytes: 64 << 20,
@@ -195,7 +193,7 @@ Status Page:      http://127.0.0.1:8081/ui
         settings.listen = vec!["0.0.0.0".parse().unwrap()];
         settings.dir = "a\nPort: 1".to_string();
         let facts = Facts {
-            replication: Replication { copies: 1, write_quorum: 1, read_quorum: 1, members: 1 },
+            replication: Replication { replication_factor: 1, write_quorum: 1, read_quorum: 1, members: 1 },
             shards: 1,
             cores: 1,
             memtable_bytes: 64 << 20,

@@ -37,8 +37,6 @@ use crate::rt::linux::{random_u64, remedy};
 use crate::rt::{blocking_fs, tree};
 use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
 
-pub use crate::compat::identity::{Found, Identity, open};
-
 /// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
 pub(in crate::cli) const RESHARDED: &str = "RESHARDED";
 

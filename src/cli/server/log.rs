@@ -15,7 +15,7 @@ use crate::rt::threaded::wall_ms;
 
 /// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
+pub(crate) enum Level {
     Info,
     Warn,
     Error,
@@ -23,41 +23,41 @@ pub enum Level {
 
 /// A handle to the log. It can be used from any thread, and never blocks.
 #[derive(Clone)]
-pub struct Log {
+pub(crate) struct Log {
     sink: LogSink,
 }
 
 impl Log {
     #[must_use]
-    pub fn new(sink: LogSink) -> Log {
+    pub(crate) fn new(sink: LogSink) -> Log {
         Log { sink }
     }
 
     /// Logs an informational event to the file only.
-    pub fn info(&self, text: &str) {
+    pub(crate) fn info(&self, text: &str) {
         self.event(Level::Info, text);
     }
 
     /// Logs an informational event to the terminal as well as the file, such as the end of a problem or the start of a
     /// shutdown.
-    pub fn notice(&self, text: &str) {
+    pub(crate) fn notice(&self, text: &str) {
         let line = format_line(wall_ms(), Level::Info, text);
         self.sink.send(Echo::Stderr, line);
     }
 
-    pub fn warn(&self, text: &str) {
+    pub(crate) fn warn(&self, text: &str) {
         self.event(Level::Warn, text);
     }
 
     /// Logs the error that ends the process. It goes only to the file, because `main` prints it to the terminal.
-    pub fn failure(&self, failure: &StartError) {
+    pub(crate) fn failure(&self, failure: &StartError) {
         for text in [&failure.error, &failure.hint] {
             self.sink.send(Echo::FileOnly, format_line(wall_ms(), Level::Error, text));
         }
     }
 
     /// Writes text without a timestamp or escaping to standard output and the file. This is used for the banner.
-    pub fn plain(&self, lines: String) {
+    pub(crate) fn plain(&self, lines: String) {
         self.sink.send(Echo::Stdout, lines);
     }
 
@@ -102,7 +102,7 @@ pub(in crate::cli) fn format_time(wall_ms: u64) -> String {
 
 /// Returns `text` with all control characters and Unicode line separators escaped.
 #[must_use]
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {

@@ -1,9 +1,9 @@
 //! Runs a node: startup, the identity of the data directory, the banner, the log, and the reloading of credentials.
 
-pub mod banner;
-pub mod identity;
-pub mod log;
+pub(crate) mod banner;
+pub(crate) mod identity;
+pub(crate) mod log;
 mod monitoring;
 mod reload;
 mod retained;
-pub mod serve;
+pub(crate) mod serve;

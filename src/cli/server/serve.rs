@@ -45,8 +45,6 @@ use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve, tree};
 use crate::store::CacheGrowth;
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
 
-pub use crate::compat::settings::serve;
-
 /// The exit code if `IO_BACKEND=io_uring` is set and the host does not provide io_uring (EX_CONFIG).
 const EXIT_NO_IO_URING: u8 = 78;
 

@@ -21,7 +21,7 @@ pub(crate) struct CurrentRow<'a> {
     /// What clients see. It is a tombstone if the value has expired.
     visible: Entry<'a>,
     /// The expiry time of that value.
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
     /// The value as a counter: 0 if there is no value, and `None` if the value is not an integer.
     pub count: Option<i64>,
 }
@@ -36,14 +36,14 @@ impl<'a> CurrentRow<'a> {
         let (meta, _) = stored.metadata();
         let first = stored.version;
         let base = stored.version;
-        let (visible, ends_ms) = stored.client_view(now_ms);
+        let (visible, expiry_ms) = stored.client_view(now_ms);
         CurrentRow {
             stored,
             lineage: meta.lineage.unwrap_or(Lineage { first, base }),
             intent: meta.intent,
-            idempotency_hash: meta.mark,
+            idempotency_hash: meta.idempotency_hash,
             visible,
-            ends_ms,
+            expiry_ms,
             count: visible.value().map_or(Some(0), parse_integer),
         }
     }
@@ -64,11 +64,11 @@ impl<'a> CurrentRow<'a> {
     /// Fails if a write with this condition and effect cannot be applied to the row.
     pub(crate) fn check(&self, condition: Condition, if_present: bool, effect: Effect) -> Result<(), Rejection> {
         let holds = match condition {
-            Condition::Any | Condition::Missed(_) => true,
+            Condition::Any | Condition::Skipped(_) => true,
             Condition::Absent => !self.is_present(),
             Condition::Present => self.is_present(),
             Condition::Is(version) => self.lineage.first == version,
-            Condition::Never => false,
+            Condition::Read => false,
         };
         match effect {
             Effect::KeepValue if !self.is_present() => Err(Rejection::NoValue),
@@ -82,7 +82,7 @@ impl<'a> CurrentRow<'a> {
     /// increment.
     pub(crate) fn new_content(&self, effect: Effect, change: Entry<'a>) -> (Metadata, State<'a>) {
         let (meta, state) = change.metadata();
-        let with_current_expiry = Metadata { ends_ms: self.ends_ms, ..meta };
+        let with_current_expiry = Metadata { expiry_ms: self.expiry_ms, ..meta };
         match effect {
             // An expiry time in the past has turned the request into a deletion.
             _ if state == State::Deleted => (meta, state),

@@ -25,7 +25,7 @@ struct Applied {
     /// The position of the increment among the requests.
     at: usize,
     count: i64,
-    ends_ms: Option<u64>,
+    expiry_ms: Option<u64>,
 }
 
 impl SharedIncrements {
@@ -41,7 +41,7 @@ impl SharedIncrements {
     ) -> SharedIncrements {
         let is_in_doubt = requests.iter().any(Request::is_proposed);
         let mut count = current.count;
-        let mut ends_ms = current.ends_ms;
+        let mut expiry_ms = current.expiry_ms;
         let mut is_present = current.is_present();
         let mut results = Vec::new();
         for (at, request) in requests.iter().enumerate() {
@@ -56,12 +56,12 @@ impl SharedIncrements {
                 continue;
             };
             if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
-                ends_ms = increment.expiry_from(now_ms).or(write.change.as_entry().metadata().0.ends_ms);
+                expiry_ms = increment.expiry_from(now_ms).or(write.change.as_entry().metadata().0.expiry_ms);
             }
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
-            is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
+            is_present = expiry_ms.is_none_or(|expiry_ms| expiry_ms > now_ms);
             count = Some(if is_present { sum } else { 0 });
-            results.push(Applied { at, count: sum, ends_ms });
+            results.push(Applied { at, count: sum, expiry_ms });
             if results.len() as u64 >= count_max {
                 break;
             }
@@ -78,20 +78,23 @@ impl SharedIncrements {
     ) -> OwnedEntry {
         let stored = if bugs::is_active(Bug::IncrementsLost) { self.results.first() } else { self.results.last() };
         let stored = stored.map_or(0, |counter| counter.count);
-        let meta =
-            Metadata { ends_ms: self.results.last().and_then(|result| result.ends_ms), lineage, ..Metadata::default() };
+        let meta = Metadata {
+            expiry_ms: self.results.last().and_then(|result| result.expiry_ms),
+            lineage,
+            ..Metadata::default()
+        };
         let row = meta.wrap(ballot, State::text(&stored.to_string()));
         let ballot = row.version;
         // A request in doubt that this row leaves out has certainly had no effect if this row is chosen.
         for request in requests.iter_mut().filter(|request| request.is_proposed()) {
             request.attempts.push(Attempt { ballot, applied: None });
         }
-        for (later, Applied { at, count, ends_ms }) in (0..).zip(self.results.into_iter().rev()) {
+        for (later, Applied { at, count, expiry_ms }) in (0..).zip(self.results.into_iter().rev()) {
             let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
             let applied = Some(Verdict {
                 version: Version { hlc: ballot.hlc - later, ..ballot },
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
-                ends_ms: ends_ms.filter(|_| requests[at].wants_expiry()),
+                expiry_ms: expiry_ms.filter(|_| requests[at].wants_expiry()),
             });
             requests[at].attempts.pop_if(|attempt| attempt.ballot == ballot);
             requests[at].attempts.push(Attempt { ballot, applied });

@@ -66,7 +66,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         let queued = self.active.len() + self.waiting.len() + self.blocked.requests.len();
         match command {
             Command::Write(write) if write.effect.increment().is_some() => queued < INCREMENTS_PER_KEY_MAX,
-            Command::Write(write) if matches!(write.condition, Condition::Missed(_)) => true,
+            Command::Write(write) if matches!(write.condition, Condition::Skipped(_)) => true,
             Command::Write(_) | Command::Step(TransactionStep::Lock { .. }, _) => {
                 let others = self.active.iter().chain(&self.waiting).chain(&self.blocked.requests);
                 queued < WAITING_PER_KEY_MAX
@@ -165,7 +165,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if all requests of this step are conditional writes of clients.
     pub(crate) fn has_only_conditional_writes(&self) -> bool {
         let mut writes = self.active.iter().map(Request::as_write);
-        writes.all(|write| write.is_some_and(|write| !matches!(write.condition, Condition::Missed(_))))
+        writes.all(|write| write.is_some_and(|write| !matches!(write.condition, Condition::Skipped(_))))
     }
 
     /// True if each request of this step would write if `row` were the current row.
@@ -225,7 +225,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 Evaluation::Done(_) if request.decides_transaction() => CasResult::Read(state.cloned()),
                 Evaluation::Done(verdict) => CasResult::Decided(verdict),
                 Evaluation::Rejected(why) => CasResult::Decided(Verdict {
-                    ends_ms: current.ends_ms.filter(|_| request.wants_expiry()),
+                    expiry_ms: current.expiry_ms.filter(|_| request.wants_expiry()),
                     ..Verdict::rejected(why, current.lineage.first)
                 }),
                 Evaluation::Superseded => CasResult::Unknown,

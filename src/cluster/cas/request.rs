@@ -77,11 +77,11 @@ impl<A> Request<A> {
         let ConditionalWrite { condition, if_present, effect, .. } = *write;
         match condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
-            Condition::Missed(version) if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) => {
+            Condition::Skipped(version) if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) => {
                 Evaluation::Done(Verdict::written(version))
             }
             // Like any plain write, it replaces an intent.
-            Condition::Missed(_) => Evaluation::Write,
+            Condition::Skipped(_) => Evaluation::Write,
             _ if current.intent.is_some() => Evaluation::Blocked,
             _ => current.check(condition, if_present, effect).map_or_else(Evaluation::Rejected, |()| Evaluation::Write),
         }
@@ -93,7 +93,7 @@ impl<A> Request<A> {
         if let Some(attempt) = self.attempts.iter().find(|attempt| attempt.ballot == first) {
             return attempt.applied.map(Evaluation::Done);
         }
-        let idempotency_hash = write.change.as_entry().metadata().0.mark;
+        let idempotency_hash = write.change.as_entry().metadata().0.idempotency_hash;
         // A retry is recognised by its idempotency key, but only while the effect lasts: a client that repeats its
         // request for a lock that has since expired does not hold the lock.
         if idempotency_hash.is_some()
@@ -114,14 +114,14 @@ impl<A> Request<A> {
                 let (meta, content) = current.new_content(write.effect, write.change.as_entry());
                 let base = match write.condition {
                     // The owner of the intent learns from `base` that a plain write has replaced it.
-                    Condition::Missed(version) if current.intent.is_some() => version,
+                    Condition::Skipped(version) if current.intent.is_some() => version,
                     _ => current.lineage.base,
                 };
                 let lineage = lineage.map(|lineage| Lineage { base, ..lineage });
                 Metadata { lineage, ..meta }.wrap(ballot, content)
             }
             Command::Expire(_) => {
-                let expired_ms = current.stored.metadata().0.ends_ms;
+                let expired_ms = current.stored.metadata().0.expiry_ms;
                 Metadata { lineage: Some(current.lineage), expired_ms, ..Metadata::default() }
                     .wrap(ballot, State::Deleted)
             }

@@ -25,13 +25,13 @@ struct Source<'a> {
 
 /// Returns the row with this version. Some versions are tombstones, and some have expired.
 fn entry(hlc: u64) -> OwnedEntry {
-    let (ends_ms, state) = match hlc % 5 {
+    let (expiry_ms, state) = match hlc % 5 {
         0 | 1 => (None, State::Deleted),
         2 => (Some(NOW_MS), State::text("expired")),
         3 => (Some(NOW_MS + 1), State::text("expiring")),
         _ => (None, State::text("plain")),
     };
-    let meta = Metadata { ends_ms, ..Metadata::default() };
+    let meta = Metadata { expiry_ms, ..Metadata::default() };
     meta.wrap(Version { hlc, origin: 0 }, state)
 }
 

@@ -76,22 +76,14 @@ fn is_answered_by_old_replicas_alone() -> [bool; 3] {
         .map(|node| Target { node: NodeId(node), state: if node == 0 { PeerState::Down } else { PeerState::Up } });
     let quorum = placement.quorum(slice, &targets, RequiredAcks::majority(3));
     let mut out = Vec::new();
-    let mut request = write::Write::with_quorum(&targets, quorum, None, &mut out);
+    let mut request = write::Write::start(&targets, quorum, None, &mut out);
     [1, 2].into_iter().for_each(|node| request.on(write::Event::Applied(NodeId(node)), &mut out));
     let is_written = out.iter().any(|action| matches!(action, write::Action::Answer(_)));
 
-    let plan = read::ReadPlan {
-        targets: &targets,
-        needed: 2,
-        copies: 3,
-        after: Version::ZERO,
-        own: None,
-        partial: false,
-        check_all: false,
-    };
+    let plan = read::ReadPlan { targets: &targets, after: Version::ZERO, own: None, partial: false, check_all: false };
     let row = Some(OwnedEntry { version: Version::at_ms(1), state: OwnedState::Deleted });
     let mut out = Vec::new();
-    let mut request = read::Read::with_quorum(&plan, quorum, &mut out);
+    let mut request = read::Read::start(&plan, quorum, &mut out);
     let mut is_answered = |node, row| {
         request.on(read::Event::Full(NodeId(node), row), &mut out);
         out.iter().any(|action| matches!(action, read::Action::Answer(_)))

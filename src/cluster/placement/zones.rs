@@ -175,7 +175,7 @@ impl Placement {
         let is_new = |target: &Target| self.is_replica_in_each(slice, target.node)[NEW];
         Some(quorum.with_as_many_of(QuorumGroup {
             places: mask_of(targets, is_new),
-            copies: self.replicas_in(NEW, slice).len() as u16,
+            replication_factor: self.replicas_in(NEW, slice).len() as u16,
         }))
     }
 
@@ -185,9 +185,9 @@ impl Placement {
                 self.is_replica_in_each(slice, target.node)[configuration]
                     && self.is_local(configuration, target.node, me)
             };
-            let copies = self.local_replicas(configuration, slice, me).count() as u16;
+            let replication_factor = self.local_replicas(configuration, slice, me).count() as u16;
             let places = mask_of(targets, counts);
-            (copies > 0).then_some(QuorumGroup { places, copies })
+            (replication_factor > 0).then_some(QuorumGroup { places, replication_factor })
         };
         let old = group(OLD)?;
         Some(Quorum::majorities([old, group(NEW).unwrap_or(old)]))

@@ -96,15 +96,13 @@ fn golden() {
         let number = |name| field(&words, name).map(|digits| digits.parse().expect("a number"));
         let plan = ReadPlan {
             targets: &list,
-            needed: number("r").expect("r=") as u16,
-            copies: list.len() as u16,
             after: entry(number("after").unwrap_or(0), None).version,
             own: (words.contains(&"own") || words.contains(&"partial")).then_some(list[0].node),
             partial: words.contains(&"partial"),
             check_all: words.contains(&"check_all"),
         };
         let mut out = Vec::new();
-        let mut read = Read::start(&plan, &mut out);
+        let mut read = Read::start(&plan, Quorum::stable(list.len(), number("r").expect("r=") as u16), &mut out);
         let mut answer = transcript_line("get", out.drain(..));
         for text in &lines[1..] {
             read.on(event(text), &mut out);
@@ -127,17 +125,9 @@ fn a_locked_row_does_not_satisfy_a_client_that_has_seen_the_transaction() {
     let applied = Metadata::rewritten(new).wrap(applied, State::text("new"));
     let list = [0, 1].map(|at| Target { node: NodeId(at), state: PeerState::Up });
     for (second, outcome) in [(&applied, Outcome::Found), (&locked, Outcome::Stale)] {
-        let plan = ReadPlan {
-            targets: &list,
-            needed: 1,
-            copies: 2,
-            after: new,
-            own: Some(NodeId(0)),
-            partial: false,
-            check_all: false,
-        };
+        let plan = ReadPlan { targets: &list, after: new, own: Some(NodeId(0)), partial: false, check_all: false };
         let mut out = Vec::new();
-        let mut read = Read::start(&plan, &mut out);
+        let mut read = Read::start(&plan, Quorum::stable(2, 1), &mut out);
         read.on(Event::Full(NodeId(0), Some(locked.clone())), &mut out);
         assert_eq!(out, [0, 1].map(|at| Action::Full(NodeId(at))));
         read.on(Event::Full(NodeId(1), Some(second.clone())), &mut out);

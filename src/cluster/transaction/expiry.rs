@@ -22,28 +22,28 @@ pub(crate) struct Moment {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecentExpiry {
     pub version: Version,
-    pub ends_ms: u64,
+    pub expiry_ms: u64,
     /// True if the value comes from a plain write. In a cluster, a Paxos round could then undo the next such write.
     pub is_plain: bool,
 }
 
 impl RecentExpiry {
     pub(crate) fn of(row: &CurrentRow<'_>, moment: Moment) -> Option<RecentExpiry> {
-        let ends_ms = row.stored.metadata().0.ends_ms.filter(|_| !row.stored.is_deletion())?;
+        let expiry_ms = row.stored.metadata().0.expiry_ms.filter(|_| !row.stored.is_deletion())?;
         let expiry =
-            RecentExpiry { version: row.lineage.first, ends_ms, is_plain: row.lineage.first == row.lineage.base };
-        let is_recent = ends_ms <= moment.to_ms && !expiry.wait_from(moment.from_ms).is_zero();
+            RecentExpiry { version: row.lineage.first, expiry_ms, is_plain: row.lineage.first == row.lineage.base };
+        let is_recent = expiry_ms <= moment.to_ms && !expiry.wait_from(moment.from_ms).is_zero();
         (is_recent && !bugs::is_active(Bug::ExpiryNotMadeFinal)).then_some(expiry)
     }
 
     /// Returns the expiry that must become final before an item is evaluated on this row. A commit by which an expired
     /// value `is_replaced` makes its expiry final.
     pub(crate) fn in_the_way(row: &CurrentRow<'_>, moment: Moment, is_replaced: bool) -> Option<RecentExpiry> {
-        RecentExpiry::of(row, moment).filter(|expiry| !is_replaced || expiry.ends_ms > moment.from_ms)
+        RecentExpiry::of(row, moment).filter(|expiry| !is_replaced || expiry.expiry_ms > moment.from_ms)
     }
 
     /// Returns how long it takes until the value has expired on every clock, given that it has on this one.
     pub(crate) fn wait_from(self, now_ms: u64) -> Duration {
-        Duration::from_millis(CLOCK_SPREAD_MS.saturating_sub(now_ms.saturating_sub(self.ends_ms)))
+        Duration::from_millis(CLOCK_SPREAD_MS.saturating_sub(now_ms.saturating_sub(self.expiry_ms)))
     }
 }

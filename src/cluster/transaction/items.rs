@@ -61,7 +61,7 @@ impl Expected {
 
 /// Returns what a read of this row shows to the client.
 pub(crate) fn read_result(row: &CurrentRow<'_>) -> ItemResult {
-    ItemResult { version: row.lineage.first, value: row.value().map(Box::from), ends_ms: row.ends_ms }
+    ItemResult { version: row.lineage.first, value: row.value().map(Box::from), expiry_ms: row.expiry_ms }
 }
 
 /// Describes the item at `index`, which cannot be applied to what was `found`. Its value must fit into `bytes_left`.
@@ -91,11 +91,12 @@ pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result
     let mut sum = None;
     if let Effect::Increment(increment) = effect {
         state = State::text(sum.insert(increment.add_to(row.count)?.to_string()));
-        meta.ends_ms = if row.is_present() { row.ends_ms } else { increment.expiry_from(now_ms).or(meta.ends_ms) };
+        meta.expiry_ms =
+            if row.is_present() { row.expiry_ms } else { increment.expiry_from(now_ms).or(meta.expiry_ms) };
     }
     let lineage = Some(Lineage { first: version, ..row.lineage });
     let new_row = Some(Metadata { lineage, ..meta }.wrap(Version::ZERO, state));
     let value = sum.map(|sum| sum.into_bytes().into());
-    let result = ItemResult { version, value, ends_ms: None };
+    let result = ItemResult { version, value, expiry_ms: None };
     Ok(Evaluated { result, new_row, stored_version: version })
 }

@@ -91,7 +91,7 @@ fn an_intent_blocks_reads_and_conditions_until_it_is_applied() {
 fn a_plain_write_replaces_an_intent_for_good() {
     let mut key = Key::default();
     key.lock("lock", 1);
-    assert_eq!(key.send("put", put_if(Condition::Missed(ballot(0)), "plain")), ["put"]);
+    assert_eq!(key.send("put", put_if(Condition::Skipped(ballot(0)), "plain")), ["put"]);
     assert_eq!(key.step(Apply(committed("new", ballot(1))), 1), ["step"]);
     assert_eq!(key.visible(), (ballot(2), State::text("plain")));
 }

@@ -13,8 +13,7 @@ use crate::http::byte_search::{find, find_below_or};
 /// error for a longer line is chosen from its start alone.
 pub(crate) const LINE_BYTES_MAX: usize = TARGET_BYTES_MAX + 32;
 
-pub(super) const UNKNOWN_METHOD: Reject =
-    Reject::new(Status::NotImplemented, "unknown method (methods are upper case)");
+const UNKNOWN_METHOD: Reject = Reject::new(Status::NotImplemented, "unknown method (methods are upper case)");
 
 /// How the end of the body is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,9 +21,9 @@
 
 pub(crate) mod field_cache;
 pub(super) mod head;
-pub(crate) mod parser;
+pub mod parser;
 pub(crate) mod range;
 pub(crate) mod refused;
-pub(crate) mod request;
-pub(crate) mod response;
-pub(crate) mod status;
+pub mod request;
+pub mod response;
+pub mod status;

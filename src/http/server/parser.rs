@@ -15,9 +15,7 @@
 //! Each connection has one parser, owned by its core.
 
 use super::field_cache::FieldCache;
-use super::head::{
-    Framing, Head, LINE_BYTES_MAX, RequestLine, UNKNOWN_METHOD, is_token, parse_fields, parse_line, reject_overlong,
-};
+use super::head::{Framing, Head, LINE_BYTES_MAX, RequestLine, is_token, parse_fields, parse_line, reject_overlong};
 use super::request::Request;
 use super::status::{Reject, Status};
 use crate::base::limits::HEAD_BYTES_MAX;
@@ -30,11 +28,11 @@ use crate::http::chunked::Chunked;
 pub(crate) type BodyLimitFn<'f> = &'f dyn Fn(&Request<'_>) -> Option<usize>;
 
 /// The body of a refused request is read and discarded up to this length, so that the connection can be reused.
-pub const UNWANTED_BODY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const UNWANTED_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Parser of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Parser {
+pub struct Parser {
     /// How far the unfinished head has been searched, from the start of the next input.
     searched: usize,
     /// Start of the line being searched.
@@ -46,14 +44,13 @@ pub(crate) struct Parser {
     closed: bool,
     /// See [`Parser::new`].
     short_body_bytes: u32,
-    refuses_webdav: bool,
     pending: Option<Box<Pending>>,
     rejected: Option<Box<Reject>>,
 }
 
 /// What the input holds next. `consumed` bytes of it have been used: do not offer them again.
 #[derive(Debug)]
-pub(crate) enum Next<'a> {
+pub enum Next<'a> {
     /// Offer the rest of the input again once more has come behind it.
     NeedMore { consumed: usize },
     /// The caller must send [`CONTINUE`](super::response::CONTINUE), because the client waits for it before sending the
@@ -116,14 +113,9 @@ impl Parser {
         Parser { short_body_bytes, ..Parser::default() }
     }
 
-    /// Makes the parser treat the methods of WebDAV as unknown.
-    pub(crate) fn without_webdav(self) -> Parser {
-        Parser { refuses_webdav: true, ..self }
-    }
-
     /// Takes the next request off `input`: the bytes not consumed so far, with new ones behind them. Call it until it
     /// returns `NeedMore` or `Reject`; a request's slices live until the next call.
-    pub(crate) fn next<'a>(&'a mut self, input: &'a [u8], body_limit: BodyLimitFn<'_>) -> Next<'a> {
+    pub fn next<'a>(&'a mut self, input: &'a [u8], body_limit: BodyLimitFn<'_>) -> Next<'a> {
         if let Some(&reject) = self.rejected.as_deref() {
             return Next::Reject { reject };
         }
@@ -168,7 +160,7 @@ impl Parser {
         body_limit: BodyLimitFn<'_>,
     ) -> Next<'a> {
         let has_begun = self.searched > 0 || self.blank_taken || self.pending.is_some();
-        if !(has_begun || self.closed || self.rejected.is_some() || self.refuses_webdav) {
+        if !(has_begun || self.closed || self.rejected.is_some()) {
             if input.is_empty() {
                 return Next::NeedMore { consumed: 0 };
             }
@@ -235,7 +227,7 @@ impl Parser {
 
     /// What the connection is waiting for.
     #[must_use]
-    pub(crate) fn phase(&self) -> Phase {
+    pub fn phase(&self) -> Phase {
         match &self.pending {
             Some(pending) if !pending.done => Phase::Body,
             _ if self.searched > 0 => Phase::Head,
@@ -269,7 +261,7 @@ impl Parser {
 
     /// Heap bytes held; zero between requests that came whole.
     #[must_use]
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.pending
             .as_ref()
             .map_or(0, |pending| size_of::<Pending>() + pending.head.capacity() + pending.body.capacity())
@@ -317,11 +309,7 @@ impl Parser {
                 return Err(Reject::bad("a line must end with CRLF"));
             };
             if self.line_start == 0 {
-                let parsed = parse_line(text)?;
-                if self.refuses_webdav && parsed.method.is_webdav() {
-                    return Err(UNKNOWN_METHOD);
-                }
-                line = Some((parsed, end));
+                line = Some((parse_line(text)?, end));
             } else if text.is_empty() {
                 let (line, line_bytes) = match line {
                     Some(line) => line,

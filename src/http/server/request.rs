@@ -3,7 +3,7 @@
 /// The methods that the server knows: those of RFC 9110 and 5789, and three of WebDAV (RFC 4918). The parser answers
 /// any other with 501, including CONNECT, after which the connection would not carry HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Method {
+pub enum Method {
     Get,
     Head,
     Post,
@@ -18,7 +18,7 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Method::Get => "GET",
             Method::Head => "HEAD",
@@ -33,15 +33,11 @@ impl Method {
             Method::Unlock => "UNLOCK",
         }
     }
-
-    pub(super) fn is_webdav(self) -> bool {
-        matches!(self, Method::Propfind | Method::Lock | Method::Unlock)
-    }
 }
 
 /// A whole request; every slice points into the bytes given to the parser, or into the parser itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Request<'a> {
+pub struct Request<'a> {
     pub method: Method,
     /// Starts with `/`, or is exactly `*` (OPTIONS only). Still percent-encoded, each `%` followed by two hex
     /// digits; never normalised: `..` and `//` are ordinary bytes.
@@ -84,7 +80,7 @@ impl Request<'_> {
     /// `Origin` whose authority differs from the host (`null` counts as different). curl and hey send neither. A GET or
     /// HEAD from following a link is not cross-site, because the linking page cannot read the response.
     #[must_use]
-    pub(crate) fn is_cross_site(&self) -> bool {
+    pub fn is_cross_site(&self) -> bool {
         let origin_differs = self.origin.is_some_and(|origin| {
             let authority = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
             authority.is_none() || !authority.zip(self.host).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))

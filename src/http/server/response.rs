@@ -20,12 +20,12 @@ use super::status::Status;
 use crate::http::date::Date;
 
 /// The interim answer that lets a client send the body it holds back.
-pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+pub(crate) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The properties of a request that determine the framing of its response. It is small, because it is kept while the
 /// request is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub struct Frame {
     pub keep_alive: bool,
     pub http10: bool,
     /// HEAD: every header as for GET, no body.
@@ -36,7 +36,7 @@ pub(crate) struct Frame {
 
 impl Frame {
     #[must_use]
-    pub(crate) fn of(request: &Request<'_>) -> Frame {
+    pub fn of(request: &Request<'_>) -> Frame {
         Frame {
             keep_alive: request.keep_alive,
             http10: request.http10,
@@ -49,7 +49,7 @@ impl Frame {
     pub(crate) const CLOSE: Frame = Frame { keep_alive: false, http10: false, head_only: false, cors: None };
 
     /// Appends a whole answer. `extra`: further fields; the names are ours, the values may come from anywhere.
-    pub(crate) fn answer(
+    pub fn answer(
         self,
         out: &mut Vec<u8>,
         date: &Date,
@@ -131,18 +131,13 @@ impl Frame {
 /// A streamed response. If it is dropped without [`Stream::end`], the caller must close the connection, which tells the
 /// client that the response is incomplete.
 #[derive(Clone, Copy, Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     chunked: bool,
     frame: Frame,
 }
 
 impl Stream {
-    #[must_use]
-    pub fn keep_alive(self) -> bool {
-        self.frame.keep_alive
-    }
-
-    pub fn piece(self, out: &mut Vec<u8>, piece: &[u8]) {
+    pub(crate) fn piece(self, out: &mut Vec<u8>, piece: &[u8]) {
         // An empty chunk would be the end.
         if self.frame.head_only || piece.is_empty() {
             return;
@@ -157,7 +152,7 @@ impl Stream {
         }
     }
 
-    pub fn end(self, out: &mut Vec<u8>) {
+    pub(crate) fn end(self, out: &mut Vec<u8>) {
         if self.chunked && !self.frame.head_only {
             out.extend_from_slice(b"0\r\n\r\n");
         }
@@ -166,7 +161,7 @@ impl Stream {
 
 /// Media type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ContentType {
+pub enum ContentType {
     Text,
     Bytes,
     Json,

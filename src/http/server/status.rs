@@ -3,7 +3,7 @@
 /// The status codes that this server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
-pub(crate) enum Status {
+pub enum Status {
     Ok = 200,
     Accepted = 202,
     NoContent = 204,
@@ -38,7 +38,7 @@ pub(crate) enum Status {
 
 impl Status {
     #[must_use]
-    pub(crate) fn code(self) -> u16 {
+    pub fn code(self) -> u16 {
         self as u16
     }
 
@@ -87,7 +87,7 @@ impl Status {
 
 /// A request we will not serve: answer `status` with `text`, close, and never look at the bytes that follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reject {
+pub struct Reject {
     pub status: Status,
     /// Fixed text for people: no byte of the request is echoed.
     pub text: &'static str,

@@ -1,8 +1,8 @@
 //! Tests of the validation of responses.
 
 use super::*;
+use crate::http::Method;
 use crate::http::client::{ParsedResponse, ResponseParser};
-use crate::http::request::Method;
 use crate::load::keys::{Distribution, Keys};
 use crate::load::plan::acts;
 use crate::load::values::{Sizes, Values};

@@ -177,7 +177,7 @@ fn the_figures_are_sums_over_the_nodes_that_have_run_throughout() {
     let report = report.unwrap();
     golden::check("bench/nodes.txt", &text::nodes(&report));
 
-    let written = json::with_extras(&outcome, json::Extras { nodes: Some(&report), within_timeout: None });
+    let written = json::json(&outcome, json::Extras { nodes: Some(&report), within_timeout: None });
     assert_eq!(json::read(written.as_bytes()), Ok(json::Report::of(&outcome)));
     let fields: serde_json::Value = serde_json::from_str(&written).unwrap();
     assert_eq!(fields["nodes"]["cpu_us_per_request"], 3000.0);

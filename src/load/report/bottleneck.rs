@@ -22,7 +22,7 @@ const PART_LOW: f64 = 0.1;
 
 /// The warnings, one sentence each. `unsent`: the number of requests that were due but never sent.
 #[must_use]
-pub fn warnings(total: &RequestStats, unsent: u64) -> Vec<String> {
+pub(crate) fn warnings(total: &RequestStats, unsent: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     let busy = total.busy_share();
     if busy > BUSY_HIGH {

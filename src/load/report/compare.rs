@@ -10,7 +10,7 @@ use super::{ms, put};
 
 /// Returns the table, which ends with a newline.
 #[must_use]
-pub fn compare(a: &Report, b: &Report) -> String {
+pub(crate) fn compare(a: &Report, b: &Report) -> String {
     let mut out = String::new();
     for (name, report) in [("a", a), ("b", b)] {
         let command = sanitize(&report.run.command.join(" "));

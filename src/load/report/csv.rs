@@ -12,7 +12,7 @@ const HEADER: &str = "second,requests,failed,bytes_in,bytes_out,p50_ns,p99_ns,p9
 /// Returns the header and the rows. They hold only numbers, so nothing needs quotes. The latency cells of a second
 /// without responses are empty.
 #[must_use]
-pub fn csv(outcome: &Outcome) -> String {
+pub(crate) fn csv(outcome: &Outcome) -> String {
     let mut out = format!("{HEADER}\n");
     for of in &outcome.seconds {
         let [p50, p99, p999, max] = [of.p50_ns, of.p99_ns, of.p999_ns, of.max_ns]

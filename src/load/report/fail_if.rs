@@ -18,11 +18,8 @@ use super::json::Report;
 use super::metric::Metric;
 use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_report_fail_if::*;
-
 #[derive(Clone, Debug, PartialEq)]
-pub struct FailIf {
+pub(crate) struct FailIf {
     metric: Metric,
     /// Whether figures above the bound fail; otherwise those below it do.
     above: bool,
@@ -34,7 +31,7 @@ pub struct FailIf {
 
 /// A condition that holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TriggeredCondition {
+pub(crate) struct TriggeredCondition {
     /// False if the change may be noise.
     pub fails: bool,
     /// A description of the condition and the measured value or change.
@@ -43,7 +40,7 @@ pub struct TriggeredCondition {
 
 /// A syntax error in a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConditionParseError {
+pub(crate) struct ConditionParseError {
     /// The number of bytes before what cannot be understood.
     pub offset: usize,
     pub why: String,
@@ -67,7 +64,7 @@ pub(super) fn change(a: f64, b: f64) -> f64 {
 }
 
 /// Parses one or more conditions.
-pub fn parse(text: &str) -> Result<Vec<FailIf>, ConditionParseError> {
+pub(crate) fn parse(text: &str) -> Result<Vec<FailIf>, ConditionParseError> {
     let mut conditions = Vec::new();
     let mut offset = 0;
     for part in text.split(',') {
@@ -116,7 +113,7 @@ impl FailIf {
     /// Evaluates the condition for two runs, and returns `None` if it does not hold. A latency condition fails if a run
     /// has no responses.
     #[must_use]
-    pub fn holds(&self, a: &Report, b: &Report) -> Option<TriggeredCondition> {
+    pub(crate) fn holds(&self, a: &Report, b: &Report) -> Option<TriggeredCondition> {
         let text = &self.text;
         let name = self.metric.name();
         let fails = |why: String| Some(TriggeredCondition { fails: true, why });

@@ -24,13 +24,13 @@ use super::headline_latencies;
 use crate::load::stats::RequestStats;
 
 /// Writes the log to a buffer, which the caller writes to a file.
-pub struct Hlog {
+pub(crate) struct Hlog {
     serializer: V2DeflateSerializer,
 }
 
 impl Hlog {
     /// Appends the head of a log.
-    pub fn begin(run: &Run, out: &mut Vec<u8>) -> Hlog {
+    pub(crate) fn begin(run: &Run, out: &mut Vec<u8>) -> Hlog {
         let began = SystemTime::UNIX_EPOCH + Duration::from_millis(run.began_unix_ms);
         let mut serializer = V2DeflateSerializer::new();
         let begun = IntervalLogWriterBuilder::new()
@@ -49,7 +49,7 @@ impl Hlog {
     }
 
     /// Appends one second.
-    pub fn second(&mut self, second: u32, stats: &RequestStats, out: &mut Vec<u8>) {
+    pub(crate) fn second(&mut self, second: u32, stats: &RequestStats, out: &mut Vec<u8>) {
         self.interval(second, None, &headline_latencies(stats), out);
         for (op, of) in stats.ops() {
             match &of.response {

@@ -55,7 +55,7 @@ svg text{font-size:13px;fill:var(--soft)}svg .y{text-anchor:end}svg .x,svg .labe
 
 /// Returns the HTML page.
 #[must_use]
-pub fn html(outcome: &Outcome) -> String {
+pub(crate) fn html(outcome: &Outcome) -> String {
     let title = format!("kvstore bench: {}", outcome.run.workload);
     let sections = [
         head(outcome),

@@ -15,13 +15,10 @@ use crate::base::time::nanos;
 use crate::load::nodes::NodesReport;
 use crate::load::stats::{OpStats, RequestStats};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_report_json::*;
-
-pub const SCHEMA: u32 = 1;
+pub(crate) const SCHEMA: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub schema: u32,
     pub run: Run,
     pub machine: Machine,
@@ -47,7 +44,7 @@ pub struct Report {
 
 /// The results of one operation type, or of all together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct OpReport {
+pub(crate) struct OpReport {
     /// `all` for the totals.
     pub op: String,
     pub requests: u64,
@@ -63,7 +60,7 @@ pub struct OpReport {
 
 /// Latencies of the requests that were answered. All zero if there were none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Latencies {
+pub(crate) struct Latencies {
     pub answers: u64,
     pub min_ns: u64,
     pub mean_ns: u64,
@@ -78,15 +75,9 @@ pub struct Latencies {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failures {
+pub(crate) struct Failures {
     pub why: String,
     pub count: u64,
-}
-
-/// Returns the JSON text of a run, which ends with a newline.
-#[must_use]
-pub fn json(outcome: &Outcome) -> String {
-    with_extras(outcome, Extras::default())
 }
 
 /// The results that only some runs have.
@@ -98,8 +89,8 @@ pub(crate) struct Extras<'a> {
     pub within_timeout: Option<&'a Timeliness>,
 }
 
-/// Like [`json`], with further fields.
-pub(crate) fn with_extras(outcome: &Outcome, extras: Extras<'_>) -> String {
+/// Returns the JSON text of a run, which ends with a newline.
+pub(crate) fn json(outcome: &Outcome, extras: Extras<'_>) -> String {
     #[derive(Serialize)]
     struct WithExtras<'a> {
         #[serde(flatten)]
@@ -114,7 +105,7 @@ pub(crate) fn with_extras(outcome: &Outcome, extras: Extras<'_>) -> String {
 }
 
 /// Reads a report that [`json`] has written, in this version of the program or in another one with the same schema.
-pub fn read(text: &[u8]) -> Result<Report, String> {
+pub(crate) fn read(text: &[u8]) -> Result<Report, String> {
     #[derive(Deserialize)]
     struct Versioned {
         schema: Option<u32>,
@@ -130,7 +121,7 @@ pub fn read(text: &[u8]) -> Result<Report, String> {
 impl OpReport {
     /// Returns the headline latencies: response times if there are any, otherwise service times.
     #[must_use]
-    pub fn headline_latencies(&self) -> &Latencies {
+    pub(crate) fn headline_latencies(&self) -> &Latencies {
         self.response.as_ref().unwrap_or(&self.service)
     }
 }
@@ -156,7 +147,7 @@ impl Latencies {
 
 impl Report {
     #[must_use]
-    pub fn of(outcome: &Outcome) -> Report {
+    pub(crate) fn of(outcome: &Outcome) -> Report {
         let Outcome { run, machine, elapsed, total, seconds, interrupted, warnings } = outcome;
         // With so few digits a number reads back exactly.
         let per_s = |count: u64| (per_second(count, *elapsed) * 1e3).round() / 1e3;
@@ -220,11 +211,11 @@ mod tests {
     #[test]
     fn a_report_reads_back_as_it_was() {
         for outcome in [example::closed(), example::paced(), Outcome::default()] {
-            let text = json(&outcome);
+            let text = json(&outcome, Extras::default());
             assert_eq!(read(text.as_bytes()), Ok(Report::of(&outcome)));
         }
-        golden::check("bench/paced.json", &json(&example::paced()));
-        golden::check("bench/closed.json", &json(&example::closed()));
+        golden::check("bench/paced.json", &json(&example::paced(), Extras::default()));
+        golden::check("bench/closed.json", &json(&example::closed(), Extras::default()));
     }
 
     #[test]
@@ -241,7 +232,7 @@ mod tests {
     #[test]
     fn unknown_fields_are_ignored() {
         let outcome = example::closed();
-        let text = json(&outcome).replacen('{', "{\"more\": [1],", 1);
+        let text = json(&outcome, Extras::default()).replacen('{', "{\"more\": [1],", 1);
         assert_eq!(read(text.as_bytes()), Ok(Report::of(&outcome)));
     }
 }

@@ -5,7 +5,7 @@ use super::ms;
 
 /// `  12s  48210 req/s  p50 0.812 ms  p99 2.400 ms  failed 0`, without an end of line. `failed`: since the start.
 #[must_use]
-pub fn line(of: &Second, failed: u64) -> String {
+pub(crate) fn line(of: &Second, failed: u64) -> String {
     let latencies = if of.is_answered() {
         format!("p50 {:.3} ms  p99 {:.3} ms", ms(of.p50_ns), ms(of.p99_ns))
     } else {

@@ -10,19 +10,19 @@
 //! rounded. Where a rate was given the response times are the headline and the service times stand beside them. Tables
 //! are in milliseconds, JSON and CSV in whole nanoseconds; only the blocks that `hey` has too are in seconds, as there.
 
-pub mod bottleneck;
-pub mod compare;
-pub mod csv;
-pub mod fail_if;
-pub mod hlog;
-pub mod html;
-pub mod json;
-pub mod live;
+pub(crate) mod bottleneck;
+pub(crate) mod compare;
+pub(crate) mod csv;
+pub(crate) mod fail_if;
+pub(crate) mod hlog;
+pub(crate) mod html;
+pub(crate) mod json;
+pub(crate) mod live;
 mod metric;
-pub mod recorder;
-pub mod significance;
-pub mod svg;
-pub mod text;
+pub(crate) mod recorder;
+pub(crate) mod significance;
+pub(crate) mod svg;
+pub(crate) mod text;
 pub(crate) mod timeliness;
 
 use std::fmt::Write;
@@ -31,9 +31,6 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::stats::{OpStats, RequestStats};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::load::in_report::*;
 
 /// Returns the headline latencies: response times if there are any, otherwise service times.
 fn headline_latencies(stats: &RequestStats) -> Histogram<u64> {

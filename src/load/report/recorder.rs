@@ -16,7 +16,7 @@ use crate::load::stats::RequestStats;
 
 /// Merges the threads' statistics. The code that starts the threads owns one recorder per run.
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     /// Which threads have ended, and will not report later seconds.
     ended: Vec<bool>,
     open: BTreeMap<u32, PendingSecond>,
@@ -33,7 +33,7 @@ struct PendingSecond {
 
 /// What has been recorded once the threads have ended.
 #[derive(Debug)]
-pub struct Recorded {
+pub(crate) struct Recorded {
     pub total: RequestStats,
     /// In order. A second that no thread has reported is missing.
     pub seconds: Vec<Second>,
@@ -41,7 +41,7 @@ pub struct Recorded {
 
 impl Recorder {
     #[must_use]
-    pub fn new(threads: usize) -> Recorder {
+    pub(crate) fn new(threads: usize) -> Recorder {
         assert!(threads > 0, "a run has a thread");
         Recorder {
             ended: vec![false; threads],
@@ -53,7 +53,7 @@ impl Recorder {
 
     /// Takes one second of a thread. Each thread reports each second once, even if nothing happened.
     /// Returns the seconds that are complete now, in order.
-    pub fn take(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
+    pub(crate) fn take(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
         let open = self.open.entry(second).or_insert_with(|| PendingSecond {
             stats: RequestStats::default(),
             reported: vec![false; self.ended.len()],
@@ -65,7 +65,7 @@ impl Recorder {
     }
 
     /// Takes the last second of a thread. Returns the seconds that are complete now, in order.
-    pub fn end(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
+    pub(crate) fn end(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
         let mut complete = self.take(thread, second, stats);
         self.ended[thread] = true;
         complete.extend(self.complete());
@@ -89,7 +89,7 @@ impl Recorder {
 
     /// Every thread must have ended.
     #[must_use]
-    pub fn finish(self) -> Recorded {
+    pub(crate) fn finish(self) -> Recorded {
         assert!(self.open.is_empty(), "a thread has not ended");
         Recorded { total: self.total, seconds: self.seconds }
     }

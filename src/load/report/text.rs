@@ -35,7 +35,7 @@ const PERCENTS: [(&str, f64); 9] = [
 
 /// Returns the summary, which ends with a newline.
 #[must_use]
-pub fn text(outcome: &Outcome) -> String {
+pub(crate) fn text(outcome: &Outcome) -> String {
     let latencies = headline_latencies(&outcome.total);
     let blocks = [
         summary(outcome, &latencies),

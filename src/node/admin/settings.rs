@@ -35,7 +35,7 @@ pub(super) fn in_force(at_start: &SettingsReport, members: Option<&Membership>) 
     ] {
         if epoch.number > 0 {
             report.set(name, value, SettingSource::Vote);
-        } else if !members.config.changes.waits {
+        } else if !members.config.reconfig.waits {
             report.set_effective(name, value);
         }
     }

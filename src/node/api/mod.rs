@@ -13,7 +13,7 @@
 //! sockets are ready (the event loop). A link from a peer begins as a connection here, and is transferred to the
 //! `replica` module after its HTTP upgrade.
 
-pub mod auth;
+pub(crate) mod auth;
 pub(super) mod conn;
 mod endpoints;
 pub(crate) mod monitor;

@@ -32,7 +32,7 @@ pub(crate) struct BatchItem<'a> {
 
 /// The new content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Content<'a> {
+pub enum Content<'a> {
     Text(Cow<'a, str>),
     /// A value that is not UTF-8.
     Bytes(Cow<'a, [u8]>),

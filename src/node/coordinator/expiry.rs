@@ -6,7 +6,7 @@ use crate::base::record::State;
 use crate::base::row_meta::Metadata;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub enum Expiry {
     /// `ttl`: this long after the write.
     After(Duration),
     /// `ends`: at this time, in milliseconds since 1970.

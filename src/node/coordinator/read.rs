@@ -385,16 +385,9 @@ impl Coordinator {
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
         let mut steps = self.read_steps.take();
-        let plan = read::ReadPlan {
-            targets,
-            needed: replies,
-            copies: placement.replication_factor(),
-            after,
-            own: has_local_replica.then_some(me),
-            partial: bootstrapping,
-            check_all,
-        };
-        let state_machine = ReadMachine::Newest(Read::with_quorum(&plan, quorum, &mut steps.actions));
+        let plan =
+            read::ReadPlan { targets, after, own: has_local_replica.then_some(me), partial: bootstrapping, check_all };
+        let state_machine = ReadMachine::Newest(Read::start(&plan, quorum, &mut steps.actions));
         let ticket = self.pending.reserve();
         let asked = steps.actions.iter().filter_map(replica_read_by);
         self.context().set_hedged_deadline(Timer::Request(ticket), now, asked);

@@ -46,19 +46,19 @@ impl Replicas<'_> {
 
     /// Returns the longest that a round trip to the `needed` replicas of any key takes without a queue.
     pub(crate) fn base_round_trip(self, needed: Required) -> Duration {
-        let copies = self.replication_factor();
+        let replication_factor = self.replication_factor();
         let count = match needed {
-            Required::Global(acks) => acks.scaled(copies),
-            Required::LocalQuorum => RequiredAcks::majority(copies).count,
+            Required::Global(acks) => acks.scaled(replication_factor),
+            Required::LocalQuorum => RequiredAcks::majority(replication_factor).count,
         };
-        let spare = usize::from(copies.saturating_sub(count));
+        let spare = usize::from(replication_factor.saturating_sub(count));
         self.members.map_or(Duration::ZERO, |members| members.peers.base_round_trip(spare))
     }
 
     /// Returns the longest that a round trip to the proposer of any key takes without a queue.
     pub(crate) fn base_round_trip_to_proposer(self) -> Duration {
-        let copies = self.replication_factor();
-        let minority = usize::from(copies - RequiredAcks::majority(copies).count);
+        let replication_factor = self.replication_factor();
+        let minority = usize::from(replication_factor - RequiredAcks::majority(replication_factor).count);
         self.members.map_or(Duration::ZERO, |members| members.peers.base_round_trip_to_proposer(minority))
     }
 

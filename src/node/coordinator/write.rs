@@ -279,7 +279,7 @@ impl Coordinator {
             return self.reply(request.client, Reply::Written(Err(failure)));
         }
         let mut steps = self.write_steps.take();
-        let mut state_machine = Write::with_quorum(targets, quorum, None, &mut steps.actions);
+        let mut state_machine = Write::start(targets, quorum, None, &mut steps.actions);
         for node in client_nodes {
             state_machine.await_replica(node);
         }

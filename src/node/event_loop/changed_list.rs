@@ -114,7 +114,7 @@ pub(super) async fn settle_foreign_rows(
             "{OUTDATED_ROWS}: shard {shard} has old rows of keys that this node did not replicate until now, and no \
              member in the list is known to have the current ones"
         );
-        if !members.config.changes.reforms {
+        if !members.config.reconfig.reforms {
             return Err(NodeError::OutdatedRows(why));
         }
         shards.logger.warn(&format!("{why}; they are used because of -reform"));

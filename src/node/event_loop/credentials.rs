@@ -9,7 +9,7 @@ use crate::rt::tls::Tls;
 
 /// The settings that a node reloads while it is running.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     pub tokens: Tokens,
     pub tls: Option<Tls>,
     /// True if one of the files is unusable at present, so that its previous content is still in effect.

@@ -65,7 +65,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     coordinator.shards.clock.observe(clock_floor);
     members.origin = read_origin(&coordinator.shards, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;
-    if !members.config.changes.reforms {
+    if !members.config.reconfig.reforms {
         stored_members.check_backup(&members.config.topology).map_err(|bad| NodeError::OtherMembers(bad.why))?;
     }
     let epoch_file = EpochFile::open(rt, &members.dir).await.map_err(|bad| match bad.kind {
@@ -128,7 +128,7 @@ pub(in crate::node) async fn persist_startup_state(
     let members = &cluster.members;
     let has_foreign_slices = usize::from(members.replication_factor()) < members.config.topology.members().len();
     let may_owe_slices = members.hand_over.is_list_changed() && has_foreign_slices;
-    if members.config.changes.reforms || may_owe_slices || members.hand_over.may_gain_slices() {
+    if members.config.reconfig.reforms || may_owe_slices || members.hand_over.may_gain_slices() {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
     cluster.reconfig.record_start().await.map_err(failed)

@@ -16,10 +16,6 @@ use crate::rt::reload::Latest;
 use crate::rt::resolve::AddressCache;
 use crate::wire::secrets::Secrets;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::node::in_peer_config::*;
-pub use crate::compat::cluster_config::ClusterConfig;
-
 /// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterSettings {
@@ -40,14 +36,14 @@ pub(crate) struct ClusterSettings {
     /// The secrets of which peers must prove one. Those of `CLUSTER_SECRET_FILE` can be reloaded.
     pub secrets: Option<Latest<Secrets>>,
     /// The settings of anti-entropy.
-    pub comparing: AntiEntropyConfig,
+    pub anti_entropy: AntiEntropyConfig,
     /// `GC_GRACE`: the minimum age at which a tombstone is purged.
     pub gc_grace: Duration,
     /// The members that this start accepts with any data directory (`-accept-member`). They are sent all rows that they
     /// lack.
     pub accept: Vec<NodeId>,
     /// The settings for membership changes.
-    pub changes: ReconfigOptions,
+    pub reconfig: ReconfigOptions,
     /// True if `MOVE_RATE` was given, even with its default value.
     pub is_move_rate_given: bool,
 }
@@ -55,17 +51,17 @@ pub(crate) struct ClusterSettings {
 impl ClusterSettings {
     /// Returns the limit on the bytes per second that joining members pull from this node. By default there is none.
     pub(crate) fn pull_rate(&self) -> Option<u64> {
-        let rate = self.changes.move_rate;
+        let rate = self.reconfig.move_rate;
         (self.is_move_rate_given || rate != ReconfigOptions::default().move_rate).then_some(rate)
     }
 }
 
 /// The settings that control this node's part in membership changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReconfigOptions {
+pub(crate) struct ReconfigOptions {
     /// The replication factor as it was configured, to which W and R refer. It matters if there are fewer members than
     /// that.
-    pub copies: u16,
+    pub replication_factor: u16,
     /// True if this node is not in any member list yet and waits to be added (`-join`). The topology then contains only
     /// this node.
     pub waits: bool,
@@ -83,7 +79,7 @@ pub struct ReconfigOptions {
 impl Default for ReconfigOptions {
     fn default() -> ReconfigOptions {
         ReconfigOptions {
-            copies: 0,
+            replication_factor: 0,
             waits: false,
             asks: Vec::new(),
             accept: Vec::new(),
@@ -95,7 +91,7 @@ impl Default for ReconfigOptions {
 
 /// The settings of anti-entropy, the background comparison of replicas.
 #[derive(Clone, Copy, Debug)]
-pub struct AntiEntropyConfig {
+pub(crate) struct AntiEntropyConfig {
     /// `REPAIR_INTERVAL`: the pause between two passes, or `None` if anti-entropy is disabled.
     pub every: Option<Duration>,
     /// Rows younger than this are not compared.
@@ -103,7 +99,7 @@ pub struct AntiEntropyConfig {
     /// The maximum number of local rows in one compared page.
     pub rows: usize,
     /// The maximum number of key versions in one response.
-    pub heads_max: usize,
+    pub versions_max: usize,
 }
 
 impl Default for AntiEntropyConfig {
@@ -112,7 +108,7 @@ impl Default for AntiEntropyConfig {
             every: None,
             age_min: ANTI_ENTROPY_AGE_MIN,
             rows: ANTI_ENTROPY_PAGE_ROWS,
-            heads_max: ANTI_ENTROPY_VERSIONS_MAX,
+            versions_max: ANTI_ENTROPY_VERSIONS_MAX,
         }
     }
 }
@@ -130,7 +126,7 @@ impl ClusterSettings {
 
     /// Returns the configured replication factor, which may exceed the number of members.
     fn configured_replication_factor(&self) -> u16 {
-        self.changes.copies.max(self.topology.replication_factor() as u16)
+        self.reconfig.replication_factor.max(self.topology.replication_factor() as u16)
     }
 
     /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node`

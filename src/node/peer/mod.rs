@@ -26,7 +26,7 @@
 //! down and which clock is wrong are in `crate::cluster`; this module drives them.
 
 pub(super) mod clock_bound;
-pub mod config;
+pub(crate) mod config;
 pub(super) mod link;
 mod log_messages;
 pub(crate) mod membership;
@@ -34,6 +34,3 @@ pub(crate) mod purge_file;
 pub(super) mod purging;
 mod rollback_guard;
 pub(super) mod small_file;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::node::in_peer::*;

@@ -88,7 +88,7 @@ impl ClusterSettings {
     /// The longest time for which a write or a repair is in flight. A pass says nothing about rows younger than this.
     pub(crate) fn settle_time(&self) -> Duration {
         let request = self.timeout.saturating_add(2 * CLOCK_SKEW_MAX);
-        self.comparing.age_min.max(request)
+        self.anti_entropy.age_min.max(request)
     }
 }
 
@@ -114,7 +114,7 @@ impl Purging {
         }
         let timing = Timing {
             grace: members.config.gc_grace,
-            interval: members.config.comparing.every.unwrap_or_default(),
+            interval: members.config.anti_entropy.every.unwrap_or_default(),
             settle: members.config.settle_time(),
         };
         let controller = PurgeController {
@@ -142,7 +142,7 @@ impl Purging {
     /// Returns the report that this node sends to the other members.
     pub(crate) fn report(&self, members: &Membership) -> PurgeReport {
         PurgeReport {
-            repairs: members.config.comparing.every.is_some(),
+            repairs: members.config.anti_entropy.every.is_some(),
             watermarks: Watermarks { outdated: members.rollback_guard.tombstones.is_outdated, ..self.state.stored },
             pass: self.state.pass.map(|pass| ReportedPass {
                 epoch: pass.epoch,
@@ -272,7 +272,7 @@ impl PurgeController {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.polls.clear();
         }
-        let Some(interval) = peers.config.comparing.every else {
+        let Some(interval) = peers.config.anti_entropy.every else {
             return;
         };
         let pause = POLL_PAUSE_MAX.min(interval / POLLS_PER_INTERVAL);
@@ -388,7 +388,7 @@ impl PurgeController {
     /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.
     fn age_rule_warning(&self, peers: &Peers) -> Option<PurgeWarning> {
         let me = peers.config.me;
-        let has_no_repair = peers.config.comparing.every.is_none();
+        let has_no_repair = peers.config.anti_entropy.every.is_none();
         let exemption = |node: NodeId| {
             if node == me { has_no_repair.then_some(Reason::RepairDisabled) } else { self.polls.get(&node)?.exemption }
         };

@@ -224,11 +224,11 @@ impl EpochState {
             let (mut result, mut responses) = self.run_phase(current, ballot, None).await;
             // A value that an acceptor reports may already be chosen, so it takes the place of the proposal.
             let value = result.accepted.take().map(|(_, value)| value).or(proposal.cloned());
-            if let Some(value) = value.filter(|_| result.ayes >= needed) {
+            if let Some(value) = value.filter(|_| result.agreed >= needed) {
                 // Even one acceptance lets a later round choose the value, so no failure is definite from here on.
                 failure = ChangeError::Unknown;
                 (result, responses) = self.run_phase(current, ballot, Some(&value)).await;
-                if result.ayes >= needed {
+                if result.agreed >= needed {
                     self.announce(current, &value).await;
                     return Ok(value);
                 }
@@ -291,7 +291,7 @@ impl EpochState {
     /// Starts the background tasks that the current state calls for: ending a joint epoch, completing an open vote,
     /// asking to join, and replacing the members named by `-accept-member`.
     pub(super) fn start_due_tasks(self: &Rc<Self>) {
-        let options = &self.config.changes;
+        let options = &self.config.reconfig;
         let (is_joint, has_open_vote) = {
             let file = self.file.borrow();
             (file.epoch.as_ref().is_some_and(|epoch| epoch.next.is_some()), file.vote.1.accepted.is_some())
@@ -304,7 +304,7 @@ impl EpochState {
         }
         if !options.asks.is_empty() && self.role() == Role::Waiting {
             self.spawn_task("join".to_owned(), STANDBY_DELAY, async |state| {
-                let contacts = &state.config.changes.asks;
+                let contacts = &state.config.reconfig.asks;
                 let contact = &contacts[state.rt.entropy() as usize % contacts.len()];
                 state
                     .send_rpcs(

@@ -109,7 +109,7 @@ impl Streaming {
             old_replicas: OldReplicas::new(shards, members, &slices),
             slices,
             transfers,
-            move_rate: members.config.changes.move_rate,
+            move_rate: members.config.reconfig.move_rate,
             sharing_cores: Cell::new(shards.owners.cores()),
             progress: RefCell::new(
                 own.clone().map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default())).collect(),

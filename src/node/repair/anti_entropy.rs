@@ -197,8 +197,8 @@ fn repair_filter(RepairParts { repair, shards, members }: &RepairParts<'_>) -> R
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
     let replicated = Version::at_ms(repair.purging.state().limit_ms).hlc;
     RepairFilter {
-        young_from: before(members.config.comparing.age_min),
-        young_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,
-        graves_from: before(members.config.gc_grace).min(replicated),
+        recent_from: before(members.config.anti_entropy.age_min),
+        recent_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,
+        tombstones_from: before(members.config.gc_grace).min(replicated),
     }
 }

@@ -36,21 +36,21 @@ const LIVE: u8 = 1;
 
 /// A write that a replica has missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hint {
+pub(crate) struct Hint {
     pub key: Box<[u8]>,
     pub entry: OwnedEntry,
 }
 
 /// Returns the number of bytes that a hint takes in the log, for the accounting in `cluster::hints`.
 #[must_use]
-pub fn hint_bytes(key: &[u8], entry: &Entry<'_>) -> u64 {
+pub(crate) fn hint_bytes(key: &[u8], entry: &Entry<'_>) -> u64 {
     (HEAD_BYTES + key.len() + entry.value().map_or(0, <[u8]>::len)) as u64
 }
 
 impl Hint {
     /// Returns the number of bytes that this hint takes in the log.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         hint_bytes(&self.key, &self.entry.as_entry())
     }
 

@@ -21,8 +21,8 @@
 
 pub(crate) mod anti_entropy;
 pub(super) mod handoff;
-pub mod hint_log;
-pub mod hint_row;
+pub(crate) mod hint_log;
+pub(crate) mod hint_row;
 mod history_refill;
 mod range_repair;
 mod shard_rebuild;
@@ -109,7 +109,7 @@ impl ReplicaRepair {
         shards.rt.spawn(range_repair::run(task.clone()));
         shards.rt.spawn(shard_rebuild::run(task.clone()));
         shards.rt.spawn(history_refill::run(task.clone()));
-        let interval = members.config.comparing.every;
+        let interval = members.config.anti_entropy.every;
         ReplicaRepair {
             hints: Vec::new(),
             anti_entropy: interval.map(|interval| anti_entropy::start(&task, interval, full_interval)),

@@ -225,7 +225,7 @@ impl LinkContext<'_> {
         since: u64,
     ) -> Result<(), RefusalReason> {
         self.check_shard(compare.shard)?;
-        let config = &self.members.config.comparing;
+        let config = &self.members.config.anti_entropy;
         let request = CompareRequest {
             shard: compare.shard,
             shard_filter: ShardFilter { shard_count: compare.of, shard: compare.part },
@@ -241,7 +241,7 @@ impl LinkContext<'_> {
                 ..ScanRange::default()
             },
             page_rows: config.rows,
-            versions_max: config.heads_max,
+            versions_max: config.versions_max,
         };
         self.shards.compare(request, ReplyTo::Peer(request_id));
         Ok(())

@@ -211,7 +211,7 @@ mod tests {
                 digest.add(KeyVersion::of(KeyHash::of(key), version));
             }
             let comparer = RangeComparer { rt: rt.clone(), store, logger: Logger::new(&rt, log_handler) };
-            let row_filter = RepairFilter { young_from: u64::MAX, young_to: u64::MAX, graves_from: 0 };
+            let row_filter = RepairFilter { recent_from: u64::MAX, recent_to: u64::MAX, tombstones_from: 0 };
             let range = ScanRange {
                 to: Some((*b"c").into()),
                 with_tombstones: true,

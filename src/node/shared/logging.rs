@@ -19,7 +19,7 @@ const LINES_MAX: usize = 64;
 
 /// The callbacks that receive log messages for the operator.
 #[derive(Clone)]
-pub struct LogHandler {
+pub(crate) struct LogHandler {
     /// Receives warnings.
     pub warn: Rc<dyn Fn(&str)>,
     /// Receives informational messages.

@@ -52,7 +52,7 @@ use crate::wire::protocol::moving::{MoveRequest, PullStatus};
 use crate::wire::secrets::LinkProofs;
 
 /// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
-pub struct Msg(pub(crate) MsgKind);
+pub(crate) struct Msg(pub(crate) MsgKind);
 
 /// The kinds of [`Msg`].
 pub(crate) enum MsgKind {

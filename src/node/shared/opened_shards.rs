@@ -7,7 +7,7 @@ use crate::base::version::Version;
 
 /// What startup found on disk, summed over all cores. The times are those of the slowest core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Started {
+pub(crate) struct Started {
     pub tables: u64,
     pub tables_time: Duration,
     pub wal_entries: u64,

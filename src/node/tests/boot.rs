@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::limits::tunables::Tunables;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -68,7 +67,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         cache_growth: CacheGrowth { bytes_max: 1 << 20, node_bytes: u64::MAX },
         table_bytes: 1 << 30,
         compression: Compression::Off,
-        blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
+        blob_threshold: Some(4096),
         default_level: ConsistencyLevel::Default,
         controls_overload: true,
         repair_full_interval: None,

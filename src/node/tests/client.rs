@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::http::Method;
 use crate::http::client::{ParsedResponse, ResponseParser};
-use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::rt::sim::World;

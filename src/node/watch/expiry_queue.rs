@@ -95,7 +95,7 @@ mod tests {
             (b"c", Some(10), false),
         ] {
             let entry =
-                Metadata { ends_ms: expires_at_ms, ..Metadata::default() }.wrap(Version::ZERO, State::text("v"));
+                Metadata { expiry_ms: expires_at_ms, ..Metadata::default() }.wrap(Version::ZERO, State::text("v"));
             expiries.track(Row { key, entry: entry.as_entry() }, 1, has_memory);
         }
         assert!(expiries.take_expired(19).is_empty());

@@ -19,9 +19,9 @@ pub(crate) use self::options::{Options, Ttl, WriteOptions};
 use crate::base::condition::Condition;
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
+use crate::http::Method;
 use crate::http::client::put_query_value;
 use crate::http::fields::PREFIX_LENGTH_FIELD;
-use crate::http::request::Method;
 use crate::remote::connection::{ClientError, Connection, LastFields, Response};
 use crate::remote::{Request, Server, once, resolve};
 use crate::rt::linux::random_u64;
@@ -217,7 +217,7 @@ impl Client {
         if let Some(ttl) = write_options.ttl {
             let (name, value) = match ttl {
                 Ttl::After(ttl) => ("ttl", format_ttl(ttl)),
-                Ttl::EndsAt(ends_ms) => ("ends", ends_ms.to_string()),
+                Ttl::EndsAt(expiry_ms) => ("ends", expiry_ms.to_string()),
                 Ttl::Keep => ("ttl", "keep".to_owned()),
                 Ttl::Remove => ("ttl", "none".to_owned()),
             };

@@ -21,7 +21,7 @@ use super::uring;
 
 /// How the cores of a process run their tasks and reach the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backend {
+pub enum Backend {
     IoUring,
     Epoll,
 }

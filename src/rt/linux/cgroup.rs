@@ -22,7 +22,7 @@ const HARD_LIMIT_FILES: [&str; 3] = ["memory.max", "memory.limit_in_bytes", "mem
 
 /// The memory this process may take.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Memory {
+pub(crate) struct Memory {
     pub bytes: u64,
     /// The control group file that sets the limit, or `None` if the limit is the host's memory.
     pub group: Option<PathBuf>,
@@ -39,7 +39,7 @@ pub(crate) struct CpuQuota {
 
 /// Returns what the kernel grants this process.
 #[must_use]
-pub fn memory() -> Memory {
+pub(crate) fn memory() -> Memory {
     let host = Memory { bytes: host_memory_bytes(), group: None };
     let limit = lowest_memory(&own_groups("memory"), &HARD_LIMIT_FILES);
     limit.filter(|limit| limit.bytes < host.bytes).unwrap_or(host)

@@ -61,7 +61,7 @@ impl<E> From<StartError> for RunError<E> {
 /// Runs `body` on one core to read the files of a stopped node, and returns what it returns. Nothing in `dir` changes;
 /// `out` is a folder that is written to. It uses the epoll backend, which runs everywhere. Call
 /// [`preflight`](super::preflight()) first; blocks the caller.
-pub fn run_offline<T, B, F>(dir: &Path, out: Option<&Path>, body: B) -> Result<T, StartError>
+pub(crate) fn run_offline<T, B, F>(dir: &Path, out: Option<&Path>, body: B) -> Result<T, StartError>
 where
     T: Send + 'static,
     B: Fn(Rt) -> F + Clone + Send + 'static,
@@ -75,8 +75,21 @@ where
     Ok(results.into_iter().next().expect("one core has run"))
 }
 
+/// Starts the cores and their watchdog, and then does [`Cores::run`]. Call [`preflight`](super::preflight()) first.
+pub fn run<S, E, B, F>(cpus: &[usize], data_dir: &Path, stop: &Stop, seeds: Vec<S>, body: B) -> Result<(), RunError<E>>
+where
+    S: Send + 'static,
+    E: Send + 'static,
+    B: Fn(Rt, S) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<(), E>> + 'static,
+{
+    let cores = Cores::start(None, cpus, data_dir)?;
+    let _watchdog = cores.start_watchdog()?;
+    cores.run(stop, seeds, body)
+}
+
 /// Executors that have started and wait for their bodies. If they are dropped instead, their threads end.
-pub(crate) struct Cores {
+pub struct Cores {
     pub(crate) backend: Backend,
     /// Why the cores have fallen back to the epoll backend.
     pub(crate) io_uring_refusal: Option<StartError>,
@@ -128,7 +141,7 @@ pub(super) struct Resources {
 impl Cores {
     /// Starts an executor on each of `cpus`. Without a `backend`, io_uring is used if it works and epoll otherwise.
     /// Creates `data_dir` if need be, and writes `data_dir/tmp/probe`.
-    pub(crate) fn start(backend: Option<Backend>, cpus: &[usize], data_dir: &Path) -> Result<Cores, StartError> {
+    pub fn start(backend: Option<Backend>, cpus: &[usize], data_dir: &Path) -> Result<Cores, StartError> {
         let mut cores = Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])?;
         cores.uses_rings = cores.backend == Backend::IoUring || ring::may_try_aio();
         // Otherwise only I/O threads submit to the device, and they may wait for it.
@@ -174,7 +187,7 @@ impl Cores {
 
     /// Runs `body` on every core, and returns when all have returned. Core `i` gets `seeds[i]`. If a body returns an
     /// error, `stop` is raised for the others. A panic in any task aborts the process.
-    pub(crate) fn run<S, E, B, F>(self, stop: &Stop, seeds: Vec<S>, body: B) -> Result<(), RunError<E>>
+    pub fn run<S, E, B, F>(self, stop: &Stop, seeds: Vec<S>, body: B) -> Result<(), RunError<E>>
     where
         S: Send + 'static,
         E: Send + 'static,

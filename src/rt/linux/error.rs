@@ -167,7 +167,7 @@ impl StartError {
 /// Returns the hint for a failed operation on a file or directory, by the kind of its error. Too many open files and a
 /// failing disk have no `ErrorKind` of their own. Both get the default hint, and the error text distinguishes them.
 #[must_use]
-pub fn remedy(kind: io::ErrorKind) -> &'static str {
+pub(crate) fn remedy(kind: io::ErrorKind) -> &'static str {
     use io::ErrorKind as Kind;
     match kind {
         Kind::StorageFull | Kind::QuotaExceeded => {

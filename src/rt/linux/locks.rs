@@ -50,14 +50,14 @@ impl PortClaim {
 
 /// Keeps other nodes of this machine away from a CPU while it lives, if they have a choice.
 #[derive(Debug)]
-pub struct CpuClaim {
+pub(crate) struct CpuClaim {
     _lock_socket: UnixDatagram,
 }
 
 /// Claims a CPU, or returns `None` if another node holds it. Containers with separate network namespaces do not see
 /// each other's claims.
 #[must_use]
-pub fn claim_cpu(cpu: usize) -> Option<CpuClaim> {
+pub(crate) fn claim_cpu(cpu: usize) -> Option<CpuClaim> {
     let name = UnixAddr::from_abstract_name(format!("{LOCK_SOCKET_PREFIX}cpu-{cpu}")).ok()?;
     let _lock_socket = UnixDatagram::bind_addr(&name).ok()?;
     Some(CpuClaim { _lock_socket })
@@ -70,7 +70,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Like [`claim_port`], but waits up to `timeout` for a port that is in use, and longer while its holder is exiting.
 /// Also returns the first error that made it wait.
-pub fn await_port(addrs: &[SocketAddr], timeout: Duration) -> Result<(PortClaim, Option<StartError>), StartError> {
+pub(crate) fn await_port(
+    addrs: &[SocketAddr],
+    timeout: Duration,
+) -> Result<(PortClaim, Option<StartError>), StartError> {
     await_claim(|| claim_port(addrs), timeout)
 }
 
@@ -260,7 +263,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
 
 /// Takes a shared lock on the directory of a stopped node, so that no node can start there. It changes nothing, so a
 /// directory without a LOCK file, such as a copy, is not locked.
-pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
+pub(crate) fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
     let unusable = |why| StartError::DirUnusable { dir: dir.to_owned(), why };
     std::fs::read_dir(dir).map_err(unusable)?;
     let mut file = match File::open(dir.join("LOCK")) {

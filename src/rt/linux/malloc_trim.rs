@@ -51,14 +51,14 @@ fn serve(requests: &Receiver<()>) {
 /// splits them, which takes up to twice the memory in use. This costs time, so it is meant for nodes with little
 /// memory.
 #[cfg(target_env = "gnu")]
-pub fn keep_little() {
+pub(crate) fn keep_little() {
     // SAFETY: it takes no pointers; a value that is refused changes nothing.
     unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES) };
 }
 
 /// Does nothing: only glibc's allocator has this setting.
 #[cfg(not(target_env = "gnu"))]
-pub fn keep_little() {}
+pub(crate) fn keep_little() {}
 
 /// Makes the allocator reuse the buffers of long scans. Their page faults would take 7 % of a node's time, and most of
 /// an export's. glibc raises its thresholds to the largest buffer that was freed. `mallopt` would also keep them from

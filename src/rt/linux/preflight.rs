@@ -39,7 +39,7 @@ const DESCRIPTORS_PER_CORE: u64 = 17;
 const DESCRIPTORS_OF_PROCESS: u64 = 32;
 
 /// How many files this process may have open (as raised by [`preflight`]); an error if too few for `cores` cores.
-pub fn check_descriptors(cores: usize) -> Result<u64, StartError> {
+pub(crate) fn check_descriptors(cores: usize) -> Result<u64, StartError> {
     let limit = limit(libc::RLIMIT_NOFILE).rlim_cur;
     let need = DESCRIPTORS_OF_PROCESS + DESCRIPTORS_PER_CORE * cores as u64;
     if limit < need {
@@ -153,7 +153,7 @@ pub(super) fn thread_id() -> i32 {
 
 /// A number from the operating system's generator.
 #[must_use]
-pub fn random_u64() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     let mut bytes = [0u8; 8];
     // SAFETY: the buffer is as long as said. Up to 256 bytes are delivered whole once the kernel's generator is
     // seeded, for which the call waits.

@@ -28,7 +28,7 @@ pub(in crate::rt) fn usage(dir: &Path) -> Usage {
 }
 
 /// Space on the file system of `path`.
-pub fn space(path: &Path) -> io::Result<Space> {
+pub(crate) fn space(path: &Path) -> io::Result<Space> {
     let found = statvfs(path)?;
     Ok(Space {
         free_bytes: found.f_bavail.saturating_mul(found.f_frsize),

@@ -42,7 +42,7 @@ pub(super) type Link = Rc<RefCell<Inode>>;
 
 /// One kind of operation on a drive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
+pub(crate) enum Op {
     Open,
     ReadWhole,
     List,
@@ -57,7 +57,7 @@ pub enum Op {
 
 /// What goes wrong with one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The device reports an error; a write may have been done in part.
     Io,
     /// No space is left; a write is done in part. Operations that need no space succeed.
@@ -100,50 +100,52 @@ impl Disk {
 
     /// Operations begun so far, over all incarnations.
     #[must_use]
-    pub fn ops(&self) -> u64 {
+    pub(crate) fn ops(&self) -> u64 {
         self.with(|drive| drive.log.len() as u64)
     }
 
     /// The kinds of those operations, in order: to choose where to inject a fault.
     #[must_use]
-    pub fn log(&self) -> Vec<Op> {
+    #[cfg(test)]
+    pub(crate) fn log(&self) -> Vec<Op> {
         self.with(|drive| drive.log.clone())
     }
 
     /// Crashes the node at operation number `op`.
-    pub fn crash_at(&self, op: u64) {
+    pub(crate) fn crash_at(&self, op: u64) {
         self.with(|drive| drive.crash_at = Some(op));
     }
 
     /// Operation number `op` fails.
-    pub fn fail_at(&self, op: u64, fault: Fault) {
+    pub(crate) fn fail_at(&self, op: u64, fault: Fault) {
         self.with(|drive| drive.faults.insert(op, fault));
     }
 
     /// Operation number `op` and every later one fails.
-    pub fn fail_from(&self, op: u64, fault: Fault) {
+    pub(crate) fn fail_from(&self, op: u64, fault: Fault) {
         self.with(|drive| drive.fail_from = Some((op, fault)));
     }
 
     /// From now on a `Sync` or `SyncDir` of a path that contains `part` (`$` is its end) does nothing, and a durable
     /// `Write` to it is an ordinary one.
-    pub fn lie(&self, kind: Op, part: &str) {
+    #[cfg(test)]
+    pub(crate) fn lie(&self, kind: Op, part: &str) {
         self.with(|drive| drive.ignored_syncs.push((kind, part.to_owned())));
     }
 
     /// From now on one in `one_in` reads of files whose path contains `part` has a wrong bit.
-    pub fn rot_reads(&self, part: &str, one_in: u32) {
+    pub(crate) fn rot_reads(&self, part: &str, one_in: u32) {
         self.with(|drive| drive.rot = Some((part.to_owned(), one_in)));
     }
 
     /// Ends [`Disk::rot_reads`]. Faults injected for single operations remain.
-    pub fn end_rot(&self) {
+    pub(crate) fn end_rot(&self) {
         self.with(|drive| drive.rot = None);
     }
 
     /// Reads that had a wrong bit because of [`Disk::rot_reads`].
     #[must_use]
-    pub fn rotten_reads(&self) -> u64 {
+    pub(crate) fn rotten_reads(&self) -> u64 {
         self.with(|drive| drive.rotten_reads)
     }
 
@@ -159,12 +161,12 @@ impl Disk {
     }
 
     /// From now on every operation takes this much longer.
-    pub fn slow_down(&self, by: Duration) {
+    pub(crate) fn slow_down(&self, by: Duration) {
         self.with(|drive| drive.slowness = by);
     }
 
     /// Clears all injected crashes, faults and delays, except those of [`Disk::lie`]. The capacity becomes unlimited.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.with(|drive| {
             drive.crash_at = None;
             drive.faults.clear();
@@ -176,7 +178,7 @@ impl Disk {
     }
 
     /// Bytes the drive can hold in all its files.
-    pub fn set_capacity(&self, bytes: u64) {
+    pub(crate) fn set_capacity(&self, bytes: u64) {
         self.with(|drive| drive.capacity_bytes = Some(bytes));
     }
 
@@ -188,7 +190,7 @@ impl Disk {
 
     /// Every file as processes see it, with its length in bytes, sorted by path.
     #[must_use]
-    pub fn files(&self) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         self.with(|drive| {
             let sized = |(path, link): (&PathBuf, &Link)| (path.clone(), link.borrow().visible().len() as u64);
             drive.names.iter().map(sized).collect()
@@ -197,13 +199,13 @@ impl Disk {
 
     /// The bytes of a file as processes see it.
     #[must_use]
-    pub fn read(&self, path: &Path) -> Option<Vec<u8>> {
+    pub(crate) fn read(&self, path: &Path) -> Option<Vec<u8>> {
         self.with(|drive| Some(drive.names.get(path)?.borrow().visible().to_vec()))
     }
 
     /// The bytes of a file that a total loss of everything unsynced would leave.
     #[must_use]
-    pub fn read_durable(&self, path: &Path) -> Option<Vec<u8>> {
+    pub(crate) fn read_durable(&self, path: &Path) -> Option<Vec<u8>> {
         self.with(|drive| Some(drive.durable.get(path)?.borrow().durable().to_vec()))
     }
 
@@ -218,7 +220,7 @@ impl Disk {
     }
 
     /// Inverts the bits of `mask` in one stored byte, durably. False when there is no such byte.
-    pub fn flip(&self, path: &Path, pos: u64, mask: u8) -> bool {
+    pub(crate) fn flip(&self, path: &Path, pos: u64, mask: u8) -> bool {
         self.with(|drive| {
             let Some(link) = drive.names.get(path) else {
                 return false;
@@ -235,7 +237,7 @@ impl Disk {
     }
 
     /// Removes all files, and all that a loss of power could bring back.
-    pub fn empty(&self) {
+    pub(crate) fn empty(&self) {
         self.with(|drive| {
             drive.changes.clear();
             drive.durable.clear();
@@ -244,7 +246,7 @@ impl Disk {
     }
 
     /// Removes a file, durably. False when there is none.
-    pub fn remove(&self, path: &Path) -> bool {
+    pub(crate) fn remove(&self, path: &Path) -> bool {
         self.with(|drive| {
             drive.durable.remove(path);
             drive.names.remove(path).is_some()

@@ -19,11 +19,11 @@
 #[path = "../../../tests/support/deadline.rs"]
 #[expect(clippy::disallowed_methods, reason = "a real thread watches each test")]
 mod deadline;
-pub mod disk;
+pub(crate) mod disk;
 mod exec;
 mod file;
 mod inode;
-pub mod net;
+pub(crate) mod net;
 mod pages;
 mod socket;
 pub(crate) mod throttle;
@@ -72,7 +72,7 @@ pub struct World {
 
 /// The node whose future was being run has crashed, through `World::crash` or `Disk::crash_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Crashed;
+pub(crate) struct Crashed;
 
 struct Shared {
     seed: u64,
@@ -159,30 +159,31 @@ impl World {
     }
 
     #[must_use]
-    pub fn seed(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn seed(&self) -> u64 {
         self.shared.seed
     }
 
     #[must_use]
-    pub fn now(&self) -> Instant {
+    pub(crate) fn now(&self) -> Instant {
         self.shared.exec.now()
     }
 
     /// Returns the last time at which no task was runnable. If that is long ago, some task is spinning.
     #[must_use]
-    pub fn last_idle(&self) -> Instant {
+    pub(crate) fn last_idle(&self) -> Instant {
         self.shared.exec.last_idle()
     }
 
     /// Returns a hash of the history so far, by which two runs can be compared.
     #[must_use]
-    pub fn trace(&self) -> u64 {
+    pub(crate) fn trace(&self) -> u64 {
         self.shared.exec.trace()
     }
 
     /// The address of a node. Several nodes may listen on `0.0.0.0` or on loopback; other addresses are global.
     #[must_use]
-    pub fn ip(node: u16) -> IpAddr {
+    pub(crate) fn ip(node: u16) -> IpAddr {
         let [high, low] = node.to_be_bytes();
         IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
     }
@@ -217,7 +218,7 @@ impl World {
     }
 
     /// Like [`World::run`], for futures that a crash of their node may end.
-    pub fn try_run<T>(&self, rt: &Rt, future: impl Future<Output = T>) -> Result<T, Crashed> {
+    pub(crate) fn try_run<T>(&self, rt: &Rt, future: impl Future<Output = T>) -> Result<T, Crashed> {
         let mut future = pin!(future);
         let mut output = None;
         self.run_until_ready(rt, &mut |cx| future.as_mut().poll(cx).map(|value| output = Some(value)))?;
@@ -258,7 +259,7 @@ impl World {
     }
 
     /// Drives everything for this much virtual time.
-    pub fn run_for(&self, span: Duration) {
+    pub(crate) fn run_for(&self, span: Duration) {
         let until = self.now() + span;
         let alarm = Sleep::until(&self.shared.exec, until);
         let waker = Waker::from(self.shared.exec.waker());
@@ -271,19 +272,19 @@ impl World {
     }
 
     /// Simulates a power loss: tasks are dropped, connections are reset, and unsynced disk state may be lost or torn.
-    pub fn crash(&self, node: u16) {
+    pub(crate) fn crash(&self, node: u16) {
         self.shared.end(node, true);
         self.shared.reap_dead_tasks();
     }
 
     /// Simulates SIGKILL: tasks are dropped and connections are reset, but all completed writes stay.
-    pub fn kill(&self, node: u16) {
+    pub(crate) fn kill(&self, node: u16) {
         self.shared.end(node, false);
         self.shared.reap_dead_tasks();
     }
 
     /// SIGTERM: raises the node's `Stop`.
-    pub fn stop(&self, node: u16) {
+    pub(crate) fn stop(&self, node: u16) {
         if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
             incarnation.stop.raise();
         }
@@ -291,14 +292,14 @@ impl World {
 
     /// Simulates SIGSTOP: none of the node's tasks runs until [`World::resume`]. Its kernel still accepts connections
     /// and data, up to its socket buffers. A disk operation in flight completes after the pause.
-    pub fn pause(&self, node: u16) {
+    pub(crate) fn pause(&self, node: u16) {
         if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
             incarnation.paused.set(true);
         }
     }
 
     /// SIGCONT.
-    pub fn resume(&self, node: u16) {
+    pub(crate) fn resume(&self, node: u16) {
         if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
             incarnation.resume();
         }
@@ -315,12 +316,12 @@ impl World {
 
     /// Whether the node's process runs.
     #[must_use]
-    pub fn is_up(&self, node: u16) -> bool {
+    pub(crate) fn is_up(&self, node: u16) -> bool {
         self.shared.incarnations.borrow().contains_key(&node)
     }
 
     /// Sets a node's wall clock this far from the true time, for this and later incarnations.
-    pub fn set_skew_ms(&self, node: u16, skew_ms: i64) {
+    pub(crate) fn set_skew_ms(&self, node: u16, skew_ms: i64) {
         self.shared.skews_ms.borrow_mut().insert(node, skew_ms);
     }
 
@@ -338,7 +339,7 @@ impl World {
     }
 
     /// Partitions the direction from `from` to `to`. Data and connection attempts are delayed until [`World::heal`].
-    pub fn partition(&self, from: u16, to: u16) {
+    pub(crate) fn partition(&self, from: u16, to: u16) {
         self.shared.net.borrow_mut().partition(from, to);
     }
 
@@ -382,7 +383,7 @@ impl World {
     }
 
     /// Enlarges the socket buffers to megabytes, like those of Linux on loopback.
-    pub fn widen_sockets(&self) {
+    pub(crate) fn widen_sockets(&self) {
         self.resize_sockets(net::WIDE_SOCKET_BYTES);
     }
 
@@ -392,26 +393,27 @@ impl World {
     }
 
     /// Ends every partition.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.shared.net.borrow_mut().heal(&self.shared.exec);
     }
 
     /// Resets some connections between two nodes, as a middlebox might, and loses the data in flight. Returns their
     /// number.
-    pub fn sever(&self, one: u16, other: u16) -> u64 {
+    pub(crate) fn sever(&self, one: u16, other: u16) -> u64 {
         let exec = &self.shared.exec;
         self.shared.net.borrow_mut().sever(one, other, exec)
     }
 
     /// What a node has sent and received so far.
     #[must_use]
-    pub fn traffic(&self, node: u16) -> net::Traffic {
+    pub(crate) fn traffic(&self, node: u16) -> net::Traffic {
         self.shared.net.borrow().traffic(node)
     }
 
     /// What the network has done so far.
     #[must_use]
-    pub fn net_counters(&self) -> net::Counters {
+    #[cfg(test)]
+    pub(crate) fn net_counters(&self) -> net::Counters {
         self.shared.net.borrow().counters()
     }
 }

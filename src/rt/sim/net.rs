@@ -31,12 +31,12 @@ use crate::base::time::Instant;
 use crate::rt::net::{Event, Token};
 
 /// Bytes one direction of a connection holds before `write` blocks.
-pub const SOCKET_BYTES: usize = 64 << 10;
+pub(crate) const SOCKET_BYTES: usize = 64 << 10;
 pub(super) const WIDE_SOCKET_BYTES: usize = 4 << 20;
 
 /// What the network has done since the world began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// Connections that found a listener.
     pub connects: u64,
     pub refused: u64,
@@ -49,7 +49,7 @@ pub struct Counters {
 /// The socket usage of one node. Each counted call would be a system call on a real host.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
-pub struct Traffic {
+pub(crate) struct Traffic {
     pub sends: u64,
     pub receives: u64,
     pub bytes_sent: u64,
@@ -146,6 +146,7 @@ pub(super) enum Packet {
 }
 
 impl Network {
+    #[cfg(test)]
     pub(super) fn counters(&self) -> Counters {
         self.counters
     }

@@ -7,11 +7,11 @@
 
 pub(crate) mod child;
 pub(crate) mod inbox;
-pub mod net;
+pub(crate) mod net;
 pub(crate) mod pipe;
 pub(crate) mod pool;
 pub(crate) mod process;
-pub mod threads;
+pub(crate) mod threads;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -28,7 +28,7 @@ impl Clock {
     }
 
     #[must_use]
-    pub fn now(self) -> Instant {
+    pub(crate) fn now(self) -> Instant {
         Instant(monotonic_nanos().saturating_sub(self.0))
     }
 }

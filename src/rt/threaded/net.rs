@@ -20,7 +20,7 @@ use crate::rt::tls::session::{SCRATCH_BYTES, Session};
 
 /// The readiness of one socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ready {
+pub(crate) struct Ready {
     /// The number that the caller gave the socket.
     pub socket: usize,
     /// Bytes, the end or an error can be read.
@@ -31,7 +31,7 @@ pub struct Ready {
 }
 
 /// The sockets of one thread, named by small numbers of the caller's choice.
-pub struct Sockets {
+pub(crate) struct Sockets {
     set: Epoll,
     slots: Vec<Slot>,
     /// True if the kernel (before 5.11) supports only timeouts in milliseconds.
@@ -49,13 +49,13 @@ struct Slot {
 }
 
 impl Sockets {
-    pub fn new() -> io::Result<Sockets> {
+    pub(crate) fn new() -> io::Result<Sockets> {
         Ok(Sockets { set: Epoll::new()?, slots: Vec::new(), coarse: false, scratch: Vec::new() })
     }
 
     /// Begins to connect socket `number`, closing it first if it was open. It becomes writable when the attempt has
     /// ended; [`Sockets::error`] or the first read or write tells how.
-    pub fn open(&mut self, number: usize, to: SocketAddr) -> io::Result<()> {
+    pub(crate) fn open(&mut self, number: usize, to: SocketAddr) -> io::Result<()> {
         self.close(number);
         let socket = connect(to)?;
         if self.slots.len() <= number {
@@ -71,7 +71,7 @@ impl Sockets {
 
     /// Like [`Sockets::open`], but with TLS. The server's certificate must be valid for the host of `authority` under
     /// the installed [`Trust`].
-    pub fn open_tls(&mut self, number: usize, to: SocketAddr, authority: &str) -> io::Result<()> {
+    pub(crate) fn open_tls(&mut self, number: usize, to: SocketAddr, authority: &str) -> io::Result<()> {
         let session = Trust::dial(authority)?;
         self.open(number, to)?;
         self.slots[number].session = Some(Box::new(session));
@@ -80,7 +80,7 @@ impl Sockets {
     }
 
     /// Closes the socket, which leaves the set; events on their way are ignored.
-    pub fn close(&mut self, number: usize) {
+    pub(crate) fn close(&mut self, number: usize) {
         if let Some(slot) = self.slots.get_mut(number) {
             if let (Some(mut socket), Some(mut session)) = (slot.socket.take(), slot.session.take()) {
                 session.finish(&mut socket);
@@ -97,14 +97,14 @@ impl Sockets {
     }
 
     /// Why a connection could not be opened or broke, if that is known.
-    pub fn error(&self, number: usize) -> Option<io::Error> {
+    pub(crate) fn error(&self, number: usize) -> Option<io::Error> {
         let slot = self.slots.get(number)?;
         let of_tls = slot.session.as_ref().and_then(|session| session.check().err());
         of_tls.or_else(|| slot.socket.as_ref()?.take_error().ok()?)
     }
 
     /// Bytes read; 0 at the end of the stream.
-    pub fn read(&mut self, number: usize, buf: &mut [u8]) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, number: usize, buf: &mut [u8]) -> io::Result<usize> {
         match opened(&mut self.slots, number)? {
             (socket, None) => socket.read(buf),
             (_, Some(session)) if session.is_handshaking() => Err(io::ErrorKind::WouldBlock.into()),
@@ -113,7 +113,7 @@ impl Sockets {
     }
 
     /// The next write must begin with the bytes that were not taken.
-    pub fn write(&mut self, number: usize, bytes: &[u8]) -> io::Result<usize> {
+    pub(crate) fn write(&mut self, number: usize, bytes: &[u8]) -> io::Result<usize> {
         match opened(&mut self.slots, number)? {
             (socket, None) => socket.write(bytes),
             (socket, Some(session)) => session.write(socket, bytes),
@@ -121,7 +121,7 @@ impl Sockets {
     }
 
     /// Waits for up to `timeout` and appends the sockets that are ready.
-    pub fn wait(&mut self, timeout: Duration, ready: &mut Vec<Ready>) -> io::Result<()> {
+    pub(crate) fn wait(&mut self, timeout: Duration, ready: &mut Vec<Ready>) -> io::Result<()> {
         match self.wait_for_events(timeout) {
             Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
                 self.coarse = true;
@@ -176,7 +176,7 @@ fn opened(slots: &mut [Slot], number: usize) -> io::Result<(&mut TcpStream, Opti
 
 /// Whether opening a connection failed because this machine is short of descriptors or memory.
 #[must_use]
-pub fn is_exhaustion(error: &io::Error) -> bool {
+pub(crate) fn is_exhaustion(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// of its thread and a function to send with. A panic in a thread is passed on.
 ///
 /// If the system does not grant all threads, the bodies run on the calling thread, one after the other.
-pub fn run<M: Send>(count: usize, body: impl Fn(usize, &dyn Fn(M)) + Sync, mut on_message: impl FnMut(M)) {
+pub(crate) fn run<M: Send>(count: usize, body: impl Fn(usize, &dyn Fn(M)) + Sync, mut on_message: impl FnMut(M)) {
     if try_run(count, &body, &mut on_message).is_err() {
         let on_message = RefCell::new(on_message);
         (0..count).for_each(|index| body(index, &|message| (*on_message.borrow_mut())(message)));
@@ -54,7 +54,7 @@ pub(super) fn no_thread(error: &io::Error) -> io::Error {
 
 /// Runs `work` for each item on a thread of its own, and `meanwhile` on this one. The results keep the order. An item
 /// for which the system grants no thread is handled on this one, after `meanwhile`.
-pub fn each<T: Send, R: Send>(
+pub(crate) fn each<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> R + Sync,
     meanwhile: impl FnOnce(),
@@ -133,13 +133,13 @@ impl<R: Send + 'static> Background<R> {
 }
 
 /// Lets other threads run on this CPU, if any are ready.
-pub fn yield_cpu() {
+pub(crate) fn yield_cpu() {
     std::thread::yield_now();
 }
 
 /// Processor time the calling thread has used.
 #[must_use]
-pub fn processor_time() -> Duration {
+pub(crate) fn processor_time() -> Duration {
     let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the kernel writes one timespec during the call.
     let outcome = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };

@@ -17,13 +17,13 @@ const UTC_TIME: u8 = 0x17;
 
 /// A non-empty list of certificates. In a chain, the node's own certificate comes first.
 #[derive(Clone, Debug)]
-pub struct Certificates(pub(super) Vec<CertificateDer<'static>>);
+pub(crate) struct Certificates(pub(super) Vec<CertificateDer<'static>>);
 
 /// A private key.
-pub struct Key(pub(super) PrivateKeyDer<'static>);
+pub(crate) struct Key(pub(super) PrivateKeyDer<'static>);
 
 impl Certificates {
-    pub fn parse(pem: &str) -> Result<Certificates, &'static str> {
+    pub(crate) fn parse(pem: &str) -> Result<Certificates, &'static str> {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         match all {
             Ok(all) if all.is_empty() => Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)"),
@@ -33,7 +33,7 @@ impl Certificates {
     }
 
     /// Like [`Certificates::parse`], but also checks that a server can present the first certificate.
-    pub fn parse_chain(pem: &str) -> Result<Certificates, &'static str> {
+    pub(crate) fn parse_chain(pem: &str) -> Result<Certificates, &'static str> {
         let chain = Certificates::parse(pem)?;
         match ParsedCertificate::try_from(&chain.0[0]) {
             Ok(_) => Ok(chain),
@@ -43,7 +43,7 @@ impl Certificates {
 
     /// Returns the validity period of the first certificate, in seconds since 1970.
     #[must_use]
-    pub fn validity(&self) -> RangeInclusive<u64> {
+    pub(crate) fn validity(&self) -> RangeInclusive<u64> {
         validity(&self.0[0]).expect("parse has read it")
     }
 
@@ -70,7 +70,7 @@ impl Certificates {
 }
 
 impl Key {
-    pub fn parse(pem: &str) -> Result<Key, &'static str> {
+    pub(crate) fn parse(pem: &str) -> Result<Key, &'static str> {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
         key.map(Key).map_err(|_| {
             if pem.contains("ENCRYPTED") {

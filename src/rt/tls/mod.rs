@@ -24,27 +24,27 @@ use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig, ServerConnection};
 
-pub use self::certificate::{Certificates, Key};
+pub(crate) use self::certificate::{Certificates, Key};
 pub(crate) use self::error::TlsError;
 use self::session::Session;
-pub use self::trust::Trust;
+pub(crate) use self::trust::Trust;
 
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; docs/tls.md says so")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
 /// A TLS channel binding: bytes that only the two endpoints of one connection know (RFC 9266).
-pub type Binding = [u8; 32];
+pub(crate) type Binding = [u8; 32];
 
 /// True if a connection failed because the peer does not use TLS, or its TLS is not acceptable.
 #[must_use]
-pub fn is_tls_failure(error: &io::Error) -> bool {
+pub(crate) fn is_tls_failure(error: &io::Error) -> bool {
     let is_ours = error.raw_os_error().is_none();
     is_ours && matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported)
 }
 
 /// The value of the setting `TLS_MODE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     #[default]
     Off,
     /// The port accepts both TLS and plaintext. Connections to members use TLS unless the member answers in plain HTTP.
@@ -54,7 +54,7 @@ pub enum Mode {
 
 /// A node's TLS configuration: the certificate that it presents and the authorities that it trusts. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Tls {
+pub(crate) struct Tls {
     server: Arc<ServerConfig>,
     /// For links to other members.
     client: Arc<ClientConfig>,
@@ -65,7 +65,7 @@ pub struct Tls {
 impl Tls {
     /// Builds the configuration. An error explains why the key cannot be used with this chain, and is worded to follow
     /// the name of the key file.
-    pub fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
+    pub(crate) fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
@@ -85,7 +85,7 @@ impl Tls {
 
     /// The earliest expiry of any certificate in the chain, the issuing authority's included, in seconds since 1970.
     #[must_use]
-    pub fn expiry(&self) -> u64 {
+    pub(crate) fn expiry(&self) -> u64 {
         self.expiry
     }
 

@@ -27,7 +27,7 @@ static COMMAND_CONFIG: LazyLock<Latest<Option<Arc<ClientConfig>>>> = LazyLock::n
 /// A trust store. It accepts the certificates that its authorities have signed, and the authorities' own certificates,
 /// so a self-signed certificate can be its own authority.
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub(crate) struct Trust {
     roots: RootCertStore,
     listed: Vec<CertificateDer<'static>>,
     /// The address of the local node, whose certificate is accepted without a name check.
@@ -35,7 +35,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    pub fn new(authorities: impl IntoIterator<Item = Certificates>) -> Trust {
+    pub(crate) fn new(authorities: impl IntoIterator<Item = Certificates>) -> Trust {
         let listed: Vec<_> = authorities.into_iter().flat_map(|certificates| certificates.0).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
@@ -45,22 +45,15 @@ impl Trust {
     /// Skips the name check for the node at `authority`, and trusts the first certificate of `chain` regardless of its
     /// issuer.
     #[must_use]
-    pub fn with_own_node(mut self, authority: &str, chain: Option<Certificates>) -> Trust {
+    pub(crate) fn with_own_node(mut self, authority: &str, chain: Option<Certificates>) -> Trust {
         self.own = name(authority).ok();
         self.listed.extend(chain.map(|mut certificates| certificates.0.swap_remove(0)));
         self
     }
 
-    /// Installs this trust store for all sockets of `threaded::net`. Only the first call has an effect, and before it
-    /// no certificate is trusted.
-    pub fn install(self) {
-        if COMMAND_CONFIG.get().is_none() {
-            self.replace_installed();
-        }
-    }
-
-    /// Makes new connections of `threaded::net` trust this instead of what was installed before.
-    pub(crate) fn replace_installed(self) {
+    /// Makes new connections of `threaded::net` trust this instead of what was installed before. Until the
+    /// first call, no certificate is trusted.
+    pub(crate) fn install(self) {
         COMMAND_CONFIG.set(Some(self.config(rustls::DEFAULT_VERSIONS)));
     }
 
@@ -75,7 +68,7 @@ impl Trust {
     }
 
     /// Verifies a chain as if the server at `authority` had presented it.
-    pub fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
         let name = name(authority).map_err(|error| error.to_string())?;
         let verified = self.verify_server_cert(&chain.0[0], &chain.0[1..], &name, &[], UnixTime::now());
         verified.map(drop).map_err(|error| explain(&error))

@@ -76,8 +76,8 @@ impl SimCluster {
         // Half of the clusters with zones begin with chosen replicas in each.
         let mut rng = fastrand::Rng::with_seed(self.plan.seed ^ 0x7265_706c);
         let zones = members.iter().map(|member| member.zone.as_str()).collect();
-        let replicas = draw_replicas(&mut rng, self.plan.copies, zones).filter(|_| rng.bool());
-        Topology::new(members, usize::from(self.plan.copies), self.plan.virtual_nodes)
+        let replicas = draw_replicas(&mut rng, self.plan.replication_factor, zones).filter(|_| rng.bool());
+        Topology::new(members, usize::from(self.plan.replication_factor), self.plan.virtual_nodes)
             .and_then(|topology| topology.with_zone_replicas(replicas))
             .expect("plans are possible")
     }
@@ -110,7 +110,10 @@ impl SimCluster {
         self.settings.clone().unwrap_or_else(|| {
             let plan = &self.plan;
             let members: Vec<u16> = (1..=plan.initial_members()).collect();
-            (self.topology(&members), Replication { n: plan.copies, w: plan.write_quorum, r: plan.read_quorum })
+            (
+                self.topology(&members),
+                Replication { n: plan.replication_factor, w: plan.write_quorum, r: plan.read_quorum },
+            )
         })
     }
 
@@ -155,18 +158,18 @@ impl SimCluster {
             write_quorum: replication.w,
             read_quorum: replication.r,
             timeout: plan.timeout,
-            comparing: AntiEntropyConfig {
+            anti_entropy: AntiEntropyConfig {
                 every: plan.repair_every,
                 age_min: Duration::from_secs(1),
                 rows: page_rows,
-                heads_max: page_rows + 1,
+                versions_max: page_rows + 1,
             },
             gc_grace: plan.store_options().gc_grace,
             secrets: plan.secret.then(|| self.node(node).secrets.clone()),
             accept,
             is_move_rate_given: false,
-            changes: ReconfigOptions {
-                copies: replication.n,
+            reconfig: ReconfigOptions {
+                replication_factor: replication.n,
                 waits: is_joining,
                 move_rate: plan.changes.map_or(1, |changes| changes.move_rate),
                 ..ReconfigOptions::default()

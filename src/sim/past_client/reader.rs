@@ -15,7 +15,7 @@ use crate::checker::past::workload::KEYS;
 use crate::checker::past::{Shown, Snapshot};
 use crate::checker::response::Reply;
 use crate::checker::transactions::call::CallResult;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::sim::wall_ms_at;
 use crate::sim::cluster::SimCluster;
 use crate::sim::conditional_client::ConditionalClient;
@@ -116,7 +116,7 @@ impl Reader {
         let calls = self.client.recorder.past_calls.borrow();
         let call = self.rng.choice(&calls.writes)?;
         let mut times = vec![Version::end_of_ms(self.rng.u64(wall_ms_at(call.invoke)..=wall_ms_at(call.complete)))];
-        times.extend(call.operation.items().iter().filter_map(|item| item.ends_ms).map(Version::at_ms));
+        times.extend(call.operation.items().iter().filter_map(|item| item.expiry_ms).map(Version::at_ms));
         if let CallResult::Done(states) = &call.result {
             times.extend(states.iter().filter_map(|state| state.version).filter(|version| version.hlc > 0));
         }

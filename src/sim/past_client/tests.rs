@@ -25,10 +25,10 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64, copies: u16) -> Run {
+    fn new(seed: u64, replication_factor: u16) -> Run {
         let mut plan = Plan {
             nodes: 3,
-            copies,
+            replication_factor,
             cores_max: 1,
             shards: 1,
             virtual_nodes: 16,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::write;
 use crate::checker::past::workload;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::sim::conditional_client::ConditionalClient;
 use crate::sim::connection::json_request;
 use crate::sim::plan::Plan;

@@ -17,7 +17,7 @@ use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::checker::encoding::{value_in, value_text};
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 
 const FIRST_ID: u16 = 650;
 /// The prefixes that are listed and deleted within a directory.

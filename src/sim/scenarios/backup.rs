@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::backup_files::{DOWNLOAD_PREFIX, HoldStep, IDENTITY};
 use crate::rt::Rt;
 use crate::rt::sim::disk::Disk;

@@ -21,7 +21,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::checker::response::Reply;
 use crate::cluster::majority;
 use crate::cluster::ring::{Member, Ring, Topology};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::backup_files::Replication;
 use crate::rt::Rt;
 use crate::sim::client::client_host;

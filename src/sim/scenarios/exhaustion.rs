@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::Rt;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};

@@ -22,7 +22,7 @@ use self::model::KeyModel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::Rt;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};
@@ -112,7 +112,7 @@ fn adapted(plan: &Plan, nodes: u16, rng: &mut fastrand::Rng) -> Plan {
     Plan {
         nodes,
         shards: if rng.u8(..4) == 0 { 2 } else { 1 },
-        copies: FOUNDERS,
+        replication_factor: FOUNDERS,
         write_quorum: 2,
         read_quorum: 2,
         virtual_nodes: 16,
@@ -126,7 +126,12 @@ fn adapted(plan: &Plan, nodes: u16, rng: &mut fastrand::Rng) -> Plan {
         value_bytes_max: 100,
         faults: Faults { full_disks: true, crashes: true, ..Faults::default() },
         victim: None,
-        changes: Some(Changes { founders: FOUNDERS, varies_copies: false, pause_ms: 1_000, move_rate: 64 << 20 }),
+        changes: Some(Changes {
+            founders: FOUNDERS,
+            varies_replication_factor: false,
+            pause_ms: 1_000,
+            move_rate: 64 << 20,
+        }),
         options,
         ..plan.clone()
     }

@@ -51,7 +51,7 @@ fn enlarged(plan: &Plan) -> Plan {
     Plan {
         nodes: 3,
         shards: 1,
-        copies: 2,
+        replication_factor: 2,
         write_quorum: 2,
         read_quorum: 2,
         zones: false,
@@ -63,7 +63,7 @@ fn enlarged(plan: &Plan) -> Plan {
         faults: Faults { crashes: true, ..Faults::default() },
         victim: None,
         fault_ms: 2_000,
-        changes: Some(Changes { founders: 2, varies_copies: false, pause_ms: 1_000, move_rate: 64 << 20 }),
+        changes: Some(Changes { founders: 2, varies_replication_factor: false, pause_ms: 1_000, move_rate: 64 << 20 }),
         options,
         ..plan.clone()
     }

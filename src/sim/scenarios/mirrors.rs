@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::hash::partitioner::Partitioner;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::Rt;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};
@@ -60,7 +60,7 @@ fn adapted(plan: &Plan) -> Plan {
     Plan {
         nodes: NODES,
         shards: plan.shards.min(2),
-        copies: rng.u16(2..=NODES),
+        replication_factor: rng.u16(2..=NODES),
         write_quorum: 1,
         read_quorum: 1,
         zones: false,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::sim::cluster::SimCluster;
 use crate::sim::conditional_client::ConditionalClient;
 use crate::sim::connection::json_request;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::base::hash::partitioner::Partitioner;
 use crate::checker::response::Reply;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::sim::throttle::Limits;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};
@@ -69,13 +69,13 @@ fn simplified(plan: &Plan) -> Plan {
     options.wal_segment_bytes = 256 << 10;
     options.gc_grace = Duration::from_secs(3600);
     let nodes = plan.nodes.min(3);
-    let copies = plan.copies.min(nodes);
+    let replication_factor = plan.replication_factor.min(nodes);
     Plan {
         nodes,
-        copies,
+        replication_factor,
         shards: plan.shards.min(2),
-        write_quorum: plan.write_quorum.min(copies),
-        read_quorum: plan.read_quorum.min(copies),
+        write_quorum: plan.write_quorum.min(replication_factor),
+        read_quorum: plan.read_quorum.min(replication_factor),
         zones: false,
         timeout: Duration::from_secs(2),
         repair_every: None,

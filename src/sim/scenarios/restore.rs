@@ -65,8 +65,10 @@ fn audit(
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
     advance(cluster, RECOVERY_WAIT)?;
-    let copies = cluster.settings.as_ref().map_or(plan.copies, |(_, replication)| replication.n);
-    if let Some(mut operator) = Operator::new(cluster, &Rc::new(Plan { copies, ..plan.clone() }), restored) {
+    let replication_factor =
+        cluster.settings.as_ref().map_or(plan.replication_factor, |(_, replication)| replication.n);
+    if let Some(mut operator) = Operator::new(cluster, &Rc::new(Plan { replication_factor, ..plan.clone() }), restored)
+    {
         until_concluded(cluster, &mut operator, restored)?;
         advance(cluster, RECOVERY_WAIT)?;
     }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::base::version::Version;
 use crate::checker::response::Reply;
+use crate::http::Method;
 use crate::http::client;
-use crate::http::request::Method;
 use crate::sim::cluster::SimCluster;
 use crate::sim::conditional_client::ConditionalClient;
 use crate::sim::plan::Plan;

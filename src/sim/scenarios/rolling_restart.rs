@@ -43,8 +43,8 @@ pub(in crate::sim) fn run(cluster: &mut SimCluster, plan: &Plan, recorder: &Rc<R
         ..plan.clone()
     };
     // An explicit consistency level could fail, because one replica is down at times.
-    fault_free.odds.explicit = 0;
-    fault_free.odds.scan = SCAN_PERCENT;
+    fault_free.op_mix.explicit = 0;
+    fault_free.op_mix.scan = SCAN_PERCENT;
     let fault_free = Rc::new(fault_free);
     cluster.restart_all()?;
     recorder.rolling.set(true);

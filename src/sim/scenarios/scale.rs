@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::checker::response::Reply;
 use crate::cluster::ring::Ring;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::sim::net::Traffic;
 use crate::sim::client::client_host;
 use crate::sim::cluster::{HostResources, SimCluster};
@@ -44,7 +44,7 @@ impl ScaleCluster {
         let mut plan = Plan {
             nodes,
             shards: cores,
-            copies: 3,
+            replication_factor: 3,
             write_quorum: 2,
             read_quorum: 2,
             virtual_nodes: 10,

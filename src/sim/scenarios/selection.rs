@@ -87,7 +87,7 @@ pub(in crate::sim) fn with_faulty_purging(mut plan: Plan) -> Plan {
     } else if plan.faults.flip && plan.repair_every.is_some() && !plan.has_shortage() {
         plan.options.gc_grace = Duration::from_secs(1);
         // The bit may destroy the last copy of a tombstone. Only the deleter allows for that, so nobody else deletes.
-        plan.odds.delete = 0;
+        plan.op_mix.delete = 0;
         plan.contenders = 0;
     }
     plan

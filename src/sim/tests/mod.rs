@@ -411,7 +411,7 @@ fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     for bug in bugs {
         bugs::inject(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
-        let run_scenario = |seed| sim::run(&plan_to_provoke(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
+        let run_scenario = |seed| sim::run_plan(&plan_to_provoke(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
         // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says.
         // Such a seed shows nothing about this bug.
         let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
@@ -445,16 +445,16 @@ fn without_bug<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
     match bug {
         // With more copies, what one replica has lost comes from the others.
-        Bug::AckBeforeSync | Bug::ReplaySkips => plan.copies == 1 && plan.faults.crashes,
+        Bug::AckBeforeSync | Bug::ReplaySkips => plan.replication_factor == 1 && plan.faults.crashes,
         Bug::BlockUnchecked => plan.faults.rot,
-        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => plan.copies == 3,
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => plan.replication_factor == 3,
         // Only a batch that fails on its way can be forgotten.
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::ReadsWhileBootstrapping => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
-        _ if CAS_BUGS.contains(&bug) => plan.copies == 3,
+        _ if CAS_BUGS.contains(&bug) => plan.replication_factor == 3,
         _ => true,
     }
 }
@@ -466,7 +466,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
         // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much
         // is written before a disk is lost and read soon after.
         Bug::ReadsWhileBootstrapping => sim::plan::Plan {
-            write_quorum: plan.copies,
+            write_quorum: plan.replication_factor,
             read_quorum: 1,
             think_ms_max: 20,
             fault_ms: 200,
@@ -474,7 +474,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             bursts: 60,
             // Few are overwritten before they are read.
             keys: 8,
-            odds: sim::plan::OpMix { get: 80, ..plan.odds },
+            op_mix: sim::plan::OpMix { get: 80, ..plan.op_mix },
             // Writes need every node.
             rolling: false,
             faults: Faults { new_disk: true, pauses: true, resets: true, ..Faults::default() },
@@ -488,7 +488,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             keys: 8,
             think_ms_max: 200,
             fault_ms: 200,
-            odds: sim::plan::OpMix { get: 30, delete: 30, batch: 0, scan: 15, explicit: 0, after: 0 },
+            op_mix: sim::plan::OpMix { get: 30, delete: 30, batch: 0, scan: 15, explicit: 0, after: 0 },
             rolling: false,
             victim: None,
             repair_every: None,

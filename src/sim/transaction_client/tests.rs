@@ -94,7 +94,7 @@ fn plan(seed: u64, nodes: u16) -> Plan {
     let mut plan = Plan {
         seed,
         nodes,
-        copies: nodes,
+        replication_factor: nodes,
         cores_max: 1,
         shards: 2,
         virtual_nodes: 16,
@@ -191,8 +191,8 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
 }
 
 /// Searches for a seed whose history is not serializable with the bug, and checks that it passes without.
-fn assert_caught(bug: Bug, copies: u16, fault: Fault, scripts: &[&'static str]) {
-    let run_seed = |seed| run(&Plan { copies, ..plan(seed, 3) }, fault, scripts);
+fn assert_caught(bug: Bug, replication_factor: u16, fault: Fault, scripts: &[&'static str]) {
+    let run_seed = |seed| run(&Plan { replication_factor, ..plan(seed, 3) }, fault, scripts);
     bugs::inject(Some(bug));
     let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|violation| violation.0.contains("no serial order")));
     bugs::inject(None);
@@ -284,7 +284,8 @@ fn run_timed(
     script: impl Fn(u16, u64) -> [(u64, u16, Operation); 3],
 ) -> Result<Report, Violation> {
     let faults = Faults { skews: has_skews, ..Faults::default() };
-    let mut plans = (0..).map(|seed| Plan { copies: 1, timeout: Duration::from_secs(2), faults, ..plan(seed, 2) });
+    let mut plans =
+        (0..).map(|seed| Plan { replication_factor: 1, timeout: Duration::from_secs(2), faults, ..plan(seed, 2) });
     let plan = Rc::new(plans.find(|plan| clocks(plan).is_some()).unwrap());
     let recorder = Rc::default();
     let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
@@ -308,8 +309,8 @@ fn run_timed(
 #[test]
 #[ignore = "long run"]
 fn injected_bugs_in_the_expiry_of_transactions_are_caught() {
-    let write = |key, ends_ms| {
-        let lease = Item { ends_ms: Some(ends_ms), ..Action::Put(1).on(key) };
+    let write = |key, expiry_ms| {
+        let lease = Item { expiry_ms: Some(expiry_ms), ..Action::Put(1).on(key) };
         Operation::Transaction(vec![lease, Action::Increment { by: 1, min: None }.on(key + 1)])
     };
     let read = |key| Operation::snapshot(key..key + 1);

@@ -42,7 +42,7 @@ impl ExpiryStats {
         let bytes = (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64 + u64::from(blob_bytes);
         self.bytes += bytes;
         self.has_row_meta |= entry.version.has_meta();
-        if let Some(expires_at_ms) = entry.metadata().0.ends_ms {
+        if let Some(expires_at_ms) = entry.metadata().0.expiry_ms {
             self.add_expiry(expires_at_ms, expires_at_ms.saturating_sub(entry.version.wall_ms()), bytes);
         }
     }

@@ -178,7 +178,7 @@ impl ExpiryIndex {
     /// Updates the index for a write. A value that has already expired on arrival is not indexed, because the write
     /// itself is reported.
     pub(super) fn on_write(&mut self, row: Row<'_>) {
-        let expires_at_ms = row.entry.metadata().0.ends_ms;
+        let expires_at_ms = row.entry.metadata().0.expiry_ms;
         let expires_at_ms = expires_at_ms.filter(|expires_at_ms| *expires_at_ms > self.clock_ms);
         self.update(row.key, row.entry.version, expires_at_ms);
     }

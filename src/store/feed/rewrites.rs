@@ -17,7 +17,7 @@ pub(super) fn is_invisible(store: &Store, row: Row<'_>, now_ms: u64) -> bool {
 }
 
 fn changes_nothing(stored: Option<Entry<'_>>, new: Entry<'_>, now_ms: u64) -> bool {
-    let expiry = |entry: Entry<'_>| entry.metadata().0.ends_ms;
+    let expiry = |entry: Entry<'_>| entry.metadata().0.expiry_ms;
     match stored {
         None => new.is_deletion() && (new.intent().is_some() || new.visible_version() == Version::ZERO),
         Some(stored) if stored.version > new.version => true,

@@ -49,7 +49,7 @@ pub(super) struct ChangedKeys {
 impl ChangeFilter {
     fn selects(&self, entry: &Entry<'_>) -> bool {
         let metadata = entry.metadata().0;
-        let of_value = metadata.ends_ms.filter(|ends_ms| *ends_ms <= self.clock_ms);
+        let of_value = metadata.expiry_ms.filter(|expiry_ms| *expiry_ms <= self.clock_ms);
         let of_tombstone = metadata.expired_ms.filter(|_| !bugs::is_active(Bug::CompactedExpirySkipped));
         entry.version.wall_ms() >= self.since_ms || of_value.or(of_tombstone).is_some_and(|time| time > self.expired_ms)
     }
@@ -90,7 +90,7 @@ async fn read_expiries(store: &Store, request: &PageRequest) -> Result<FoundPage
     let mut examined = 0;
     let mut bytes = 0;
     while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
-        let expires_at_ms = stored.entry.metadata().0.ends_ms;
+        let expires_at_ms = stored.entry.metadata().0.expiry_ms;
         if let Some(expires_at_ms) = expires_at_ms.filter(|time| *time >= request.from_ms) {
             bytes += key.len();
             page.rows.push(((expires_at_ms, key.into()), stored.entry.version));

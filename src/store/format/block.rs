@@ -35,9 +35,6 @@ use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::store::in_format_block::*;
-
 /// A data block in memory, verified and decompressed.
 #[derive(Debug)]
 pub struct Block {
@@ -180,7 +177,7 @@ impl Block {
 
     /// Returns the memory that this block occupies, in bytes.
     #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         (self.payload.len() + size_of::<Block>() + 2 * size_of::<usize>()) as u64
     }
 
@@ -220,7 +217,7 @@ impl Block {
 
 /// The number of leading bytes that `a` and `b` have in common.
 #[inline]
-pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
     let common = 8 * words.take_while(|(a, b)| a == b).count();
     common + a[common..].iter().zip(&b[common..]).take_while(|(a, b)| a == b).count()
@@ -340,7 +337,7 @@ impl BlockCursor {
 
     /// Moves to the first entry whose key is at least `key`. Returns false if there is none, which leaves the cursor at
     /// the end.
-    pub fn seek(&mut self, key: &[u8]) -> Result<bool, Corrupt> {
+    pub(crate) fn seek(&mut self, key: &[u8]) -> Result<bool, Corrupt> {
         let found = self.block.find(key)?.map(|found| (found.at, found.raw.shared));
         let (at, shared) = found.unwrap_or((self.block.entries_end(), 0));
         self.rewind(at);
@@ -406,7 +403,7 @@ impl BlockCursor {
     /// The current key and version.
     #[must_use]
     #[inline]
-    pub fn key(&self) -> Option<(&[u8], Version)> {
+    pub(crate) fn key(&self) -> Option<(&[u8], Version)> {
         let current = self.current.as_ref()?;
         Some((&self.key, current.version))
     }
@@ -539,14 +536,14 @@ impl BlockBuilder {
 
     /// Returns an upper bound on the length of the payload after this entry is added.
     #[must_use]
-    pub fn bytes_with(&self, key: &[u8], entry: &Entry<'_>) -> usize {
+    pub(crate) fn bytes_with(&self, key: &[u8], entry: &Entry<'_>) -> usize {
         let value_len = entry.value().map_or(0, <[u8]>::len);
         self.bytes() + ENTRY_OVERHEAD_MAX + key.len() + value_len
     }
 
     /// Returns the length of the payload, including the restart points that `finish` appends.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.payload.len() + 4 * self.restarts.len() + 4
     }
 

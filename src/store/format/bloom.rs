@@ -128,7 +128,7 @@ impl Filter {
     }
 
     /// Appends the payload.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let lines = u32::try_from(self.lines.len()).expect("a filter is smaller than 256 GiB");
         out.reserve(4 + self.lines.len() * LINE_BYTES);
         out.extend_from_slice(&lines.to_le_bytes());
@@ -138,7 +138,7 @@ impl Filter {
     }
 
     /// Decodes a payload.
-    pub fn parse(payload: &[u8]) -> Result<Filter, Corrupt> {
+    pub(crate) fn parse(payload: &[u8]) -> Result<Filter, Corrupt> {
         let mut cursor = Cursor::new(payload);
         let count = cursor.u32()? as usize;
         let (lines, rest) = cursor.rest().as_chunks::<LINE_BYTES>();
@@ -150,7 +150,7 @@ impl Filter {
 
     /// Returns the memory that the filter occupies, in bytes.
     #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         (self.lines.len() * LINE_BYTES) as u64
     }
 }

@@ -36,7 +36,7 @@ use crate::base::version::Version;
 
 /// The metadata that the manifest records for a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableMeta {
+pub(crate) struct TableMeta {
     pub id: u64,
     /// Length of the file.
     pub bytes: u64,
@@ -53,11 +53,11 @@ pub struct TableMeta {
 }
 
 /// Outstanding Paxos promises: each key with the ballot that is promised for it.
-pub type OpenPromises = Vec<(Box<[u8]>, Version)>;
+pub(crate) type OpenPromises = Vec<(Box<[u8]>, Version)>;
 
 /// An atomic change to the set of tables of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Edit {
+pub(crate) struct Edit {
     /// The added tables, each with its level.
     pub added: Vec<(u8, TableMeta)>,
     /// The level and id of each removed table.
@@ -74,9 +74,9 @@ pub struct Edit {
 }
 
 /// The number of levels, including level 0, that manifests of every format can list.
-pub const LEVELS: usize = 5;
+pub(crate) const LEVELS: usize = 5;
 /// The pseudo-level in which the manifest lists gaps, which are key ranges lost to corruption.
-pub const GAPS: u8 = LEVELS as u8;
+pub(crate) const GAPS: u8 = LEVELS as u8;
 /// The highest level that a manifest can list.
 pub(crate) const LEVEL_MAX: u8 = 31;
 
@@ -90,7 +90,7 @@ const PROMISES: u8 = 8;
 
 /// Returns one table's contribution to the state sum. The contributions are added with wrapping.
 #[must_use]
-pub fn state_term(level: u8, id: u64) -> u64 {
+pub(crate) fn state_term(level: u8, id: u64) -> u64 {
     let mut bytes = [0; 9];
     bytes[0] = level;
     bytes[1..].copy_from_slice(&id.to_le_bytes());
@@ -99,7 +99,7 @@ pub fn state_term(level: u8, id: u64) -> u64 {
 
 impl Edit {
     /// Appends the encoded edit. `state_sum` is the sum of [`state_term`] over the tables that exist after the edit.
-    pub fn encode(&self, state_sum: u64, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, state_sum: u64, out: &mut Vec<u8>) {
         let mut field = Vec::new();
         for (level, table) in &self.added {
             field.push(*level);
@@ -138,7 +138,7 @@ impl Edit {
     }
 
     /// Decodes an edit, which must use all of `bytes`, and returns it with the state sum that it records.
-    pub fn decode(bytes: &[u8]) -> Result<(Edit, u64), Corrupt> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Edit, u64), Corrupt> {
         let mut edit = Edit::default();
         let mut state_sum = None;
         let mut cursor = Cursor::new(bytes);
@@ -190,7 +190,7 @@ impl TableMeta {
     }
 
     /// Appends the table's properties, which both the table file and the manifest store.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.entries);
         put_varint(out, self.tombstones);
         put_version(out, self.min_version);
@@ -203,7 +203,7 @@ impl TableMeta {
     }
 
     /// Decodes the properties of the table with this id and file length.
-    pub fn decode(id: u64, bytes: u64, props: &mut Cursor<'_>) -> Result<TableMeta, Corrupt> {
+    pub(crate) fn decode(id: u64, bytes: u64, props: &mut Cursor<'_>) -> Result<TableMeta, Corrupt> {
         let table = TableMeta {
             id,
             bytes,

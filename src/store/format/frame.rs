@@ -39,7 +39,7 @@ use crate::base::codec::{Cursor, Short};
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// The size of a group's head, which precedes its body.
-pub const GROUP_HEAD_BYTES: usize = 56;
+pub(crate) const GROUP_HEAD_BYTES: usize = 56;
 /// The offset in a group at which the bytes covered by the head checksum begin.
 pub(super) const CRC_FROM: usize = 8;
 /// The number of bytes of the header page that are used.
@@ -60,7 +60,7 @@ pub(crate) const FORMAT_WITH_RUNS_AND_TRANSACTIONS: u16 = 6;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Log {
+pub(crate) enum Log {
     Wal,
     Manifest,
 }
@@ -76,7 +76,7 @@ impl Log {
 
 /// The first page of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     pub log: Log,
     pub owner: Owner,
     /// The file's id. If it differs from the id in the file's name, the file was renamed and has not been used since.
@@ -93,7 +93,7 @@ pub struct Header {
 
 /// Why a page is not a usable header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadHeader {
+pub(crate) enum BadHeader {
     /// The header is all zeros: the file was preallocated, but never used.
     Blank,
     /// The page is too short, or its checksum or content is invalid.
@@ -106,7 +106,7 @@ pub enum BadHeader {
 
 impl Header {
     /// Writes the header to the start of `page`, which must be zero.
-    pub fn encode(&self, page: &mut [u8]) {
+    pub(crate) fn encode(&self, page: &mut [u8]) {
         self.encode_as(FORMAT, page);
     }
 
@@ -130,7 +130,7 @@ impl Header {
     }
 
     /// Decodes the first page of a log file, and checks that it belongs to `owner`.
-    pub fn decode(log: Log, owner: Owner, page: &[u8]) -> Result<Header, BadHeader> {
+    pub(crate) fn decode(log: Log, owner: Owner, page: &[u8]) -> Result<Header, BadHeader> {
         Header::decode_with_format(log, owner, page).map(|(header, _)| header)
     }
 
@@ -181,7 +181,7 @@ impl Header {
 
 /// The type of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Holds records.
     Data,
     /// Records that all earlier groups are durable. It is written when the log becomes idle and when it is closed.
@@ -192,7 +192,7 @@ pub enum Kind {
 
 /// The fixed-size head of a group, which precedes its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupHead {
+pub(crate) struct GroupHead {
     pub kind: Kind,
     pub seq: u64,
     /// Every group up to this sequence number was durable when this group was built.
@@ -204,7 +204,7 @@ pub struct GroupHead {
 
 /// The reason why no valid group starts at a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoGroup {
+pub(crate) enum NoGroup {
     /// Zeros, or a group of an earlier use of the file.
     Unwritten,
     /// Anything else: a torn write, corruption, or the middle of an earlier group.
@@ -213,14 +213,14 @@ pub enum NoGroup {
 
 /// Returns the size on disk of a group with a body of `body_len` bytes.
 #[must_use]
-pub fn group_bytes(body_len: usize) -> usize {
+pub(crate) fn group_bytes(body_len: usize) -> usize {
     (GROUP_HEAD_BYTES + body_len).next_multiple_of(DISK_PAGE_BYTES)
 }
 
 /// Returns true if `page` has the magic number of a group and the file id `id`. No checksum is verified, so this also
 /// works when the salt is lost.
 #[must_use]
-pub fn claims_group(page: &[u8], id: u64) -> bool {
+pub(crate) fn claims_group(page: &[u8], id: u64) -> bool {
     let read = |mut cursor: Cursor<'_>| -> Result<bool, Short> {
         let magic = cursor.u32()?;
         cursor.bytes(36)?;
@@ -231,7 +231,7 @@ pub fn claims_group(page: &[u8], id: u64) -> bool {
 
 impl GroupHead {
     /// Decodes and verifies the group head at the start of `page`, in the file that has this `header`.
-    pub fn decode(page: &[u8], header: &Header) -> Result<GroupHead, NoGroup> {
+    pub(crate) fn decode(page: &[u8], header: &Header) -> Result<GroupHead, NoGroup> {
         let head = page.first_chunk::<GROUP_HEAD_BYTES>().ok_or(NoGroup::Damaged)?;
         if head.iter().all(|&byte| byte == 0) {
             return Err(NoGroup::Unwritten);
@@ -269,7 +269,7 @@ impl GroupHead {
 
     /// Returns the body of the group that starts at `group[0]`, or `None` if it is truncated or its checksum is wrong.
     #[must_use]
-    pub fn body<'a>(&self, group: &'a [u8], header: &Header) -> Option<&'a [u8]> {
+    pub(crate) fn body<'a>(&self, group: &'a [u8], header: &Header) -> Option<&'a [u8]> {
         let len = usize::try_from(self.body_len).ok()?;
         let body = group.get(GROUP_HEAD_BYTES..)?.get(..len)?;
         let is_intact = seeded_crc(header.salt ^ self.seq, body) == self.body_crc;
@@ -280,7 +280,7 @@ impl GroupHead {
 /// Encodes the groups of one log file. It numbers them, and links each to its predecessor by that group's body
 /// checksum.
 #[derive(Clone, Debug)]
-pub struct Chain {
+pub(crate) struct Chain {
     salt: u64,
     id: u64,
     seq: u64,
@@ -290,19 +290,19 @@ pub struct Chain {
 impl Chain {
     /// Starts the chain of groups that follows this header.
     #[must_use]
-    pub fn new(header: &Header) -> Chain {
+    pub(crate) fn new(header: &Header) -> Chain {
         Chain { salt: header.salt, id: header.id, seq: header.first_seq - 1, prev_body_crc: 0 }
     }
 
     /// Returns the sequence number of the last DATA group that was written.
     #[must_use]
-    pub fn seq(&self) -> u64 {
+    pub(crate) fn seq(&self) -> u64 {
         self.seq
     }
 
     /// Writes the next DATA group into `page`, which must be [`group_bytes`] long and have its padding zeroed. All
     /// earlier groups must be durable, which holds because only one write is in flight at a time.
-    pub fn data(&mut self, body: &[u8], page: &mut [u8]) {
+    pub(crate) fn data(&mut self, body: &[u8], page: &mut [u8]) {
         let durable_seq = self.seq;
         self.seq += 1;
         let body_crc = seeded_crc(self.salt ^ self.seq, body);
@@ -320,7 +320,7 @@ impl Chain {
     }
 
     /// Writes a SEAL or ROLL group into one page with zeroed padding. All earlier groups must be durable.
-    pub fn mark(&self, kind: Kind, page: &mut [u8]) {
+    pub(crate) fn mark(&self, kind: Kind, page: &mut [u8]) {
         debug_assert!(kind != Kind::Data, "a mark has no body");
         let head = GroupHead {
             kind,

@@ -13,7 +13,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 /// Reconstructs a header with which the groups of `file` can be read. `id` is the id in the file's name. Returns `None`
 /// if the file has no intact group.
 #[must_use]
-pub fn recover_header(log: Log, owner: Owner, id: u64, file: &[u8]) -> Option<Header> {
+pub(crate) fn recover_header(log: Log, owner: Owner, id: u64, file: &[u8]) -> Option<Header> {
     let mut starts = (DISK_PAGE_BYTES..file.len()).step_by(DISK_PAGE_BYTES);
     starts.find_map(|at| {
         let group = file.get(at..).filter(|page| claims_group(page, id))?;

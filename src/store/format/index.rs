@@ -153,7 +153,7 @@ impl SparseIndex {
 
     /// Returns the location of block `number`, or `None` beyond the last block.
     #[must_use]
-    pub fn handle(&self, number: usize) -> Option<BlockHandle> {
+    pub(crate) fn handle(&self, number: usize) -> Option<BlockHandle> {
         let (start, end) = (self.offsets.get(number)?, self.offsets.get(number + 1)?);
         Some(BlockHandle { offset: *start, bytes: (end - start) as u32 })
     }
@@ -161,7 +161,7 @@ impl SparseIndex {
     /// Returns the lower key bounds of the block at `offset` and of the next block. A bound is `None` where there is no
     /// separator: for the first block, and beyond the last.
     #[must_use]
-    pub fn bounds(&self, offset: u64) -> [Option<Vec<u8>>; 2] {
+    pub(crate) fn bounds(&self, offset: u64) -> [Option<Vec<u8>>; 2] {
         let next_block = self.offsets.partition_point(|start| *start <= offset);
         [next_block.checked_sub(2), next_block.checked_sub(1)].map(|separator| {
             let separator = separator.filter(|i| *i < self.separator_ends.len())?;
@@ -170,7 +170,8 @@ impl SparseIndex {
     }
 
     /// Returns the offsets of all blocks.
-    pub fn offsets(&self) -> impl Iterator<Item = u64> {
+    #[cfg(test)]
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> {
         self.offsets.iter().copied().take(self.blocks())
     }
 
@@ -187,13 +188,13 @@ impl SparseIndex {
 
     /// Returns the number of entries and the number of tombstones in all blocks.
     #[must_use]
-    pub fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         (self.entries, self.tombstones)
     }
 
     /// Returns the memory that the index occupies, in bytes.
     #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         let words = self.offsets.capacity() + self.separator_heads.capacity();
         let arrays = 8 * (words + self.tombstone_blocks.capacity());
         (arrays + 4 * self.separator_ends.capacity() + self.slab.capacity() + self.prefix.len()) as u64

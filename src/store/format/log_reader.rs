@@ -21,14 +21,14 @@ use crate::base::limits::DISK_PAGE_BYTES;
 
 /// One DATA group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Group<'a> {
+pub(crate) struct Group<'a> {
     pub seq: u64,
     pub body: &'a [u8],
 }
 
 /// How a log file ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// No write was in progress.
     Clean,
     /// The file ends with a ROLL group, so a successor must exist.
@@ -40,7 +40,7 @@ pub enum End {
 }
 
 /// An iterator over the DATA groups of a log file. Afterwards, [`LogReader::end`] says how the file ended.
-pub struct LogReader<'a> {
+pub(crate) struct LogReader<'a> {
     file: &'a [u8],
     header: Header,
     /// The highest sequence number that is known to have been durable, initially from the manifest or the next file.
@@ -60,7 +60,7 @@ impl<'a> LogReader<'a> {
     /// Creates a reader. `file` is the entire file, including its header page. Groups up to `known_durable` are known
     /// to have been durable, and groups after `limit` belong to the next file.
     #[must_use]
-    pub fn new(file: &'a [u8], header: Header, known_durable: u64, limit: u64) -> LogReader<'a> {
+    pub(crate) fn new(file: &'a [u8], header: Header, known_durable: u64, limit: u64) -> LogReader<'a> {
         LogReader {
             file,
             header,
@@ -76,25 +76,25 @@ impl<'a> LogReader<'a> {
 
     /// Returns the sequence number that the next DATA group must have.
     #[must_use]
-    pub fn next_seq(&self) -> u64 {
+    pub(crate) fn next_seq(&self) -> u64 {
         self.next_seq
     }
 
     /// Returns the file offset at which the next group is expected.
     #[must_use]
-    pub fn at(&self) -> u64 {
+    pub(crate) fn at(&self) -> u64 {
         self.at as u64
     }
 
     /// Returns how the file ended. Call it after the iterator is exhausted.
     #[must_use]
-    pub fn end(&self) -> End {
+    pub(crate) fn end(&self) -> End {
         self.end.unwrap_or(End::Clean)
     }
 
     /// Resumes reading after [`End::Broken`], at the next intact group if there is one. Returns the sequence number of
     /// the last group that is lost.
-    pub fn skip_damage(&mut self) -> u64 {
+    pub(crate) fn skip_damage(&mut self) -> u64 {
         let expected_seq = self.next_seq;
         self.end = Some(End::Clean);
         self.next_seq = self.known_durable.min(self.limit).max(expected_seq) + 1;

@@ -19,15 +19,15 @@ pub(crate) mod blob;
 pub mod block;
 pub mod bloom;
 pub mod compress;
-pub mod edit;
-pub mod frame;
-pub mod header_recovery;
+pub(crate) mod edit;
+pub(crate) mod frame;
+pub(crate) mod header_recovery;
 pub(crate) mod history;
 pub mod index;
-pub mod log_reader;
+pub(crate) mod log_reader;
 pub(crate) mod partitions;
 pub(crate) mod prefixes;
-pub mod record;
+pub(crate) mod record;
 pub(crate) mod row_format;
 pub mod table;
 
@@ -35,9 +35,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::base::codec::Short;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::store::in_format::*;
 
 /// A decoding error caused by corrupt bytes. The caller reports the file and the offset, and never turns the error into
 /// "not found".
@@ -68,23 +65,23 @@ pub struct Owner {
 }
 
 /// The name of the file that identifies the live manifest.
-pub const CURRENT: &str = "CURRENT";
+pub(crate) const CURRENT: &str = "CURRENT";
 /// The manifest name that `CURRENT` contains in a shard that has never been opened.
-pub const NO_MANIFEST: &str = "EMPTY";
+pub(crate) const NO_MANIFEST: &str = "EMPTY";
 /// The suffix that is added to the name of a corrupt table, or of a corrupt shard's directory, once it has been
 /// replaced.
-pub const DAMAGED_SUFFIX: &str = ".damaged";
+pub(crate) const DAMAGED_SUFFIX: &str = ".damaged";
 /// The suffix of unfinished files. They are not part of the shard, and are removed when it is opened.
-pub const TMP_SUFFIX: &str = ".tmp";
+pub(crate) const TMP_SUFFIX: &str = ".tmp";
 /// The name of a shard's reserve file, which holds no data and only occupies disk space.
-pub const RESERVE: &str = "reserve.tmp";
+pub(crate) const RESERVE: &str = "reserve.tmp";
 
 /// The greatest sequence number or next file id that a file may state. Counting on from it does not overflow.
 pub(super) const COUNTER_MAX: u64 = u64::MAX - u32::MAX as u64;
 
 /// Returns the directory of a shard, relative to the data directory.
 #[must_use]
-pub fn shard_dir(shard: u16) -> String {
+pub(crate) fn shard_dir(shard: u16) -> String {
     format!("shards/{shard:04}")
 }
 
@@ -101,31 +98,31 @@ pub fn initial_current(shard: u16) -> (PathBuf, Vec<u8>) {
 
 /// Returns the content of `CURRENT` when the manifest `name` is live.
 #[must_use]
-pub fn current_line(name: &str) -> Vec<u8> {
+pub(crate) fn current_line(name: &str) -> Vec<u8> {
     format!("{name} {:08x}\n", crc32fast::hash(name.as_bytes())).into_bytes()
 }
 
 /// Returns the file name of a WAL segment.
 #[must_use]
-pub fn segment_name(id: u64) -> String {
+pub(crate) fn segment_name(id: u64) -> String {
     format!("{id:016x}.wal")
 }
 
 /// Parses the id from a WAL segment's file name. Returns `None` for any other name.
 #[must_use]
-pub fn segment_id(name: &str) -> Option<u64> {
+pub(crate) fn segment_id(name: &str) -> Option<u64> {
     hex_id(name.strip_suffix(".wal")?)
 }
 
 /// Returns the file name of a table.
 #[must_use]
-pub fn table_name(id: u64) -> String {
+pub(crate) fn table_name(id: u64) -> String {
     format!("{id:016x}.sst")
 }
 
 /// Parses the id from a table's file name. Returns `None` for any other name.
 #[must_use]
-pub fn table_id(name: &str) -> Option<u64> {
+pub(crate) fn table_id(name: &str) -> Option<u64> {
     hex_id(name.strip_suffix(".sst")?)
 }
 
@@ -141,13 +138,13 @@ pub(crate) fn blob_id(name: &str) -> Option<u64> {
 
 /// Returns the file name of a manifest.
 #[must_use]
-pub fn manifest_name(id: u64) -> String {
+pub(crate) fn manifest_name(id: u64) -> String {
     format!("MANIFEST-{id:06}")
 }
 
 /// Parses the id from a manifest's file name. Returns `None` for any other name.
 #[must_use]
-pub fn manifest_id(name: &str) -> Option<u64> {
+pub(crate) fn manifest_id(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("MANIFEST-")?;
     let id = digits.parse().ok()?;
     (manifest_name(id) == name).then_some(id)

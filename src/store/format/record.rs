@@ -31,7 +31,7 @@ const HEAD_BYTES: usize = 13;
 /// The number of bytes that [`encode`] appends.
 #[must_use]
 #[inline]
-pub fn encoded_len(rows: &[Row<'_>]) -> usize {
+pub(crate) fn encoded_len(rows: &[Row<'_>]) -> usize {
     let value = |row: &Row<'_>| row.entry.value().map_or(0, prefixed_len);
     let op = |row| HEAD_BYTES + value(row) + prefixed_len(row.key);
     rows.iter().map(op).sum()
@@ -39,7 +39,7 @@ pub fn encoded_len(rows: &[Row<'_>]) -> usize {
 
 /// Appends one record that contains all `rows`.
 #[inline]
-pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
+pub(crate) fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
     for (at, row) in (1..).zip(rows) {
         let kind = match row.entry.state {
             State::Deleted => 0,
@@ -58,7 +58,7 @@ pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
 
 /// An iterator over the operations of a group body, in the order in which they were written. It ends after an error.
 #[derive(Clone, Debug)]
-pub struct Ops<'a> {
+pub(crate) struct Ops<'a> {
     cursor: Cursor<'a>,
     /// True if the last operation had the `MORE` flag, so another one must follow.
     more: bool,
@@ -66,7 +66,7 @@ pub struct Ops<'a> {
 
 impl<'a> Ops<'a> {
     #[must_use]
-    pub fn new(body: &'a [u8]) -> Ops<'a> {
+    pub(crate) fn new(body: &'a [u8]) -> Ops<'a> {
         Ops { cursor: Cursor::new(body), more: false }
     }
 

@@ -34,7 +34,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 
 /// The location of a block in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BlockHandle {
+pub(crate) struct BlockHandle {
     pub offset: u64,
     /// The size on disk, including the trailer.
     pub bytes: u32,
@@ -43,7 +43,7 @@ pub struct BlockHandle {
 impl BlockHandle {
     /// Returns the offset of the first byte after the block, or `None` on overflow.
     #[must_use]
-    pub fn end(self) -> Option<u64> {
+    pub(crate) fn end(self) -> Option<u64> {
         self.offset.checked_add(u64::from(self.bytes))
     }
 }
@@ -51,7 +51,7 @@ impl BlockHandle {
 /// The type of a block's content. The discriminant is the byte that is stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum BlockType {
+pub(crate) enum BlockType {
     Data = 1,
     Index = 2,
     Filter = 3,
@@ -64,7 +64,7 @@ const COMPRESSION_NONE: u8 = 0;
 const COMPRESSION_LZ4: u8 = 1;
 
 /// Appends the trailer to `payload`, which turns it into a block of `table` at `offset`.
-pub fn seal(payload: &mut Vec<u8>, kind: BlockType, table: u64, offset: u64) {
+pub(crate) fn seal(payload: &mut Vec<u8>, kind: BlockType, table: u64, offset: u64) {
     seal_as(payload, kind, COMPRESSION_NONE, table, offset);
 }
 
@@ -87,7 +87,7 @@ fn seal_as(payload: &mut Vec<u8>, kind: BlockType, compression: u8, table: u64, 
 }
 
 /// Verifies an uncompressed block that was read from `offset` of `table`, and returns its payload.
-pub fn unseal(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<&[u8], Corrupt> {
+pub(crate) fn unseal(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<&[u8], Corrupt> {
     match verify(block, kind, table, offset)? {
         (payload, COMPRESSION_NONE) => Ok(payload),
         _ => Err(UNKNOWN_COMPRESSION),
@@ -95,7 +95,7 @@ pub fn unseal(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<
 }
 
 /// Verifies a data block that was read from `offset` of `table`, and returns its payload, decompressed if necessary.
-pub fn unseal_data(block: &[u8], table: u64, offset: u64) -> Result<Cow<'_, [u8]>, Corrupt> {
+pub(crate) fn unseal_data(block: &[u8], table: u64, offset: u64) -> Result<Cow<'_, [u8]>, Corrupt> {
     match verify(block, BlockType::Data, table, offset)? {
         (payload, COMPRESSION_NONE) => Ok(Cow::Borrowed(payload)),
         (compressed, COMPRESSION_LZ4) => decompress(compressed).map(Cow::Owned),
@@ -142,7 +142,7 @@ const UNKNOWN_COMPRESSION: Corrupt = Corrupt("a block compressed in a way this v
 
 /// The last page of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Footer {
+pub(crate) struct Footer {
     pub table: u64,
     pub file_bytes: u64,
     pub index: BlockHandle,
@@ -154,7 +154,7 @@ pub struct Footer {
     pub has_fields: bool,
 }
 
-pub const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
+pub(crate) const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
 const PREFIX_RULE_OFFSET: usize = 80;
 const MAGIC: &[u8; 8] = b"KVTABLE\0";
 /// Each format version, with whether its tables have compressed blocks and whether they have rows with row metadata.
@@ -163,16 +163,11 @@ const FORMATS: [(u64, (bool, bool)); 4] =
 /// This is added to the format version of a table that refers to blob files.
 const WITH_BLOBS: u64 = 4;
 /// The error for a table that a newer release wrote. It does not indicate corruption.
-pub const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does not know");
+pub(crate) const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does not know");
 
 impl Footer {
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(None, PrefixRule::NONE)
-    }
-
     /// Encodes the footer of a table that may have a list of blob files, and prefixes in its filter.
-    pub(crate) fn encode_with(&self, file_list: Option<BlockHandle>, prefixes: PrefixRule) -> Vec<u8> {
+    pub(crate) fn encode(&self, file_list: Option<BlockHandle>, prefixes: PrefixRule) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(MAGIC);
         let format = FORMATS.iter().find(|(_, has)| *has == (self.compressed, self.has_fields));
@@ -193,27 +188,9 @@ impl Footer {
         out
     }
 
-    /// Decodes and validates the footer of `table` from the last page of its file, which is `file_bytes` long. It
-    /// refuses a table that refers to blob files.
-    pub fn decode(page: &[u8], table: u64, file_bytes: u64) -> Result<Footer, Corrupt> {
-        Footer::decode_up_to(WITH_BLOBS, page, table, file_bytes).map(|(footer, _)| footer)
-    }
-
-    /// Decodes the footer of any table, with the location of its list of blob files if it has one.
-    pub(crate) fn decode_any(
-        page: &[u8],
-        table: u64,
-        file_bytes: u64,
-    ) -> Result<(Footer, Option<BlockHandle>), Corrupt> {
-        Footer::decode_up_to(2 * WITH_BLOBS, page, table, file_bytes)
-    }
-
-    fn decode_up_to(
-        format_max: u64,
-        page: &[u8],
-        table: u64,
-        file_bytes: u64,
-    ) -> Result<(Footer, Option<BlockHandle>), Corrupt> {
+    /// Decodes and validates the footer of `table` from the last page of its file, which is `file_bytes` long. Also
+    /// returns the location of its list of blob files, if it has one.
+    pub(crate) fn decode(page: &[u8], table: u64, file_bytes: u64) -> Result<(Footer, Option<BlockHandle>), Corrupt> {
         if page.len() != FOOTER_BYTES || !page.starts_with(MAGIC) {
             return Err(Corrupt("no table footer"));
         }
@@ -223,7 +200,7 @@ impl Footer {
         }
         let mut cursor = Cursor::new(&covered[MAGIC.len()..]);
         let format = cursor.u64()?;
-        let has_blobs = (WITH_BLOBS + 1..=format_max).contains(&format);
+        let has_blobs = (WITH_BLOBS + 1..=2 * WITH_BLOBS).contains(&format);
         let format = format - if has_blobs { WITH_BLOBS } else { 0 };
         let known = FORMATS.into_iter().find(|(known, _)| *known == format);
         let (_, (compressed, has_fields)) = known.ok_or(UNKNOWN_FORMAT)?;
@@ -262,7 +239,7 @@ fn handle(cursor: &mut Cursor<'_>) -> Result<BlockHandle, Corrupt> {
 }
 
 /// Decodes the props block; the id and the length of the file come from `footer`.
-pub fn decode_props(payload: &[u8], footer: &Footer) -> Result<TableMeta, Corrupt> {
+pub(crate) fn decode_props(payload: &[u8], footer: &Footer) -> Result<TableMeta, Corrupt> {
     let mut cursor = Cursor::new(payload);
     let meta = TableMeta::decode(footer.table, footer.file_bytes, &mut cursor)?;
     if cursor.is_empty() { Ok(meta) } else { Err(Corrupt("extra bytes after the properties")) }
@@ -288,13 +265,13 @@ mod tests {
     #[test]
     fn footers_round_trip_and_point_inside_their_file() {
         let mut good = footer();
-        assert_eq!(Footer::decode(&good.encode(), 7, 8192), Ok(good));
+        assert_eq!(Footer::decode(&good.encode(None, PrefixRule::NONE), 7, 8192), Ok((good, None)));
         good.compressed = true;
-        assert_eq!(good.encode()[8], 2, "a program that knows only 1 refuses it");
-        assert_eq!(Footer::decode(&good.encode(), 7, 8192), Ok(good));
-        assert!(Footer::decode(&good.encode(), 8, 8192).is_err());
-        assert!(Footer::decode(&good.encode(), 7, 12288).is_err());
-        assert!(Footer::decode(&good.encode()[1..], 7, 8192).is_err());
+        assert_eq!(good.encode(None, PrefixRule::NONE)[8], 2, "a program that knows only 1 refuses it");
+        assert_eq!(Footer::decode(&good.encode(None, PrefixRule::NONE), 7, 8192), Ok((good, None)));
+        assert!(Footer::decode(&good.encode(None, PrefixRule::NONE), 8, 8192).is_err());
+        assert!(Footer::decode(&good.encode(None, PrefixRule::NONE), 7, 12288).is_err());
+        assert!(Footer::decode(&good.encode(None, PrefixRule::NONE)[1..], 7, 8192).is_err());
         let wrong: [fn(&mut Footer); 5] = [
             |footer| footer.index.offset = 1001,
             |footer| footer.filter.bytes = 201,
@@ -305,17 +282,17 @@ mod tests {
         for (i, corrupt) in wrong.iter().enumerate() {
             let mut footer = footer();
             corrupt(&mut footer);
-            assert!(Footer::decode(&footer.encode(), 7, 8192).is_err(), "{i}");
+            assert!(Footer::decode(&footer.encode(None, PrefixRule::NONE), 7, 8192).is_err(), "{i}");
         }
     }
 
     #[test]
     fn the_prefix_rule_changes_only_bytes_that_older_releases_ignore() {
         let rule = PrefixRule::all("->".parse().unwrap());
-        let [plain, mut page] = [PrefixRule::NONE, rule].map(|rule| footer().encode_with(None, rule));
+        let [plain, mut page] = [PrefixRule::NONE, rule].map(|rule| footer().encode(None, rule));
         assert_eq!((&page[..80], &page[80..85]), (&plain[..80], &b"\x20\x02->\0"[..]));
         assert!(plain[80..FOOTER_BYTES - 4].iter().all(|byte| *byte == 0));
-        assert_eq!(Footer::decode(&page, 7, 8192), Ok(footer()));
+        assert_eq!(Footer::decode(&page, 7, 8192), Ok((footer(), None)));
         assert_eq!([decode_prefix_rule(&plain), decode_prefix_rule(&page)], [PrefixRule::NONE, rule]);
         page[81] = 9;
         assert_eq!(decode_prefix_rule(&page), PrefixRule::NONE, "no separator is so long");
@@ -337,12 +314,12 @@ mod tests {
 
     #[test]
     fn an_unknown_format_version_is_reported_as_such() {
-        let mut page = footer().encode();
-        page[8] = 5;
+        let mut page = footer().encode(None, PrefixRule::NONE);
+        page[8] = 9;
         let crc = crc32fast::hash(&page[..FOOTER_BYTES - 4]);
         page[FOOTER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         let Err(Corrupt(why)) = Footer::decode(&page, 7, 8192) else {
-            panic!("version 5 was read");
+            panic!("version 9 was read");
         };
         assert!(why.contains("format"), "{why}");
     }

@@ -29,7 +29,7 @@ use crate::store::wal::replay::replay;
 const READ_AHEAD_ENTRIES: usize = 128;
 
 /// Passes each row from the key `from` onwards, including tombstones, to `on_row`, until that returns false.
-pub async fn rows(
+pub(crate) async fn rows(
     rt: &Rt,
     trees: &[ShardFiles],
     from: &[u8],

@@ -29,9 +29,9 @@ use std::io;
 use std::ops::{AddAssign, Bound};
 use std::path::{Path, PathBuf};
 
-pub use self::export::rows;
+pub(crate) use self::export::rows;
 pub(crate) use self::export::rows_with_holders;
-pub use self::shard_salvage::Layout;
+pub(crate) use self::shard_salvage::Layout;
 pub(crate) use self::shard_salvage::salvage_shard;
 use super::error::FileError;
 use super::format::edit::TableMeta;
@@ -41,7 +41,6 @@ use super::format::{Owner, manifest_id, segment_id, shard_dir, table_name};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
-pub use crate::compat::store::salvage;
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
 
@@ -50,7 +49,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// The location and owner of one shard's LSM tree, which holds either data or hints for other nodes.
 #[derive(Clone, Debug)]
-pub struct ShardFiles {
+pub(crate) struct ShardFiles {
     /// The data directory.
     pub dir: PathBuf,
     /// The parent of `shards/`, relative to the data directory. It is empty for data shards.
@@ -60,7 +59,7 @@ pub struct ShardFiles {
 
 /// One instance of corruption: where it is, what is wrong, and what is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub(crate) struct Damage {
     /// The path of the file, relative to the data directory.
     pub file: PathBuf,
     pub offset: u64,
@@ -70,7 +69,7 @@ pub struct Damage {
 
 /// The data that is lost, or made uncertain, by a [`Damage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub(crate) enum Lost {
     /// Nothing is lost, because the information is also stored elsewhere or has been superseded.
     Nothing,
     /// At most `count` entries in this key range are lost. Reads may find older values instead, or none.
@@ -83,7 +82,7 @@ pub enum Lost {
 
 /// A range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyRange {
+pub(crate) struct KeyRange {
     /// The first key, inclusive.
     pub from: Vec<u8>,
     pub to: Bound<Vec<u8>>,
@@ -91,7 +90,7 @@ pub struct KeyRange {
 
 /// A range of lost WAL groups. Each group holds the writes that were committed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LostWrites {
+pub(crate) struct LostWrites {
     /// The sequence number of the first lost group.
     pub first: u64,
     /// The sequence number of the last lost group, or `None` if it is unknown.
@@ -104,7 +103,7 @@ pub struct LostWrites {
 
 /// Counts of what a check has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CheckStats {
+pub(crate) struct CheckStats {
     pub tables: u64,
     /// The number of entries in tables, including older versions of the same key.
     pub entries: u64,
@@ -132,7 +131,7 @@ impl KeyRange {
     }
 
     #[must_use]
-    pub fn holds(&self, key: &[u8]) -> bool {
+    pub(crate) fn holds(&self, key: &[u8]) -> bool {
         let is_within_end = match &self.to {
             Bound::Included(last) => key <= last.as_slice(),
             Bound::Excluded(next) => key < next.as_slice(),
@@ -174,7 +173,7 @@ impl ShardFiles {
 
 /// Returns the UUID of the node that wrote a shard's files, from a log header. It is used for a data directory that has
 /// lost its identity file.
-pub async fn writer_uuid(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
+pub(crate) async fn writer_uuid(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
     let unknown_owner = Owner { node: 0, shard };
     let folder = dir.join(shard_dir(shard));
     for (log_dir, log) in [("", Log::Manifest), ("wal", Log::Wal)] {
@@ -195,7 +194,11 @@ pub async fn writer_uuid(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
 
 /// Reads every live file of the shard, and passes each instance of corruption to `on_damage`. An error means that this
 /// process cannot read a file, although the file may be intact.
-pub async fn check(rt: &Rt, tree: &ShardFiles, on_damage: &mut dyn FnMut(Damage)) -> Result<CheckStats, FileError> {
+pub(crate) async fn check(
+    rt: &Rt,
+    tree: &ShardFiles,
+    on_damage: &mut dyn FnMut(Damage),
+) -> Result<CheckStats, FileError> {
     let mut damages = Vec::new();
     let listing = listing::read(rt, tree, &mut damages).await?;
     let mut seen = CheckStats::default();

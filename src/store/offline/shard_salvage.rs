@@ -40,7 +40,7 @@ pub(super) const OUTPUT_LEVEL: u8 = LEVELS as u8 - 1;
 
 /// The settings with which new tables are written.
 #[derive(Clone, Copy, Debug)]
-pub struct Layout {
+pub(crate) struct Layout {
     /// The `SPARSE_INDEX_INTERVAL` setting.
     pub keys_per_block_max: usize,
     /// The `BLOOM_SIZE_L1` setting.

@@ -113,7 +113,7 @@ pub(super) async fn footer(rt: &Rt, path: &Path, id: u64) -> Result<(File, Foote
     };
     let page = file.read_at(footer_at, FOOTER_BYTES).await;
     let page = page.map_err(FileError::io(path))?;
-    let footer = Footer::decode_any(&page, id, file.len()).map(|(footer, _)| footer);
+    let footer = Footer::decode(&page, id, file.len()).map(|(footer, _)| footer);
     Ok((file, footer.map_err(|why| damaged_file(path, footer_at, why))?))
 }
 

@@ -3,6 +3,6 @@
 pub(super) mod gaps;
 pub(super) mod open;
 mod repair;
-pub mod reset;
+pub(crate) mod reset;
 pub(super) mod scrub;
 mod writable;

@@ -10,7 +10,7 @@ use crate::store::{ReadError, Store};
 impl Store {
     /// Returns the key ranges that this shard has lost. The `max_version` of each bounds the versions of the lost rows.
     #[must_use]
-    pub fn gaps(&self) -> Vec<TableMeta> {
+    pub(crate) fn gaps(&self) -> Vec<TableMeta> {
         self.state.borrow().gaps.iter().cloned().collect()
     }
 
@@ -20,7 +20,7 @@ impl Store {
 
     /// Returns true if this shard has lost all its rows, and waits for those of the other replicas.
     #[must_use]
-    pub fn is_wiped(&self) -> bool {
+    pub(crate) fn is_wiped(&self) -> bool {
         let gaps = &self.state.borrow().gaps;
         !gaps.is_empty() && gaps.cover_all_keys()
     }
@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Closes a gap whose rows have been fetched from elsewhere or are given up. After an error the gap stays open.
-    pub async fn close_gap(&self, id: u64) -> Result<(), String> {
+    pub(crate) async fn close_gap(&self, id: u64) -> Result<(), String> {
         if self.closing.get() || !self.gaps().iter().any(|gap| gap.id == id) {
             return Ok(());
         }

@@ -28,7 +28,7 @@ use crate::store::{OpenError, Opened, Store};
 
 /// The reason why another attempt to open a shard has failed.
 #[derive(Debug)]
-pub struct ReopenError {
+pub(crate) struct ReopenError {
     pub why: String,
     /// A checksum of the error and of the wrong bytes that this attempt has read. `None` means that the file may be
     /// intact, as after an I/O error.
@@ -45,7 +45,7 @@ impl std::error::Error for ReopenError {}
 
 impl Store {
     /// Tries once more to open a shard that could not be opened.
-    pub async fn open_again(
+    pub(crate) async fn open_again(
         rt: &Rt,
         options: Options,
         shared: &Rc<Shared>,
@@ -62,7 +62,7 @@ impl Store {
 
 /// Replaces a shard that cannot be opened with an empty one. `max_lost_version` is an upper bound on the versions of
 /// its rows. Returns the directory in which the old shard is kept, relative to the data directory.
-pub async fn reset_shard(rt: &Rt, options: &Options, max_lost_version: Version) -> Result<PathBuf, OpenError> {
+pub(crate) async fn reset_shard(rt: &Rt, options: &Options, max_lost_version: Version) -> Result<PathBuf, OpenError> {
     let result = exchange(rt, options, max_lost_version).await;
     result.map_err(|error| OpenError::from(error.relative_to(&options.dir)))
 }

@@ -138,7 +138,7 @@ impl SampledPrefix {
         let size = RowSize {
             version: entry.version,
             bytes: value_bytes.map_or(0, |bytes| bytes + key.len() as u32),
-            ends_ms: entry.metadata().0.ends_ms.unwrap_or(u64::MAX),
+            expiry_ms: entry.metadata().0.expiry_ms.unwrap_or(u64::MAX),
             shard: store.options.shard,
             slice: store.partitioner().hash(key).slice(),
         };

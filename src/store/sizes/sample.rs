@@ -17,7 +17,7 @@ pub(super) struct RowSize {
     /// The length of the key and the value, or 0 for a tombstone.
     pub bytes: u32,
     /// The expiry time, or `u64::MAX` without one.
-    pub ends_ms: u64,
+    pub expiry_ms: u64,
     pub shard: u16,
     pub slice: Slice,
 }
@@ -132,13 +132,13 @@ impl Sample {
         if now_ms < self.outdated_at_ms {
             return None;
         }
-        self.retain(|_, row| now_ms < row.ends_ms);
+        self.retain(|_, row| now_ms < row.expiry_ms);
         self.outdated_at_ms = u64::MAX;
         let mut sizes = vec![0; SLICES];
         for (hash, row) in &self.rows {
             debug_assert!(is_sampled(*hash, row, self.threshold), "the sample depends only on the current rows");
             sizes[row.slice.index()] += self.threshold.max(row.bytes.into());
-            self.outdated_at_ms = self.outdated_at_ms.min(row.ends_ms);
+            self.outdated_at_ms = self.outdated_at_ms.min(row.expiry_ms);
         }
         Some(Slice::all().zip(sizes).filter(|(_, bytes)| *bytes > 0).collect())
     }
@@ -150,7 +150,7 @@ mod tests {
     use crate::base::test_size::sized;
 
     fn row(version: u64, bytes: u32) -> RowSize {
-        RowSize { version: Version::at_ms(version), bytes, ends_ms: u64::MAX, shard: 0, slice: Slice::of(0) }
+        RowSize { version: Version::at_ms(version), bytes, expiry_ms: u64::MAX, shard: 0, slice: Slice::of(0) }
     }
 
     fn total(sample: &mut Sample, now_ms: u64) -> Option<u64> {
@@ -200,7 +200,7 @@ mod tests {
     fn an_idle_prefix_is_summed_again_only_when_a_row_expires() {
         let mut sample = Sample::new(1000);
         sample.add(1, b"", row(1, 10));
-        sample.add(2, b"", RowSize { ends_ms: 50, ..row(1, 20) });
+        sample.add(2, b"", RowSize { expiry_ms: 50, ..row(1, 20) });
         assert_eq!([1, 49, 50, 99].map(|now_ms| total(&mut sample, now_ms)), [Some(30), None, Some(10), None]);
     }
 }

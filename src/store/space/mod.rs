@@ -1,7 +1,7 @@
 //! Disk space accounting and write admission: the reserve, preallocation, throttling and write stalls.
 
 pub(super) mod admission;
-pub mod disk_space;
+pub(crate) mod disk_space;
 pub(super) mod footprint;
 pub(super) mod reserve;
 mod resize;

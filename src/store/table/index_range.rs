@@ -144,7 +144,7 @@ fn last_expiry_ms(block: &Rc<Block>) -> Result<u64, Corrupt> {
             return Ok(NEVER);
         }
         if !stored.entry.is_deletion() {
-            let expiry_ms = stored.entry.metadata().0.ends_ms;
+            let expiry_ms = stored.entry.metadata().0.expiry_ms;
             last_ms = last_ms.max(expiry_ms.unwrap_or(NEVER));
         }
     }

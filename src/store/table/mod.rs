@@ -126,7 +126,7 @@ impl Tail {
         let mut tail = tail.map_err(failed)?;
         let page = tail.split_off((footer_at - tail_at) as usize);
         let (footer, file_list) =
-            Footer::decode_any(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why).found_in(&page))?;
+            Footer::decode(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why).found_in(&page))?;
         let start = footer.index.offset.min(tail_at);
         if start < tail_at {
             let head = file.read_at(start, (tail_at - start) as usize).await;
@@ -644,7 +644,7 @@ mod tests {
         let (bytes, meta, rows) = small_table(compression);
         assert!(reads_back_intact(&bytes, &meta, &rows));
         let footer_at = bytes.len() - FOOTER_BYTES;
-        let footer = Footer::decode(&bytes[footer_at..], 77, meta.bytes).unwrap();
+        let (footer, _) = Footer::decode(&bytes[footer_at..], 77, meta.bytes).unwrap();
         assert_eq!(footer.compressed, compression == Compression::Lz4);
         let body = footer.props.end().unwrap() as usize;
         for pos in (0..body).chain(footer_at..bytes.len()).step_by(sized(31, 1)) {
@@ -682,7 +682,7 @@ mod tests {
     #[test]
     fn a_block_in_the_wrong_place_is_refused() {
         let (bytes, meta, _) = small_table(Compression::Off);
-        let footer = Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], 77, meta.bytes).unwrap();
+        let (footer, _) = Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], 77, meta.bytes).unwrap();
         let (_, index) = bytes.split_at(footer.index.offset as usize);
         let index = &index[..footer.index.bytes as usize];
         let payload = table::unseal(index, BlockType::Index, 77, footer.index.offset).unwrap();

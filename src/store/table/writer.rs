@@ -207,7 +207,7 @@ impl TableWriter {
             compressed: self.compressed,
             has_fields: self.meta.thins_ms.is_some(),
         };
-        self.out.append(&footer.encode_with(file_list, prefixes));
+        self.out.append(&footer.encode(file_list, prefixes));
         self.out.finish().await?;
         Ok(self.meta)
     }

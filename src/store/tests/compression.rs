@@ -21,7 +21,7 @@ pub(super) fn compressed_tables(world: &World) -> usize {
         let id = table_id(path.file_name()?.to_str()?)?;
         let file = world.disk(1).read(&path)?;
         let page = file.get(file.len().checked_sub(FOOTER_BYTES)?..)?;
-        Footer::decode(page, id, bytes).ok()
+        Footer::decode(page, id, bytes).ok().map(|(footer, _)| footer)
     });
     footers.filter(|footer| footer.compressed).count()
 }

@@ -128,8 +128,8 @@ impl Model {
         } else if rng.u8(..5) == 0 {
             (key, Entry { version, state: State::Deleted }.to_owned())
         } else {
-            let ends_ms = (rng.u8(..4) == 0).then(|| now_ms + rng.u64(1..500));
-            (key, Metadata { ends_ms, ..Metadata::default() }.wrap(version, State::text(&value)))
+            let expiry_ms = (rng.u8(..4) == 0).then(|| now_ms + rng.u64(1..500));
+            (key, Metadata { expiry_ms, ..Metadata::default() }.wrap(version, State::text(&value)))
         };
         shard.store_row(key, row.as_entry()).await;
         self.0.push((key, row));

@@ -59,7 +59,7 @@ fn the_sign_of_a_failed_attempt_follows_the_wrong_bytes_in_every_kind_of_file() 
         let has_group = first_group.is_some_and(|page| page.iter().any(|byte| *byte != 0));
         let offsets = if let Some(id) = table_id(name) {
             let page = &content[content.len() - FOOTER_BYTES..];
-            let footer = Footer::decode(page, id, bytes).unwrap();
+            let (footer, _) = Footer::decode(page, id, bytes).unwrap();
             vec![bytes - 1, footer.index.offset]
         } else if name == "CURRENT" {
             vec![3]

@@ -29,9 +29,9 @@ type Model = BTreeMap<Vec<u8>, OwnedEntry>;
 /// The rows of a whole scan, and the number of its pages.
 type Scanned = (Vec<(Vec<u8>, OwnedEntry)>, usize);
 
-pub(super) fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> OwnedEntry {
+pub(super) fn entry(rt: &Rt, sequence: u64, value: Option<&str>, expiry_ms: Option<u64>) -> OwnedEntry {
     let version = Version { hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence, origin: 0 };
-    let meta = Metadata { ends_ms: ends_ms.filter(|_| value.is_some()), ..Metadata::default() };
+    let meta = Metadata { expiry_ms: expiry_ms.filter(|_| value.is_some()), ..Metadata::default() };
     meta.wrap(version, value.map_or(State::Deleted, State::text))
 }
 
@@ -150,8 +150,8 @@ fn scans_in_both_directions_match_a_model() {
                 // Some runs arrive after newer ones, so that their rows are late.
                 let sequence = 100 * (round + rng.u64(..8)) + round;
                 let value = (rng.u8(..5) < 2).then(|| format!("value {round}"));
-                let ends_ms = rng.bool().then(|| EXPIRY_MS + rng.u64(..4));
-                let entry = entry(&rt, sequence, value.as_deref(), ends_ms);
+                let expiry_ms = rng.bool().then(|| EXPIRY_MS + rng.u64(..4));
+                let entry = entry(&rt, sequence, value.as_deref(), expiry_ms);
                 let run = (rng.usize(..600)..600).step_by([1, 1, 1, 50][rng.usize(..4)]);
                 let run = run.take(rng.usize(1..300));
                 let rows: Vec<_> = run.map(|n| (key(seed, n), entry.clone())).collect();
@@ -293,8 +293,8 @@ fn a_live_value_among_expired_ones_is_never_skipped() {
         let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
         shard.write_run(0..1000, expiring).await;
         for n in 0..10 {
-            let ends_ms = (n % 2 == 0).then_some(EXPIRY_MS + 1);
-            let live = entry(&rt, 2, Some("v"), ends_ms);
+            let expiry_ms = (n % 2 == 0).then_some(EXPIRY_MS + 1);
+            let live = entry(&rt, 2, Some("v"), expiry_ms);
             shard.write_run(101 * n..101 * n + 1, live).await;
         }
         shard.store.flush().await;

@@ -138,7 +138,7 @@ fn checkpoint_and_salvage_keep_the_format_that_the_rows_need() {
 #[test]
 fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
     with_shard(&world(1), async |rt, mut shard| {
-        let meta = Metadata { ends_ms: Some(rt.wall_ms() + 1000), ..Metadata::locked(Version::at_ms(1)) };
+        let meta = Metadata { expiry_ms: Some(rt.wall_ms() + 1000), ..Metadata::locked(Version::at_ms(1)) };
         let expiring = meta.wrap(Version::at_ms(2), State::text(&"v".repeat(500)));
         let tombstone = locked(1, 2, State::Deleted);
         shard.store_entry(b"a", &expiring).await;
@@ -149,7 +149,7 @@ fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
         assert_eq!(shard.stored_entry(b"c").await, None);
         assert!(shard.store.stats().compactions < 9, "compactions end");
         let expired =
-            Metadata { ends_ms: None, expired_ms: meta.ends_ms, ..meta }.wrap(expiring.version, State::Deleted);
+            Metadata { expiry_ms: None, expired_ms: meta.expiry_ms, ..meta }.wrap(expiring.version, State::Deleted);
         for (key, expected) in [(b"a", expired), (b"b", tombstone)] {
             assert_eq!(shard.stored_entry(key).await, Some(expected));
             shard.store_entry(key, &rewritten(1, 3, State::Deleted)).await;

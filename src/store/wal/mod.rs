@@ -210,7 +210,7 @@ impl Wal {
         });
         self.writer.set(Some(started?));
         self.update_stats(|stats| stats.syncs += 1);
-        for path in &resume.hollow {
+        for path in &resume.empty_segments {
             // The new header records the same position as these empty segments. A file that cannot be removed only
             // costs space.
             self.rt.remove(path).await.ok();
@@ -636,7 +636,7 @@ impl Wal {
 
     #[must_use]
     #[inline]
-    pub fn stats(&self) -> WalStats {
+    pub(crate) fn stats(&self) -> WalStats {
         *self.stats.borrow()
     }
 

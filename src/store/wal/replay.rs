@@ -59,7 +59,7 @@ pub struct Resume {
     pub unused: Vec<PathBuf>,
     /// The segments with a header and no group, each of which is the last of its process run. They are redundant once
     /// the next header records where the WAL continues. If they were kept, every run that writes nothing would add one.
-    pub hollow: Vec<PathBuf>,
+    pub empty_segments: Vec<PathBuf>,
 }
 
 impl Resume {
@@ -132,7 +132,7 @@ pub(super) async fn load(
             next_segment_id: found.last().map_or(1, |last| last.id + 1),
             old_segments: Vec::new(),
             unused: Vec::new(),
-            hollow: Vec::new(),
+            empty_segments: Vec::new(),
         },
     };
     for step in &steps {
@@ -223,7 +223,7 @@ async fn replay_segment(
     }
     replayed.resume.next_seq = replayed.resume.next_seq.max(last_seq + 1);
     if step.ends_run && last_seq < step.header.first_seq {
-        replayed.resume.hollow.push(file.path.clone());
+        replayed.resume.empty_segments.push(file.path.clone());
         return Ok(());
     }
     replayed.resume.old_segments.push(OldSegment {

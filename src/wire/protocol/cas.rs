@@ -102,10 +102,10 @@ pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
 
 pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
     let (condition, entry) = match &proposal.command {
-        Command::Read => (Condition::Never, NO_ENTRY),
+        Command::Read => (Condition::Read, NO_ENTRY),
         Command::Peek => {
             out.extend([0, PEEK]);
-            (Condition::Never, NO_ENTRY)
+            (Condition::Read, NO_ENTRY)
         }
         Command::Measure => {
             out.extend([0, MEASURE]);
@@ -139,7 +139,7 @@ pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
 pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Proposal<Entry<'a>>, Malformed> {
     if kind == REPLACE {
         let (condition, needed, entry) = read_common_fields(cursor)?;
-        let is_read = condition == Condition::Never && entry == NO_ENTRY;
+        let is_read = condition == Condition::Read && entry == NO_ENTRY;
         let command = if is_read { Command::Read } else { Command::Write(ConditionalWrite::replace(condition, entry)) };
         return Ok(Proposal { command, needed });
     }
@@ -189,7 +189,7 @@ pub(crate) fn encode_needed(needed: Needed) -> u16 {
 }
 
 pub(super) fn verdict_kind(verdict: &Verdict) -> u8 {
-    match verdict.ends_ms {
+    match verdict.expiry_ms {
         Some(_) => EXPIRING,
         None => result_kind(verdict.result),
     }
@@ -204,8 +204,8 @@ fn result_kind(result: Result<Output, Rejection>) -> u8 {
 }
 
 pub(super) fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
-    if let Some(ends_ms) = verdict.ends_ms {
-        out.extend(ends_ms.to_le_bytes());
+    if let Some(expiry_ms) = verdict.expiry_ms {
+        out.extend(expiry_ms.to_le_bytes());
         out.push(result_kind(verdict.result));
     }
     match verdict.result {
@@ -221,7 +221,7 @@ pub(super) fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
 }
 
 pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict, Malformed> {
-    let (ends_ms, kind) = match kind {
+    let (expiry_ms, kind) = match kind {
         EXPIRING => (Some(cursor.u64()?), cursor.u8()?),
         _ => (None, kind),
     };
@@ -235,7 +235,7 @@ pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict,
         0 => Err(Rejection::ConditionFalse),
         _ => Ok(Output::None),
     };
-    Ok(Verdict { result: of_update.unwrap_or(plain), version: read_version(cursor)?, ends_ms })
+    Ok(Verdict { result: of_update.unwrap_or(plain), version: read_version(cursor)?, expiry_ms })
 }
 
 fn put_condition(out: &mut Vec<u8>, condition: Condition) {
@@ -244,10 +244,10 @@ fn put_condition(out: &mut Vec<u8>, condition: Condition) {
         Condition::Absent => 1,
         Condition::Present => 2,
         Condition::Is(_) => 3,
-        Condition::Missed(_) => 4,
-        Condition::Never => 5,
+        Condition::Skipped(_) => 4,
+        Condition::Read => 5,
     });
-    if let Condition::Is(version) | Condition::Missed(version) = condition {
+    if let Condition::Is(version) | Condition::Skipped(version) = condition {
         put_version(out, version);
     }
 }
@@ -259,8 +259,8 @@ fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
         2 => Condition::Present,
         // A client may name a version that no clock can have assigned, so this version is not validated.
         3 => Condition::Is(cursor.version()?),
-        4 => Condition::Missed(read_version(cursor)?),
-        5 => Condition::Never,
+        4 => Condition::Skipped(read_version(cursor)?),
+        5 => Condition::Read,
         _ => return Err(Malformed),
     })
 }
@@ -412,7 +412,7 @@ mod tests {
             let mut verdict = Verdict::new(Version { hlc: 5, origin: 7 }, result);
             let mut body = vec![2, 1, 0, 0, 0, 0, 0, 0, verdict_kind(&verdict)];
             put_verdict(&mut body, &verdict);
-            verdict.ends_ms = Some(258);
+            verdict.expiry_ms = Some(258);
             let message = Message::Paxos(PaxosMessage::CasResult(verdict));
             assert_encoding(&message, 0xae, &body);
             body[8] = 0xae;

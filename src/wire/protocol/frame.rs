@@ -31,7 +31,7 @@ use crate::wire::codec::Malformed;
 use crate::wire::proof::Mac;
 
 /// The size of a frame's header.
-pub const FRAME_HEAD_BYTES: usize = 20;
+pub(crate) const FRAME_HEAD_BYTES: usize = 20;
 /// The number of header bytes that the checksum covers.
 const COVERED_BYTES: usize = 16;
 /// Most reads, digests and acknowledgements fit into this length.
@@ -81,7 +81,7 @@ pub(crate) const UNAUTHENTICATED_BODY_BYTES_MAX: usize = size_of::<Mac>();
 
 /// The id of a frame that is not the reply to any request. No request has this id, so an initiator that does not expect
 /// the frame ignores it.
-pub const UNSOLICITED_ID: u64 = u64::MAX;
+pub(crate) const UNSOLICITED_ID: u64 = u64::MAX;
 
 /// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Cas`
 /// request that is still unanswered was started.
@@ -91,7 +91,7 @@ pub(crate) const GOAWAY: Frame<'static> =
 /// The error that the received bytes are not a valid frame. The connection must be closed, and the outcome of all
 /// requests in flight on it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FrameError {
+pub(crate) enum FrameError {
     /// The peer uses another protocol.
     Magic(u16),
     /// The frame has a version that the handshake did not agree on.
@@ -203,7 +203,11 @@ pub(crate) fn take_unverified_read<'a>(bytes: &mut &'a [u8], kind: u8) -> Option
 ///
 /// Complete frames are decoded in place. A long frame arrives in many pieces, and is copied only once: moving all of it
 /// for each piece would take quadratic time.
-pub fn offer<E>(buffered: &mut Vec<u8>, bytes: &[u8], take: impl FnOnce(&[u8]) -> Result<usize, E>) -> Result<(), E> {
+pub(crate) fn offer<E>(
+    buffered: &mut Vec<u8>,
+    bytes: &[u8],
+    take: impl FnOnce(&[u8]) -> Result<usize, E>,
+) -> Result<(), E> {
     if buffered.is_empty() {
         let used = take(bytes)?;
         buffered.extend_from_slice(&bytes[used..]);

@@ -66,7 +66,7 @@ use crate::wire::proof::Mac;
 use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::small_list::SmallList;
 
-pub use crate::wire::codec::Malformed;
+pub(crate) use crate::wire::codec::Malformed;
 
 /// A request or a reply. Keys and values are borrowed from the received frame, or from the sender's buffers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -439,7 +439,7 @@ impl<'a> Message<'a> {
 /// Returns the checksum of a row without its version. Two rows with the same version and checksum are equal. The UTF-8
 /// flag is not covered, because it follows from the value.
 #[must_use]
-pub fn sum(entry: &Entry<'_>) -> u32 {
+pub(crate) fn sum(entry: &Entry<'_>) -> u32 {
     let mut hasher = new_crc();
     hasher.update(&[u8::from(entry.value().is_some())]);
     hasher.update(entry.value().unwrap_or_default());

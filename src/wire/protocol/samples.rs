@@ -55,7 +55,7 @@ pub(super) fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
         shard: 258,
         of: 3,
         part: 2,
-        window: RepairFilter { young_from: 0x0102_0304_0506_0708, young_to: 1 << 63, graves_from: 9 },
+        window: RepairFilter { recent_from: 0x0102_0304_0506_0708, recent_to: 1 << 63, tombstones_from: 9 },
         sum: RangeDigest { rows: 4, sum: u64::MAX },
         after,
         to: b"z\xff",
@@ -141,8 +141,8 @@ fn paxos_messages() -> Vec<Message<'static>> {
         Condition::Absent,
         Condition::Present,
         Condition::Is(five),
-        Condition::Missed(five),
-        Condition::Never,
+        Condition::Skipped(five),
+        Condition::Read,
     ];
     let decides = conditions.map(|condition| PaxosMessage::Cas {
         key,
@@ -268,7 +268,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         result(Ok(Output::Integer(-1))),
         result(Err(Rejection::Overflow)),
         Message::Paxos(PaxosMessage::CasResult(Verdict {
-            ends_ms: Some(9),
+            expiry_ms: Some(9),
             ..Verdict::new(version(5), Ok(Output::Integer(1)))
         })),
     ]

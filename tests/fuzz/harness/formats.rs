@@ -23,9 +23,9 @@ pub(super) fn rows(count: u8) -> Vec<OwnedRow> {
         let version = Version { hlc: u64::from(n) + 1, origin: u32::from(n % 2) };
         let plain = |state: State<'_>| Entry { version, state }.to_owned();
         let metadata = Metadata {
-            ends_ms: Some(1 << 42),
+            expiry_ms: Some(1 << 42),
             expired_ms: None,
-            mark: Some(1),
+            idempotency_hash: Some(1),
             lineage: Some(Lineage::default()),
             intent: (n > 4).then_some(TransactionId { started_ms: 1, record: 2, attempt: 3 }),
         };

@@ -5,8 +5,8 @@ use std::slice::Chunks;
 use std::sync::LazyLock;
 
 use super::{Case, assert_split_independent, prepend};
+use crate::http::Method;
 use crate::http::client::{self, ParsedResponse, ResponseParser};
-use crate::http::request::Method;
 use crate::http::server::field_cache::FieldCache;
 use crate::http::server::parser::{Next, Parser};
 use crate::http::server::range::ByteRange;
@@ -112,8 +112,8 @@ fn policy(request: &Request<'_>) -> &'static AccessPolicy {
         let mut guarded = AccessPolicy::default();
         let prefixes = vec!["a".to_owned()];
         guarded.origins.push(Origin::new("http://app"));
-        guarded.tokens.add("admin", Right::Admin);
-        guarded.tokens.add_with_scope("scoped", Right::Write, Some(Scope { prefixes }));
+        guarded.tokens.add("admin", Right::Admin, None);
+        guarded.tokens.add("scoped", Right::Write, Some(Scope { prefixes }));
         [AccessPolicy::default(), guarded]
     });
     &POLICIES[usize::from(request.authorization.is_some())]

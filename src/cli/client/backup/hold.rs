@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::base::limits::BACKUP_HOLD_LEASE;
 use crate::cli::StartError;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::backup_files::HoldStep;
 use crate::remote::client::{Client, Options, RequestKind};
 use crate::rt::threaded::threads;

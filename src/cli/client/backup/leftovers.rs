@@ -9,7 +9,7 @@ use super::{list, remove, when_free};
 use crate::base::limits::BACKUP_DOWNLOAD_LEASE;
 use crate::cli::StartError;
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::backup_files::DownloadState;
 use crate::remote::Request;
 use crate::remote::client::{Client, Options, RequestKind};

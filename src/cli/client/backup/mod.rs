@@ -17,7 +17,7 @@ use super::progress::megabytes;
 use super::{print, warn};
 use crate::cli::StartError;
 use crate::cli::server::log;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::backup_files::BackupInfo;
 use crate::remote::Request;
 use crate::remote::client::{Client, Error, Options, RequestKind};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::base::version::Version;
 use crate::cli::StartError;
+use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::request::Method;
 use crate::remote::Request;
 use crate::remote::client::{Error, RequestKind, format_ttl, put_parameter};
 use crate::remote::connection::Response;

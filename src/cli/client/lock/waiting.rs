@@ -32,10 +32,10 @@ fn read_row(key: &[u8], options: Options) -> Option<Value> {
 
 /// A value that `kvstore lock` has not written may be a secret, and is not shown.
 fn describe(row: &Value, now_ms: u64) -> String {
-    let Some(ends_ms) = row["ends"].as_u64() else {
+    let Some(expiry_ms) = row["ends"].as_u64() else {
         return "its key has a value that never expires, so the wait ends only if the key is deleted".to_owned();
     };
-    let left = show_duration(Duration::from_secs(ends_ms.saturating_sub(now_ms).div_ceil(1000)));
+    let left = show_duration(Duration::from_secs(expiry_ms.saturating_sub(now_ms).div_ceil(1000)));
     let value = row["value"].as_str().unwrap_or_default();
     match value.splitn(5, ' ').collect::<Vec<_>>()[..] {
         ["process", _, "on", _] => {

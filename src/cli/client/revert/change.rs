@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::snapshot::{Row, Value};
 use crate::base::condition::Condition;
 use crate::base::version::Version;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::remote::client::{Client, Error, Kind, RequestKind, Ttl, WriteOptions, key_target, put_parameter};
 
 /// A key that differs between the two snapshots.
@@ -59,12 +59,13 @@ pub(super) enum Outcome {
 impl Change {
     /// Returns `None` if the key needs no write. An earlier value that has expired by `now_ms` counts as absent.
     pub(super) fn between(key: String, past: Option<Row>, present: Option<&Row>, now_ms: u64) -> Option<Change> {
-        let wanted = past.map(|row| row.value).filter(|value| value.ends_ms.is_none_or(|ends_ms| ends_ms > now_ms));
+        let wanted =
+            past.map(|row| row.value).filter(|value| value.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now_ms));
         let differs = wanted.as_ref() != present.map(|row| &row.value);
         let present = present.map_or(Present::Absent, |Row { version, value, .. }| Present::Value {
             hlc: version.hlc,
             origin: version.origin,
-            expires: value.ends_ms.is_some(),
+            expires: value.expiry_ms.is_some(),
         });
         differs.then_some(Change { key, wanted, present })
     }
@@ -141,7 +142,7 @@ impl Change {
 
     /// Returns false if the condition is false.
     fn write(&self, nodes: &mut Client, condition: Condition) -> Result<bool, Error> {
-        let ttl = self.wanted.as_ref().map(|value| value.ends_ms.map_or(Ttl::Remove, Ttl::EndsAt));
+        let ttl = self.wanted.as_ref().map(|value| value.expiry_ms.map_or(Ttl::Remove, Ttl::EndsAt));
         let options = WriteOptions { condition: Some(condition), if_present: false, ttl };
         is_found(match &self.wanted {
             Some(value) => nodes.put(self.key.as_bytes(), value.bytes.clone(), options),

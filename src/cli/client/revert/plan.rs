@@ -30,7 +30,7 @@ impl Plan {
     }
 
     pub(super) fn push(&mut self, change: Change) -> Result<(), StartError> {
-        let wanted = change.wanted.as_ref().map(|value| (value.bytes.len(), value.ends_ms));
+        let wanted = change.wanted.as_ref().map(|value| (value.bytes.len(), value.expiry_ms));
         let header = Header { key: change.key, present: change.present, wanted };
         let mut record = serde_json::to_vec(&header).expect("a header always serializes");
         record.push(b'\n');
@@ -66,7 +66,7 @@ fn read_change(input: &mut dyn BufRead) -> io::Result<Change> {
     let mut line = String::new();
     input.read_line(&mut line)?;
     let Header { key, present, wanted } = serde_json::from_str(&line)?;
-    let mut wanted = wanted.map(|(length, ends_ms)| Value { bytes: vec![0; length], ends_ms });
+    let mut wanted = wanted.map(|(length, expiry_ms)| Value { bytes: vec![0; length], expiry_ms });
     if let Some(value) = &mut wanted {
         input.read_exact(&mut value.bytes)?;
     }

@@ -14,7 +14,7 @@ use crate::remote::client::{Client, Error, Options};
 #[derive(PartialEq, Eq)]
 pub(super) struct Value {
     pub bytes: Vec<u8>,
-    pub ends_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 pub(super) struct Row {
@@ -104,7 +104,7 @@ fn parse_row(line: &str) -> Option<Row> {
     let Ok(ExportLine::Row(row)) = ndjson::parse(line.as_bytes()) else {
         return None;
     };
-    let ends_ms = if let Expiry::At(ends_ms) = row.expiry { Some(ends_ms) } else { None };
-    let value = Value { bytes: row.value?, ends_ms };
+    let expiry_ms = if let Expiry::At(expiry_ms) = row.expiry { Some(expiry_ms) } else { None };
+    let value = Value { bytes: row.value?, expiry_ms };
     Some(Row { key: row.key, value, version: Version::parse(row.version?.as_str()?.as_bytes())? })
 }

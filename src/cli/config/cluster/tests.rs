@@ -26,7 +26,7 @@ fn a_standalone_node_has_one_replica() {
         })
         .unwrap();
         let replication = setup.replication;
-        let got = (replication.copies, replication.write_quorum, replication.read_quorum);
+        let got = (replication.replication_factor, replication.write_quorum, replication.read_quorum);
         assert_eq!(got, (1, 1, 1), "{own:?}");
         assert!(setup.cluster.is_none(), "{own:?}");
     }

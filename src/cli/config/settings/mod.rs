@@ -23,12 +23,11 @@ use crate::cluster::ring::zone_replicas::ZoneReplicas;
 pub(in crate::cli) mod groups;
 pub(super) mod values;
 
-pub use super::join::Join;
-pub use crate::compat::settings::Settings;
+pub(crate) use super::join::Join;
 
 /// The source of one kind of token: a single token or a file. At most one of the two may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TokenSource {
+pub(crate) struct TokenSource {
     pub value: Option<String>,
     /// The path of a file with one token per line.
     pub file: Option<String>,
@@ -36,14 +35,14 @@ pub struct TokenSource {
 
 impl TokenSource {
     #[must_use]
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.value.is_some() || self.file.is_some()
     }
 }
 
 /// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Default,
     File { path: String, line: usize },
     Environment,
@@ -70,7 +69,7 @@ const VALUE_CHARS_SHOWN: usize = 200;
 
 /// An invalid value of a setting.
 #[derive(Debug, PartialEq, Eq)]
-pub struct BadValue {
+pub(crate) struct BadValue {
     pub setting: &'static str,
     pub source: Source,
     pub value: String,

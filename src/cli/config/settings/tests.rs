@@ -151,7 +151,7 @@ fn the_blob_threshold_is_a_size_or_off() {
     for value in ["0", "127", "9MB", "on", ""] {
         assert!(settings.apply(row, value, Source::Environment).is_err(), "{value}");
     }
-    assert_eq!(settings.blob_threshold, Some(crate::base::limits::BLOB_THRESHOLD_DEFAULT));
+    assert_eq!(settings.blob_threshold, Some(4096));
     for (value, threshold) in [("128", Some(128)), ("1MB", Some(1 << 20)), ("OFF", None)] {
         settings.apply(row, value, Source::Environment).unwrap();
         assert_eq!(settings.blob_threshold, threshold);

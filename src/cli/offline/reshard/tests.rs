@@ -83,8 +83,8 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
         kind => State::Live { value: &value, text: kind == 1 && value.is_ascii() },
     };
     let fields = Metadata {
-        ends_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
-        mark: (rng.u8(..4) == 0).then(|| rng.u64(..)),
+        expiry_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
+        idempotency_hash: (rng.u8(..4) == 0).then(|| rng.u64(..)),
         lineage: None,
         expired_ms: None,
         intent: Metadata::locked(Version::ZERO).intent.filter(|_| value.len() == 40),
@@ -422,7 +422,8 @@ fn new_tables_are_compressed_if_old_ones_are() {
         reshard_intact(&world, 1, 2);
         let is_compressed = |(path, bytes): (&PathBuf, &Vec<u8>)| {
             let id = table_id(path.file_name()?.to_str()?)?;
-            let footer = Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], id, bytes.len() as u64);
+            let footer =
+                Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], id, bytes.len() as u64).map(|(footer, _)| footer);
             Some(footer.expect("an intact table").compressed)
         };
         let tables: Vec<bool> = files(&world, "/out/shards").iter().filter_map(is_compressed).collect();

@@ -130,7 +130,7 @@ fn waiting_increments_have_their_own_limit() {
 fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
     let mut queue = Queue::default();
     // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
-    let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
+    let meta = Metadata { expiry_ms: Some(100), ..Metadata::default() };
     let change = meta.wrap(Version::ZERO, State::text(""));
     begin(&mut queue, vec![ConditionalWrite { change, ..increment(2, NonZeroU64::new(100)) }; 3]);
     let proposed = queue.build_proposal(None, version(20), 500, true).row;
@@ -155,7 +155,7 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
 #[test]
 fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row() {
     let mut queue = Queue::default();
-    let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
+    let meta = Metadata { expiry_ms: Some(100), ..Metadata::default() };
     let writes = [
         ConditionalWrite { if_present: true, ..increment(9, None) },
         ConditionalWrite { change: meta.wrap(Version::ZERO, State::text("")), ..increment(9, None) },
@@ -163,7 +163,7 @@ fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row()
     ];
     begin(&mut queue, writes);
     let proposed = queue.build_proposal(None, version(20), 0, true).row;
-    let with_expiry = Verdict { ends_ms: Some(100), ..Verdict::new(version(20), Ok(Output::Integer(2))) };
+    let with_expiry = Verdict { expiry_ms: Some(100), ..Verdict::new(version(20), Ok(Output::Integer(2))) };
     let decisions = vec![counted(19, 1), CasResult::Decided(with_expiry)];
     assert_eq!(choose(&mut queue, &proposed), ("2".to_owned(), decisions));
     assert!(queue.has_active(), "the first one gets the next round");

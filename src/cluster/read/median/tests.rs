@@ -22,7 +22,7 @@ struct Replicas {
 
 impl Replicas {
     fn stable(versions: &[u64], full: ReplicaMask, seed: u64) -> Replicas {
-        let quorum = Quorum::stable(versions.len(), RequiredAcks::majority(versions.len() as u16));
+        let quorum = Quorum::stable(versions.len(), versions.len() as u16 / 2 + 1);
         Replicas {
             versions: versions.to_vec(),
             full,
@@ -34,7 +34,7 @@ impl Replicas {
 
     /// The fourth replica replaces the third.
     fn joint(versions: &[u64; 4], full: ReplicaMask, seed: u64) -> Replicas {
-        let groups = [0b0111, 0b1011].map(|places| QuorumGroup { places, copies: 3 });
+        let groups = [0b0111, 0b1011].map(|places| QuorumGroup { places, replication_factor: 3 });
         Replicas { quorum: Quorum::new(groups, RequiredAcks::majority(3)), ..Replicas::stable(versions, full, seed) }
     }
 
@@ -76,18 +76,11 @@ impl Replicas {
         let suspect = NodeId(self.rng.u16(..8));
         let state = |node| if node == suspect { PeerState::Suspect } else { PeerState::Up };
         let targets: Vec<Target> = nodes.map(|node| Target { node, state: state(node) }).collect();
-        let plan = ReadPlan {
-            targets: &targets,
-            needed: 2,
-            copies: 3,
-            after: Version::ZERO,
-            own: None,
-            partial: false,
-            check_all: self.rng.bool(),
-        };
+        let plan =
+            ReadPlan { targets: &targets, after: Version::ZERO, own: None, partial: false, check_all: self.rng.bool() };
         let mut actions = Vec::new();
         let mut replies = VecDeque::new();
-        let mut read = Read::with_quorum(&plan, self.quorum, &mut actions);
+        let mut read = Read::start(&plan, self.quorum, &mut actions);
         loop {
             let newest = version(read.newest()).hlc;
             match self.serve(&mut actions, newest, &mut replies) {

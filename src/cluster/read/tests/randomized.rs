@@ -11,6 +11,7 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::test_size::seeds;
 use crate::base::version::Version;
+use crate::cluster::quorum::Quorum;
 use crate::cluster::read::{Action, Digest, Event, Outcome, Read, ReadPlan};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 
@@ -155,8 +156,6 @@ impl Session {
         let seen = model.rng.u64(0..=model.clock) * u64::from(model.rng.u8(0..4) == 0);
         let plan = ReadPlan {
             targets: &list,
-            needed: model.needed,
-            copies: model.replication_factor(),
             after: entry(seen, None).version,
             own: has_local.then_some(NodeId(0)),
             partial: model.is_bootstrapping,
@@ -165,8 +164,8 @@ impl Session {
         let held: Vec<String> = model.rows.iter().map(|row| format_row(row.as_ref())).collect();
         let mut out = Vec::new();
         Session {
-            trace: format!("held={held:?} {plan:?}"),
-            read: Read::start(&plan, &mut out),
+            trace: format!("held={held:?} needed={} {plan:?}", model.needed),
+            read: Read::start(&plan, Quorum::stable(list.len(), model.needed), &mut out),
             has_local,
             after: plan.after,
             floor: model.floor,

@@ -17,9 +17,9 @@ fn version(ms: u64) -> Version {
 }
 
 /// Returns a row that was written at 10 ms, and locked at 20 ms.
-fn locked(state: State<'_>, ends_ms: Option<u64>) -> Option<OwnedEntry> {
+fn locked(state: State<'_>, expiry_ms: Option<u64>) -> Option<OwnedEntry> {
     let lineage = Some(Lineage { first: version(10), base: Version::ZERO });
-    Some(Metadata { lineage, intent: Some(ID), ends_ms, ..Metadata::default() }.wrap(version(20), state))
+    Some(Metadata { lineage, intent: Some(ID), expiry_ms, ..Metadata::default() }.wrap(version(20), state))
 }
 
 fn group_of(rows: Vec<(&'static [u8], Option<OwnedEntry>)>) -> Group<'static> {

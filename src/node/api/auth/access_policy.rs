@@ -14,7 +14,7 @@ use crate::http::server::request::Request;
 
 /// The rules for which clients may use this node: host names, CORS origins and tokens.
 #[derive(Clone, Debug, Default)]
-pub struct AccessPolicy {
+pub(crate) struct AccessPolicy {
     /// The host names, without a port, that clients may use in addition to loopback names and IP addresses.
     pub host_names: Vec<String>,
     /// The other origins whose pages may send requests and read the responses.
@@ -25,7 +25,7 @@ pub struct AccessPolicy {
 
 /// An allowed CORS origin, with the header fields that let its pages read responses.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     name: &'static str,
     fields: &'static str,
 }
@@ -34,7 +34,7 @@ impl Origin {
     /// Creates an origin from `name` in the form that browsers send, such as `https://app.example`. The strings are
     /// leaked so that every request can refer to them. Their number is bounded by the settings.
     #[must_use]
-    pub fn new(name: &str) -> Origin {
+    pub(crate) fn new(name: &str) -> Origin {
         let fields = format!(
             "Access-Control-Allow-Origin: {name}\r\nVary: Origin\r\n\
              Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor, X-KV-At, \

@@ -1,6 +1,6 @@
 //! Access control for the client API: bearer tokens and their prefixes, the Host check and CORS.
 
-pub mod access_policy;
+pub(crate) mod access_policy;
 mod schemes;
 pub(crate) mod scope;
-pub mod tokens;
+pub(crate) mod tokens;

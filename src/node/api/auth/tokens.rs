@@ -22,7 +22,7 @@ use crate::rt::rate_limit::RateLimit;
 
 /// What a token permits. Each right includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Right {
+pub(crate) enum Right {
     Read,
     /// The right to write and to read.
     Write,
@@ -83,7 +83,7 @@ pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
 
 /// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
 #[derive(Clone, Default)]
-pub struct Tokens(Vec<Grant>);
+pub(crate) struct Tokens(Vec<Grant>);
 
 /// What the clients with one token may do.
 #[derive(Clone)]
@@ -102,13 +102,9 @@ pub(crate) struct Grant {
 }
 
 impl Tokens {
-    /// Grants `right` to every client that presents `token`.
-    pub fn add(&mut self, token: &str, right: Right) {
-        self.add_with_scope(token, right, None);
-    }
-
-    /// Like [`Tokens::add`], for the keys in `scope`. A token that has a scope must be added only once.
-    pub(crate) fn add_with_scope(&mut self, token: &str, right: Right, scope: Option<Scope>) {
+    /// Grants `right` to every client that presents `token`, for the keys in `scope` or else for all. A token that has a
+    /// scope must be added only once.
+    pub(crate) fn add(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
         self.0.push(Grant {
             digest,
@@ -206,9 +202,9 @@ mod tests {
 
     fn tokens() -> Tokens {
         let mut tokens = Tokens::default();
-        tokens.add(READ, Right::Read);
-        tokens.add(ALL, Right::Write);
-        tokens.add("another good one", Right::Write);
+        tokens.add(READ, Right::Read, None);
+        tokens.add(ALL, Right::Write, None);
+        tokens.add("another good one", Right::Write, None);
         tokens
     }
 
@@ -243,7 +239,7 @@ mod tests {
         let mut tokens = tokens();
         assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(None));
         assert_eq!(authorize(&tokens, READ, Right::Admin), Err(BadToken::ReadOnly));
-        tokens.add("the operator", Right::Admin);
+        tokens.add("the operator", Right::Admin, None);
         assert_eq!(authorize(&tokens, ALL, Right::Admin), Err(BadToken::NotAdmin));
         assert_eq!(authorize(&tokens, ALL, Right::Write), Ok(None));
         for right in [Right::Read, Right::Write, Right::Admin] {
@@ -261,7 +257,7 @@ mod tests {
     #[test]
     fn the_greater_right_of_a_token_given_twice_counts() {
         let mut tokens = tokens();
-        tokens.add(ALL, Right::Read);
+        tokens.add(ALL, Right::Read, None);
         let field = format!("Bearer {ALL}");
         assert_eq!(tokens.authorize(Some(field.as_bytes()), Right::Write), Ok(None));
     }

@@ -11,7 +11,7 @@ use crate::base::limits::{
     BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX,
     MGET_KEYS_MAX, TRANSACTION_ITEMS_MAX,
 };
-use crate::http::server::request::Method;
+use crate::http::Method;
 use crate::node::api::request::routes::{ROUTES, Route, Target, required_right};
 
 /// The response body, which is built on first use. Members are written in byte order, and some generators decode only

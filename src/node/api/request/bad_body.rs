@@ -6,7 +6,7 @@ use crate::http::server::status::Status;
 
 /// The error for an invalid body: the status and the message of the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BodyError {
+pub struct BodyError {
     pub status: Status,
     pub text: String,
 }

@@ -1,7 +1,7 @@
 //! Pure. The route table: paths, methods, query parameters and required rights. Request decoding and the OpenAPI
 //! description are both derived from it.
 
-use crate::http::server::request::Method;
+use crate::http::Method;
 use crate::node::api::auth::tokens::Right;
 use crate::wire::hello;
 

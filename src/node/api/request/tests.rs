@@ -287,7 +287,7 @@ fn every_route_requires_its_right() {
     ];
     let mut policy = AccessPolicy::default();
     for (field, right) in clients {
-        policy.tokens.add(&field[7..], right);
+        policy.tokens.add(&field[7..], right, None);
     }
     let status = |method: &str, path: &str, authorization: Option<&str>| {
         let field = authorization.map_or_else(String::new, |value| format!("Authorization: {value}\r\n"));

@@ -43,7 +43,7 @@ pub(super) const KEEP: &[u8] = b"keep";
 
 /// The options of one write request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct WriteOptions {
+pub struct WriteOptions {
     pub level: ConsistencyLevel,
     pub expiry: Option<Expiry>,
     pub condition: Option<Condition>,
@@ -199,7 +199,7 @@ impl WriteOptions {
     /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
     /// for a retry. All releases must compute the same hash, because a retry may reach any member.
     pub(in crate::node::api) fn entry(&self, state: State<'_>, effect: Effect, now_ms: u64) -> OwnedEntry {
-        let mark = self.idempotency_key.zip(self.condition).map(|(idempotency_key, condition)| {
+        let idempotency_hash = self.idempotency_key.zip(self.condition).map(|(idempotency_key, condition)| {
             let value = match state {
                 State::Live { value, .. } => KeyHash::of(value).fingerprint(),
                 State::Deleted => 0,
@@ -217,14 +217,14 @@ impl WriteOptions {
         });
         let (meta, state) = match self.expiry {
             // A time in the past must not delete a counter that exists.
-            Some(Expiry::At(ends_ms)) if effect.increment().is_some() => {
-                let ends_ms = Some(ends_ms);
-                (Metadata { ends_ms, ..Metadata::default() }, state)
+            Some(Expiry::At(expiry_ms)) if effect.increment().is_some() => {
+                let expiry_ms = Some(expiry_ms);
+                (Metadata { expiry_ms, ..Metadata::default() }, state)
             }
             Some(expiry) => expiry.apply(state, now_ms),
             None => (Metadata::default(), state),
         };
-        Metadata { mark, ..meta }.wrap(Version::ZERO, state)
+        Metadata { idempotency_hash, ..meta }.wrap(Version::ZERO, state)
     }
 }
 

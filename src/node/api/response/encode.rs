@@ -228,8 +228,8 @@ impl Encoder {
             _ => (Status::Ok, None),
         };
         options.frame.begin_answer(out, &self.date, status, kind);
-        if let Some(ends_ms) = expires_at_ms.flatten() {
-            put_fields(out, &[(TTL_FIELD, seconds_between(time_ms, ends_ms).as_bytes())]);
+        if let Some(expiry_ms) = expires_at_ms.flatten() {
+            put_fields(out, &[(TTL_FIELD, seconds_between(time_ms, expiry_ms).as_bytes())]);
         }
         let tag = ETag::of(version);
         let [version_field, tag_field] = tag.fields();
@@ -263,20 +263,20 @@ impl Encoder {
 
     fn verdict(&self, out: &mut Vec<u8>, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
         let version = verdict.version;
-        let ends_ms = verdict.ends_ms;
+        let expiry_ms = verdict.expiry_ms;
         match verdict.result {
             Ok(Output::None) => self.written(out, options, confirmation(written), Some(version)),
             Ok(Output::Integer(number)) => {
                 let version = format_version(version);
                 let body = number.to_string();
-                let ttl = ends_ms.map(|ms| seconds_between(self.now_ms, ms)).unwrap_or_default();
+                let ttl = expiry_ms.map(|ms| seconds_between(self.now_ms, ms)).unwrap_or_default();
                 let extra = [(VERSION_FIELD, &version[..]), (TTL_FIELD, ttl.as_bytes())];
-                let extra = &extra[..1 + usize::from(ends_ms.is_some())];
+                let extra = &extra[..1 + usize::from(expiry_ms.is_some())];
                 let frame = options.frame;
                 let kind = ContentType::Text;
                 frame.answer(out, &self.date, Status::Ok, kind, extra, body.as_bytes());
             }
-            Err(why) => self.error(out, options, &ApiError::Rejected { why, version, ends_ms }),
+            Err(why) => self.error(out, options, &ApiError::Rejected { why, version, expiry_ms }),
         }
     }
 
@@ -303,7 +303,7 @@ impl Encoder {
         let extra = current.iter().flat_map(ETag::fields);
         let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
         let ttl = match error {
-            ApiError::Rejected { ends_ms, .. } => ends_ms.map(|ms| seconds_between(self.now_ms, ms)),
+            ApiError::Rejected { expiry_ms, .. } => expiry_ms.map(|ms| seconds_between(self.now_ms, ms)),
             _ => None,
         };
         extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
@@ -468,8 +468,8 @@ impl Encoder {
     }
 }
 
-fn seconds_between(time_ms: u64, ends_ms: u64) -> String {
-    ends_ms.saturating_sub(time_ms).div_ceil(1000).to_string()
+fn seconds_between(time_ms: u64, expiry_ms: u64) -> String {
+    expiry_ms.saturating_sub(time_ms).div_ceil(1000).to_string()
 }
 
 /// Returns the body of the response to a successful write.

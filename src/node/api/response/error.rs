@@ -153,7 +153,7 @@ pub(crate) enum ApiError {
         /// The version of the row, or zero if there is none.
         version: Version,
         /// The expiry time to report.
-        ends_ms: Option<u64>,
+        expiry_ms: Option<u64>,
     },
     /// The current rows do not allow a transaction.
     Declined(Declined),
@@ -459,8 +459,10 @@ fn describe_partial_deletion(deleted: u64, cause: &ApiError) -> (Status, &'stati
 
 fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
     match denied {
-        Denied::Level { replication_factor: copies } => {
-            let text = format!("a key has {copies} copies here: w and r are numbers from 1 to {copies}");
+        Denied::Level { replication_factor } => {
+            let text = format!(
+                "a key has {replication_factor} copies here: w and r are numbers from 1 to {replication_factor}"
+            );
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::Minority { least } => {

@@ -234,8 +234,8 @@ pub(super) fn put_item_fields(out: &mut Vec<u8>, key: &[u8], result: &ItemResult
     if let Some(value) = &result.value {
         put_value(out, Content::of(value).state());
     }
-    if let Some(ends_ms) = result.ends_ms {
-        out.extend(format!(",\"ends\":{ends_ms}").bytes());
+    if let Some(expiry_ms) = result.expiry_ms {
+        out.extend(format!(",\"ends\":{expiry_ms}").bytes());
     }
     out.extend_from_slice(b",\"version\":");
     json::put_text(out, &format_version(result.version));

@@ -3,7 +3,7 @@
 //! Four kinds of request take this path:
 //!
 //! - A client's conditional write.
-//! - A plain write that was preempted by a promise, with `Condition::Missed`.
+//! - A plain write that was preempted by a promise, with `Condition::Skipped`.
 //! - A read that was preempted by a promise or has met an intent.
 //! - A read or a step of a transaction.
 //!

@@ -31,7 +31,7 @@ impl Cas {
     pub(super) fn resolve_next_row(&mut self, core: &mut RequestContext<'_>, ticket: u64) -> Option<Step> {
         let write = &mut self.preempted.get_mut(ticket)?.request;
         let OwnedRow { key, entry } = write.rows.pop()?;
-        let condition = Condition::Missed(entry.version);
+        let condition = Condition::Skipped(entry.version);
         let proposal = Proposal::replace(condition, write.needed.count(), entry);
         let cas = CasRequest::new(key, proposal);
         self.start(core, ReplyTo::PreemptedWrite(ticket), cas)

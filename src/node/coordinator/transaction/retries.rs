@@ -230,7 +230,7 @@ impl Transaction {
                 }
             }
         }
-        match awaited.into_iter().max_by_key(|(_, expiry)| expiry.ends_ms) {
+        match awaited.into_iter().max_by_key(|(_, expiry)| expiry.expiry_ms) {
             Some((at, last)) => self.wait_for_expiry(registers, &self.items[at].key, last, steps_max).await,
             None => 1,
         }
@@ -240,7 +240,7 @@ impl Transaction {
     /// the key in between, because the locks of a futile attempt would abort younger transactions.
     async fn wait_for_expiry(&self, registers: &Registers, key: &[u8], expiry: RecentExpiry, steps_max: u32) -> u32 {
         let is_unchanged = |row: Option<OwnedEntry>| {
-            let row = CurrentRow::of(row.as_ref(), expiry.ends_ms);
+            let row = CurrentRow::of(row.as_ref(), expiry.expiry_ms);
             row.lineage.first == expiry.version && !row.stored.is_deletion()
         };
         let mut steps = 0;

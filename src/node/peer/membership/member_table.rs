@@ -39,7 +39,7 @@ impl Role {
     /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
     pub(crate) fn of(config: &ClusterSettings, epoch: &Epoch, node: u128, is_rolled_back: bool) -> Role {
         match epoch.member(config.own_name()) {
-            _ if epoch.number == 0 && config.changes.waits => Role::Waiting,
+            _ if epoch.number == 0 && config.reconfig.waits => Role::Waiting,
             Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => Role::RolledBack,
             Some(member) if member.matches_directory(&format_node_id(node)) => Role::Member,
             _ => Role::NotMember,

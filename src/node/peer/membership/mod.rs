@@ -136,7 +136,7 @@ impl Membership {
     /// Restores the state that an earlier process recorded in `MEMBERS` and `EPOCH`, and applies `-reform`. Returns
     /// what `EPOCH` must contain from now on.
     pub(crate) fn restore(&mut self, members_file: MembersFile, mut epoch_file: EpochFile) -> EpochFile {
-        let reforms = self.config.changes.reforms;
+        let reforms = self.config.reconfig.reforms;
         if bugs::is_active(Bug::FlagsWin) {
             epoch_file.epoch = None;
         }
@@ -171,7 +171,7 @@ impl Membership {
                 "epoch {} is given up, and the flags count; remove -reform before the next start",
                 before.number
             )),
-            None if config.changes.reforms && epoch.number > 0 => {
+            None if config.reconfig.reforms && epoch.number > 0 => {
                 Some("-reform is ignored, because the last start had it too: start once without it".to_owned())
             }
             None => None,

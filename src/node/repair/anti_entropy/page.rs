@@ -105,7 +105,7 @@ impl AntiEntropyTask {
                 slices: Some(Box::new(core.members.shared_slices(job.node))),
                 ..ScanRange::default()
             };
-            Some((Rc::clone(core.shards.store_at(job.at)?), range, core.members.config.comparing.rows))
+            Some((Rc::clone(core.shards.store_at(job.at)?), range, core.members.config.anti_entropy.rows))
         });
         let (store, range, rows_max) = planned.await.ok_or(PageError::Unreadable(None))?;
         let buffers = Rc::clone(self.passes.borrow_mut().buffers(kind));

@@ -172,7 +172,7 @@ impl RoutinePass {
         let peer = peer_shard(core.members, job);
         let agreed = store.repair_state_mut().begin_comparison(epoch_id(core.members), &peer, timeline);
         let since = compared_since(core, agreed);
-        let comparison = Comparison { job, since, below: repair_filter(core).young_from, position, has_rows: false };
+        let comparison = Comparison { job, since, below: repair_filter(core).recent_from, position, has_rows: false };
         if bugs::is_active(Bug::AgreedBeforeCompared) {
             comparison.record(core.shards, core.members);
         }
@@ -195,12 +195,12 @@ impl RoutinePass {
         } else {
             // Recent rows are left out too. Their limit falls if the wall clock goes back, and the agreement may cover
             // only what every page has compared.
-            comparison.below = comparison.below.min(filter.young_from);
+            comparison.below = comparison.below.min(filter.recent_from);
         }
         if comparison.since > 0 {
             // An old tombstone is usually sent only if the peer lists an older row of its key. But the peer lists no
             // row below `since`, so every tombstone that the job reads must be sent unless the peer has it.
-            filter.graves_from = filter.graves_from.min(comparison.since);
+            filter.tombstones_from = filter.tombstones_from.min(comparison.since);
         }
     }
 

@@ -25,7 +25,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use self::open::folder_of;
-pub use self::open::{Damaged, Pending, folder_in_use};
+pub(crate) use self::open::{Damaged, Pending, folder_in_use};
 use super::hint_row::{DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
@@ -59,7 +59,7 @@ const CREATE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The hints of one shard for all targets. It is used only on the shard's core. For each target, at most one call of
 /// `batch` may run at a time.
-pub struct HintLog {
+pub(crate) struct HintLog {
     rt: Rt,
     options: Options,
     /// Writes a line to the operator's log.
@@ -133,7 +133,7 @@ enum WritePurpose {
 
 /// A hint that was accepted but could not be made durable. The slice must be marked as dirty for the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lost {
+pub(crate) struct Lost {
     pub target: NodeId,
     pub slice: Slice,
 }
@@ -141,7 +141,7 @@ pub struct Lost {
 impl HintLog {
     /// Adds a write that `target` has missed. The hint becomes durable in the background. After an error, nothing has
     /// been stored.
-    pub fn add(self: &Rc<Self>, target: NodeId, key: &[u8], entry: &Entry<'_>) -> Result<(), WriteRejected> {
+    pub(crate) fn add(self: &Rc<Self>, target: NodeId, key: &[u8], entry: &Entry<'_>) -> Result<(), WriteRejected> {
         if !self.has_disk_space() {
             return Err(WriteRejected::Full);
         }
@@ -151,7 +151,7 @@ impl HintLog {
     }
 
     /// Adds a target, which gets the next [`NodeId`].
-    pub fn add_target(&self, name: &str) {
+    pub(crate) fn add_target(&self, name: &str) {
         self.inner.borrow_mut().targets.push(Target::new(name));
     }
 
@@ -161,7 +161,7 @@ impl HintLog {
     }
 
     /// Sets the number of shards of this node that share the disk space for hints. The default is one.
-    pub fn divide_disk(&self, shard_count: u16) {
+    pub(crate) fn divide_disk(&self, shard_count: u16) {
         self.shard_count.set(shard_count);
     }
 
@@ -185,7 +185,7 @@ impl HintLog {
     }
 
     /// Returns the oldest hints for `target`: at most `bytes_max` bytes, but at least one hint if there is any.
-    pub async fn batch(&self, target: NodeId, bytes_max: u32) -> Result<Vec<Hint>, Damaged> {
+    pub(crate) async fn batch(&self, target: NodeId, bytes_max: u32) -> Result<Vec<Hint>, Damaged> {
         let last = self.inner.borrow().last_ticket;
         self.process_completions();
         while self.inner.borrow().awaits_hint(target, last) {
@@ -207,7 +207,7 @@ impl HintLog {
 
     /// Durably removes hints that the target has received. `hints` must not be empty. After an error, later batches may
     /// return some of them again.
-    pub async fn remove(self: &Rc<Self>, target: NodeId, hints: &[Hint]) -> Result<(), WriteRejected> {
+    pub(crate) async fn remove(self: &Rc<Self>, target: NodeId, hints: &[Hint]) -> Result<(), WriteRejected> {
         let tag = self.tag(target);
         let rows: Vec<Vec<u8>> = hints.iter().map(|hint| hint.row(tag)).collect();
         let tombstones = rows.iter().map(|row| unversioned_row(row, State::Deleted));
@@ -216,7 +216,7 @@ impl HintLog {
 
     /// Records the slices in which `target` lacks rows that are not in the log. The record is durable when this
     /// returns.
-    pub async fn save_dirty(self: &Rc<Self>, target: NodeId, dirty: &Slices) -> Result<(), WriteRejected> {
+    pub(crate) async fn save_dirty(self: &Rc<Self>, target: NodeId, dirty: &Slices) -> Result<(), WriteRejected> {
         let state = State::Live { value: &dirty.to_bytes(), text: false };
         let row = section(self.tag(target), DIRTY);
         self.put_durably(&[unversioned_row(&row, state)]).await
@@ -242,12 +242,12 @@ impl HintLog {
     }
 
     /// Returns why the log has failed permanently, if it has. This must be treated like the failure of a shard.
-    pub fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         self.shared.completions().failure()
     }
 
     /// Completes the accepted writes and seals the log. It may be called more than once.
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         while matches!(self.inner.borrow().store_state, StoreState::Opening { .. }) {
             self.rt.sleep(OUTCOME_POLL).await;
         }

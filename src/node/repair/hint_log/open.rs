@@ -43,7 +43,7 @@ const COUNT_PAGE_BYTES: usize = 1 << 20;
 
 /// What the log held for one target when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub(crate) struct Pending {
     /// The total size of the target's hints.
     pub bytes: u64,
     /// The number of the target's hints.
@@ -56,7 +56,7 @@ pub struct Pending {
 
 /// The error for a hint log that cannot be read.
 #[derive(Debug)]
-pub struct Damaged {
+pub(crate) struct Damaged {
     /// The number of the directory that holds the corrupt store.
     pub(super) folder: u32,
     pub(super) why: String,
@@ -66,7 +66,7 @@ impl HintLog {
     /// Opens the log that an earlier process has left. `targets` are the ring names of the members, in the order of
     /// their ids. Also returns what the log holds for each target. It reads the whole log, which takes seconds for 2
     /// GiB.
-    pub async fn open(
+    pub(crate) async fn open(
         rt: &Rt,
         data_dir: &Path,
         shard: u16,
@@ -172,7 +172,7 @@ impl HintLog {
     /// Replaces a corrupt log with a new one while the node runs. The hints of the old log are lost, and new hints wait
     /// in memory until the new log is open. The caller must then record the dirty slices of all targets again. Returns
     /// false if the log has already been replaced or is not open.
-    pub fn replace_corrupt(self: &Rc<Self>, damaged: &Damaged) -> bool {
+    pub(crate) fn replace_corrupt(self: &Rc<Self>, damaged: &Damaged) -> bool {
         let store = {
             let mut inner = self.inner.borrow_mut();
             let StoreState::Open(store) = &inner.store_state else {
@@ -254,7 +254,7 @@ impl HintLog {
 
 /// Returns the directory, relative to `data_dir`, below which the hints of a shard are kept in `shards/..`. Returns
 /// `None` if the shard has no hint log.
-pub async fn folder_in_use(rt: &Rt, data_dir: &Path, shard: u16) -> io::Result<Option<PathBuf>> {
+pub(crate) async fn folder_in_use(rt: &Rt, data_dir: &Path, shard: u16) -> io::Result<Option<PathBuf>> {
     let hints = Path::new(HINTS_DIR);
     let last = last_folder(rt, &data_dir.join(hints), shard).await?;
     Ok(last.map(|folder| store_dir(hints, folder)))

@@ -3,7 +3,7 @@
 use super::membership::{ADD_C, two_members};
 use super::watch::standalone;
 use super::*;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::with_client;
 
 /// Runs a test on a standalone node, and through each node of a cluster. Two of those forward to the proposer.
@@ -38,7 +38,7 @@ impl TestCluster {
     }
 
     /// Returns the expiry time of the key `k`.
-    pub(super) fn ends_ms(&self, node: u16) -> Option<u64> {
+    pub(super) fn expiry_ms(&self, node: u16) -> Option<u64> {
         let response = self.request(node, &get("/mget?key=k&format=ndjson"));
         let line = response.strip_prefix("200 ").unwrap().lines().next().unwrap();
         let row: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -86,15 +86,15 @@ fn a_rate_limit_keeps_its_window_and_starts_again_after_it() {
     on_every_kind_of_node(|cluster, node| {
         let hit = "POST /incr?key=k&ttl=2s&max=3";
         cluster.expect(node, hit, "", "200 1");
-        let ends_ms = cluster.ends_ms(node);
+        let expiry_ms = cluster.expiry_ms(node);
         cluster.expect(node, hit, "", "200 2");
         cluster.expect(node, "POST /incr?key=k&ends=5", "", "200 3");
         cluster.expect(node, hit, "", "412");
-        assert!(ends_ms.is_some() && cluster.ends_ms(node) == ends_ms);
+        assert!(expiry_ms.is_some() && cluster.expiry_ms(node) == expiry_ms);
         cluster.wait_ms(2_000);
         cluster.expect(node, "POST /incr?key=k", "", "200 1");
         cluster.expect(node, hit, "", "200 2");
-        assert_eq!(cluster.ends_ms(node), None);
+        assert_eq!(cluster.expiry_ms(node), None);
     });
 }
 
@@ -129,22 +129,22 @@ fn a_session_is_extended_and_rewritten_without_losing_its_value_or_expiry() {
     on_every_kind_of_node(|cluster, node| {
         cluster.expect(node, "POST /expire?key=k&ttl=9", "", "404");
         let first = cluster.expect(node, "PUT /kv/k?ttl=keep", "a", "200 OK");
-        assert_eq!(cluster.ends_ms(node), None);
+        assert_eq!(cluster.expiry_ms(node), None);
         let second = cluster.expect(node, "POST /expire?key=k&ttl=30m", "", "200 OK");
         assert!(second > first && cluster.expect(node, "GET /kv/k", "", "200 a") == second);
-        let ends_ms = cluster.ends_ms(node);
+        let expiry_ms = cluster.expiry_ms(node);
         cluster.expect(node, "PUT /kv/k?ttl=keep", "b", "200 OK");
         cluster.expect(node, "POST /put", r#"{"key":"k","value":"c","ttl":"keep"}"#, "200 OK");
         cluster.expect(node, &format!("POST /expire?key=k&ttl=1&if={second}"), "", "412");
-        assert!(ends_ms.is_some() && cluster.ends_ms(node) == ends_ms);
+        assert!(expiry_ms.is_some() && cluster.expiry_ms(node) == expiry_ms);
         cluster.expect(node, "POST /expire?key=k&ttl=none", "", "200 OK");
-        assert_eq!(cluster.ends_ms(node), None);
+        assert_eq!(cluster.expiry_ms(node), None);
         cluster.expect(node, "GET /kv/k", "", "200 c");
         cluster.expect(node, "POST /expire?key=k&ttl=100ms", "", "200 OK");
         cluster.wait_ms(100);
         cluster.expect(node, "POST /expire?key=k&ttl=none", "", "404");
         cluster.expect(node, "PUT /kv/k?ttl=keep", "d", "200 OK");
-        assert_eq!(cluster.ends_ms(node), None);
+        assert_eq!(cluster.expiry_ms(node), None);
         cluster.expect(node, "POST /expire?key=k&ends=5", "", "200 OK");
         cluster.expect(node, "GET /kv/k", "", "404");
     });

@@ -169,18 +169,18 @@ impl TestCluster {
             write_quorum: self.quorum,
             read_quorum: self.quorum,
             timeout: NETWORK_TIMEOUT,
-            comparing: AntiEntropyConfig {
+            anti_entropy: AntiEntropyConfig {
                 every: self.repair_every,
                 age_min: Duration::from_secs(1),
                 rows: 3,
-                heads_max: 8,
+                versions_max: 8,
             },
             gc_grace: config.store.gc_grace,
             secrets: self.secret.clone().map(|secret| Latest::new(secret.into())),
             accept: setup.accept.borrow().clone(),
             is_move_rate_given: false,
-            changes: ReconfigOptions {
-                copies: self.replication_factor as u16,
+            reconfig: ReconfigOptions {
+                replication_factor: self.replication_factor as u16,
                 waits,
                 reforms: self.reforms,
                 ..ReconfigOptions::default()

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::replication::read_local;
 use super::*;
 use crate::base::version::Version;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::POLL_PAUSE_MIN;
 
 /// The round trip to a distant member, and the additional time of each operation of a slow disk.

@@ -16,7 +16,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::{seeds, sized};
 use crate::cluster::ring::{Member, Ring, Topology};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
 
@@ -55,7 +55,7 @@ fn json(response: &str) -> serde_json::Value {
 impl TestCluster {
     /// Restarts a member with this `MOVE_RATE`, so that a joint epoch lasts.
     fn slow_down_streaming(&mut self, node: u16, bytes_per_second: u64) {
-        self.adjust = Box::new(move |config| config.cluster.as_mut().unwrap().changes.move_rate = bytes_per_second);
+        self.adjust = Box::new(move |config| config.cluster.as_mut().unwrap().reconfig.move_rate = bytes_per_second);
         self.boot(node);
         (A..self.members).for_each(|node| self.wait_for_health(node, "\"status\":\"ok\""));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::fixture::{A, B, C, CLIENTS, TestCluster, address, ip_of, put_with};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::api::auth::tokens::Right;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::tests::boot::{start, until_announced};
@@ -23,7 +23,7 @@ fn monitored(token: Option<&'static str>) -> TestCluster {
             config.monitor = monitor.clone();
         }
         if let Some(token) = token {
-            config.access_policy.tokens.add(token, Right::Write);
+            config.access_policy.tokens.add(token, Right::Write, None);
         }
     });
     cluster.started()

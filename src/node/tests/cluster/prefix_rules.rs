@@ -50,13 +50,13 @@ fn a_write_without_a_ttl_gets_that_of_its_rule() {
     for (line, body, expires) in WRITES {
         cluster.expect(A, "DELETE /kv/k", "", "200");
         cluster.expect(A, line, body, "200");
-        let ends_ms = cluster.ends_ms(B);
-        assert_eq!(ends_ms.is_some(), *expires, "{line} {body}");
+        let expiry_ms = cluster.expiry_ms(B);
+        assert_eq!(expiry_ms.is_some(), *expires, "{line} {body}");
         cluster.expect(A, "POST /incr?key=k", "", "200 2");
-        assert_eq!(cluster.ends_ms(B), ends_ms, "an increment after {line}");
+        assert_eq!(cluster.expiry_ms(B), expiry_ms, "an increment after {line}");
     }
     cluster.expect(A, "POST /expire?key=k&ttl=none", "", "200");
-    assert_eq!(cluster.ends_ms(B), None);
+    assert_eq!(cluster.expiry_ms(B), None);
 }
 
 #[test]

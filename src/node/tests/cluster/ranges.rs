@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::test_size::seeds;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::{put_all, with_client};
 
 fn keys(prefix: &str, count: usize) -> Vec<String> {

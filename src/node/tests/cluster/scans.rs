@@ -9,7 +9,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::SCANS_PER_CORE_MAX;
 use crate::base::test_size::seeds;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::Client;
 
 const KEYS: usize = 900;

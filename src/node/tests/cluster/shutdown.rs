@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, ip_of, put_with, with_majorities};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::{seeds, sized};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net};

@@ -397,7 +397,7 @@ fn a_member_is_not_taken_for_an_old_copy_after_its_removal_as_lost_is_cancelled(
     let mut cluster = TestCluster::new(0);
     cluster.gc_grace = Some(Duration::from_secs(4));
     cluster.repair_every = Some(Duration::from_secs(2));
-    cluster.adjust = Box::new(|config| config.cluster.as_mut().expect("a member").changes.move_rate = 1);
+    cluster.adjust = Box::new(|config| config.cluster.as_mut().expect("a member").reconfig.move_rate = 1);
     let cluster = cluster.started();
     (0..10).for_each(|at| write(&cluster, A, (&format!("k{at}"), Some("v")), 3));
     cluster.world.run_for(Duration::from_secs(2));

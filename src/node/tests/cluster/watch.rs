@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::base::limits::{FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::rt::memory_pool::MemoryPool;
 
 const MOMENT: Duration = Duration::from_millis(400);

@@ -42,11 +42,11 @@ impl TestCluster {
             let cluster = config.cluster.as_mut().unwrap();
             let topology = cluster.topology.clone();
             cluster.topology = topology.with_zone_replicas(replicas.clone()).unwrap();
-            (cluster.comparing, cluster.changes) = Default::default();
+            (cluster.anti_entropy, cluster.reconfig) = Default::default();
             if let Some(grace) = gc_grace {
                 config.store.memtable_bytes = 2 << 10;
-                cluster.comparing.every = Some(grace / 5);
-                cluster.comparing.age_min = grace / 10;
+                cluster.anti_entropy.every = Some(grace / 5);
+                cluster.anti_entropy.age_min = grace / 10;
             }
         });
         for node in sites.nodes() {

@@ -12,7 +12,7 @@ use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };
 use crate::base::test_size::seeds;
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::node::shared::error::NodeError;
 use crate::rt::Rt;
 use crate::rt::sim::World;

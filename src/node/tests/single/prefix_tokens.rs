@@ -15,9 +15,9 @@ const REFUSED: &str = "403 this token is limited to prefixes";
 /// The token `all` reaches every key, and the token `app` only these prefixes.
 fn credentials(prefixes: &[&str]) -> Credentials {
     let mut tokens = Tokens::default();
-    tokens.add("all", Right::Write);
+    tokens.add("all", Right::Write, None);
     let prefixes = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-    tokens.add_with_scope("app", Right::Write, Some(Scope { prefixes }));
+    tokens.add("app", Right::Write, Some(Scope { prefixes }));
     Credentials { tokens, tls: None, is_stale: false }
 }
 

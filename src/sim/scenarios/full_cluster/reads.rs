@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Remedy, Scenario, TTL, value_of};
-use crate::http::request::Method;
+use crate::http::Method;
 use crate::sim::Violation;
 
 /// The number of keys that are written once the disks are full.

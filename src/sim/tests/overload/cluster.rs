@@ -40,9 +40,9 @@ fn quorum_reads_are_answered_at_the_capacity_of_the_disks_and_cached_ones_are_no
         assert!(health.contains("\"status\":\"ok\"") && health.contains("overload_warning"), "{health}");
     }
     // A read takes two of the 600 operations a second, and a hedged one takes three.
-    let found = tally(world, &cold, began..);
+    let found = count_outcomes(world, &cold, began..);
     assert!(found.answered >= 3 * 200 * 8 / 10 && found.given_up <= 180, "{found:?}");
-    let found = tally(world, &warm, ..);
+    let found = count_outcomes(world, &warm, ..);
     assert_eq!(found.answered, 150, "{found:?}");
 }
 
@@ -53,7 +53,7 @@ fn quorum_reads_are_answered_if_clients_wait_longer_than_members_do() {
     let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
     let began = cluster.world.now();
     offer(&rush, 600, 16 * SECOND, 10 * SECOND, cold_get);
-    let found = tally(&cluster.world, &rush, began + 11 * SECOND..);
+    let found = count_outcomes(&cluster.world, &rush, began + 11 * SECOND..);
     assert!(found.answered >= 5 * 300 * 8 / 10 && found.given_up + found.failed == 0, "{found:?}");
 }
 
@@ -67,7 +67,7 @@ fn puts_and_scans_are_answered_if_clients_wait_longer_than_members_do() {
         let began = cluster.world.now();
         offer(&rush, 2 * capacity, 32 * SECOND, 10 * SECOND, request);
         // The members first finish the work of the requests that have timed out.
-        let found = tally(&cluster.world, &rush, began + 26 * SECOND..);
+        let found = count_outcomes(&cluster.world, &rush, began + 26 * SECOND..);
         assert!(found.answered as u32 >= 6 * capacity * 8 / 10 && found.given_up + found.failed == 0, "{found:?}");
     }
 }
@@ -82,7 +82,7 @@ fn a_frozen_member_begins_no_limit() {
     offer(&rush, 400, 4 * SECOND, TIMEOUT, request);
     cluster.world.run_for(SECOND);
     cluster.world.pause(ip_of(C));
-    let found = tally(&cluster.world, &rush, ..);
+    let found = count_outcomes(&cluster.world, &rush, ..);
     assert!(found.given_up > 50 && found.refused == 0, "{found:?}");
 }
 
@@ -101,7 +101,7 @@ fn a_member_whose_disk_hangs_does_not_get_the_writes_refused_that_do_not_need_it
             world.run_for(5 * SECOND);
         }
         offer(&to_one, 10, 10 * SECOND, 10 * SECOND, new_put);
-        let found = tally(world, &to_one, ..);
+        let found = count_outcomes(world, &to_one, ..);
         assert_eq!(found.answered, 100, "{starts_late}: {found:?}");
     }
 }
@@ -125,7 +125,7 @@ fn transactions_on_one_key_are_answered_although_each_core_sees_few_of_them() {
         let rush = Rush::new(&cluster.client, ip_of(A)..=ip_of(C));
         let began = world.now();
         offer(&rush, offered, 20 * SECOND, SECOND, |number| order("popular", number));
-        let found = tally(world, &rush, began + 10 * SECOND..);
+        let found = count_outcomes(world, &rush, began + 10 * SECOND..);
         assert!(found.answered >= 10 * 50 * 8 / 10 && found.given_up as u32 <= offered, "{offered}: {found:?}");
         world.run_for(5 * SECOND);
     }

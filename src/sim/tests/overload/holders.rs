@@ -12,7 +12,7 @@ fn send_at_once(node: &TestCluster, requests: Vec<String>) -> Vec<Option<Version
     let count = requests.len() as u32;
     let request = move |number| (vec![requests[number as usize].clone().into_bytes()], Patience::Closes(10 * SECOND));
     rush.offer(1000 * count, SECOND / 1000, request);
-    let found = tally(&node.world, &rush, ..);
+    let found = count_outcomes(&node.world, &rush, ..);
     assert_eq!(found.answered, HOLDERS, "{found:?}");
     let mut exchanges = rush.exchanges.take();
     exchanges.sort_by_key(|exchange| exchange.number);
@@ -44,7 +44,7 @@ fn holders_renew_and_release_their_locks_in_a_rush_of_other_conditional_writes()
     }
     each("DELETE", "", versions);
     let released_at = node.world.now();
-    assert!(tally(&node.world, &rush, released_at..).refused > 0);
+    assert!(count_outcomes(&node.world, &rush, released_at..).refused > 0);
 }
 
 #[test]
@@ -59,5 +59,5 @@ fn terraform_stores_and_unlocks_its_states_in_a_rush_of_transactions() {
     each("POST", "?ID=ada", "state");
     each("UNLOCK", "", r#"{"ID":"ada"}"#);
     let unlocked_at = node.world.now();
-    assert!(tally(&node.world, &rush, unlocked_at..).refused > 0);
+    assert!(count_outcomes(&node.world, &rush, unlocked_at..).refused > 0);
 }

@@ -83,31 +83,31 @@ fn offer(
 fn capacity(world: &World, rush: &Rc<Rush>, request: fn(u64) -> String) -> u32 {
     let began = world.now();
     rush.repeat(4, 2 * SECOND, request);
-    tally(world, rush, began + SECOND..).answered as u32
+    count_outcomes(world, rush, began + SECOND..).answered as u32
 }
 
 /// Waits for the end of all requests, and counts those that were sent in `period`.
-fn tally(world: &World, rush: &Rush, period: impl RangeBounds<Instant>) -> Tally {
+fn count_outcomes(world: &World, rush: &Rush, period: impl RangeBounds<Instant>) -> Tally {
     while !rush.is_done() {
         world.run_for(SECOND / 100);
     }
-    let mut tally = Tally::default();
+    let mut count_outcomes = Tally::default();
     for exchange in rush.exchanges.borrow().iter().filter(|exchange| period.contains(&exchange.sent_at)) {
         for (reply, at) in &exchange.replies {
             let took = at.since(exchange.sent_at);
             match reply {
                 Reply::Answer { status: 200, .. } => {
-                    tally.answered += 1;
-                    tally.longest_answer = tally.longest_answer.max(took);
+                    count_outcomes.answered += 1;
+                    count_outcomes.longest_answer = count_outcomes.longest_answer.max(took);
                 }
-                Reply::Lost => tally.given_up += 1,
+                Reply::Lost => count_outcomes.given_up += 1,
                 _ if is_overloaded(reply) => {
-                    tally.refused += 1;
-                    tally.slow_refusals += usize::from(took > SECOND / 10);
+                    count_outcomes.refused += 1;
+                    count_outcomes.slow_refusals += usize::from(took > SECOND / 10);
                 }
-                _ => tally.failed += 1,
+                _ => count_outcomes.failed += 1,
             }
         }
     }
-    tally
+    count_outcomes
 }

@@ -81,12 +81,12 @@ fn assert_keeps_answering(name: &str, request: fn(u64) -> String) {
         let calm = clients(&node);
         offer(&calm, capacity / 2, 4 * SECOND, TIMEOUT, request);
 
-        let found = tally(&node.world, &rush, began..);
+        let found = count_outcomes(&node.world, &rush, began..);
         let context = format!("{cores} cores, {capacity} a second: {found:?}");
         assert!(found.answered as u32 >= 4 * capacity * 8 / 10, "{context}");
         assert!(found.given_up as u32 <= 4 * offered / 10, "{context}");
         assert!(found.refused > 0 && found.slow_refusals == 0, "{context}");
-        let later = tally(&node.world, &calm, began + 6 * SECOND..);
+        let later = count_outcomes(&node.world, &calm, began + 6 * SECOND..);
         assert!(later.answered > 0 && later.refused + later.given_up == 0, "{later:?} after {context}");
         assert!(node.nodes[0].log.borrow().len() < 20, "{:#?}", node.nodes[0].log.borrow());
     }
@@ -133,7 +133,7 @@ fn the_metrics_show_a_limit_while_it_lasts_and_a_setting_turns_it_off() {
         } else {
             assert_eq!([limit, timeout_ms], [0, 0]);
         }
-        assert_eq!(tally(&node.world, &rush, ..).refused > 0, is_on);
+        assert_eq!(count_outcomes(&node.world, &rush, ..).refused > 0, is_on);
         node.world.run_for(5 * SECOND);
         assert_eq!(shown(), [0, 0]);
     }
@@ -146,9 +146,9 @@ fn reads_from_memory_are_served_while_others_overload_the_disk() {
     let cold = overload(&node, 600, 2 * SECOND, cold_get);
     let warm = clients(&node);
     offer(&warm, 200, 2 * SECOND, TIMEOUT, |number| get(&format!("/kv/warm{}", number % 10)));
-    let found = tally(&node.world, &warm, ..);
+    let found = count_outcomes(&node.world, &warm, ..);
     assert!(found.answered == 400 && found.longest_answer < TIMEOUT / 10, "{found:?}");
-    assert!(tally(&node.world, &cold, ..).refused > 0);
+    assert!(count_outcomes(&node.world, &cold, ..).refused > 0);
     assert_eq!(node.metric(A, "reads_failed"), 0, "a refusal is no failure");
 }
 
@@ -162,9 +162,9 @@ fn a_rush_of_counts_gets_no_other_scan_refused() {
     for target in ["/scan?prefix=warm", "/scan?prefix=warm&limit=5"] {
         offer(&others, 50, 2 * SECOND, TIMEOUT, |_| get(target));
     }
-    let found = tally(&node.world, &others, ..);
+    let found = count_outcomes(&node.world, &others, ..);
     assert_eq!(found.answered, 200, "{found:?}");
-    assert!(tally(&node.world, &counts, began..).refused > 0);
+    assert!(count_outcomes(&node.world, &counts, began..).refused > 0);
 }
 
 #[test]
@@ -178,10 +178,10 @@ fn a_limit_begins_although_most_reads_are_answered_from_memory() {
     }
     let cold = overload(&node, 400, 2 * SECOND, cold_get);
     let began = node.world.now();
-    let found = tally(&node.world, &cold, began..);
+    let found = count_outcomes(&node.world, &cold, began..);
     assert!(found.answered >= 2 * 200 * 8 / 10 && found.given_up <= 80, "{found:?}");
     for rush in &warm {
-        let found = tally(&node.world, rush, began..);
+        let found = count_outcomes(&node.world, rush, began..);
         assert_eq!(found.refused + found.given_up + found.failed, 0, "{found:?}");
     }
 }
@@ -209,25 +209,25 @@ fn a_popular_key_does_not_get_the_writes_of_other_keys_refused() {
     let others = clients(&node);
     offer(&others, 150, 2 * SECOND, TIMEOUT, |number| order(&format!("other{number}"), 0));
     offer(&others, 150, 2 * SECOND, TIMEOUT, |_| post("/incr?key=counter", ""));
-    let found = tally(&node.world, &others, ..);
+    let found = count_outcomes(&node.world, &others, ..);
     assert_eq!(found.answered, 600, "{found:?}");
-    assert!(tally(&node.world, &popular, ..).refused > 0);
+    assert!(count_outcomes(&node.world, &popular, ..).refused > 0);
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_token_that_asks_for_little_keeps_its_reserve() {
     let mut tokens = Tokens::default();
-    tokens.add("busy", Right::Write);
-    tokens.add("modest", Right::Write);
+    tokens.add("busy", Right::Write, None);
+    tokens.add("modest", Right::Write, None);
     let credentials = Latest::new(Credentials { tokens, tls: None, is_stale: false });
     let node = slow_node_with(1, move |config| config.credentials = Some(credentials.clone()));
     let busy = overload(&node, 600, 2 * SECOND, |number| by("busy", &cold_get(number)));
     let modest = clients(&node);
     offer(&modest, 20, 2 * SECOND, TIMEOUT, |number| by("modest", &cold_get(number + 1500)));
-    let found = tally(&node.world, &modest, ..);
+    let found = count_outcomes(&node.world, &modest, ..);
     assert_eq!(found.answered, 40, "{found:?}");
-    assert!(tally(&node.world, &busy, ..).refused > 0);
+    assert!(count_outcomes(&node.world, &busy, ..).refused > 0);
 }
 
 #[test]
@@ -238,9 +238,9 @@ fn many_patient_clients_are_not_refused_for_some_that_leave() {
         let (patient, impatient) = (clients(&node), clients(&node));
         patient.repeat(200, 5 * SECOND, cold_get);
         offer(&impatient, per_second, 5 * SECOND, timeout, |number| cold_get(number + 1500));
-        let found = tally(&node.world, &patient, ..);
+        let found = count_outcomes(&node.world, &patient, ..);
         assert!(found.answered > 0 && found.refused == 0, "{per_second} leave after {timeout:?}: {found:?}");
-        assert!(tally(&node.world, &impatient, ..).given_up > 0);
+        assert!(count_outcomes(&node.world, &impatient, ..).given_up > 0);
     }
 }
 
@@ -252,8 +252,8 @@ fn a_limit_ends_when_only_patient_clients_exceed_it() {
     let began = node.world.now();
     let patient = clients(&node);
     patient.repeat(200, 6 * SECOND, cold_get);
-    assert!(tally(&node.world, &patient, ..).refused > 0);
-    let found = tally(&node.world, &patient, began + 4 * SECOND..);
+    assert!(count_outcomes(&node.world, &patient, ..).refused > 0);
+    let found = count_outcomes(&node.world, &patient, began + 4 * SECOND..);
     assert!(found.answered > 0 && found.refused == 0, "{found:?}");
 }
 
@@ -267,9 +267,9 @@ fn a_pause_of_the_disk_gets_requests_refused_only_while_its_backlog_lasts() {
     node.world.disk(ip_of(A)).slow_down(3 * SECOND);
     node.world.run_for(SECOND / 10);
     node.world.disk(ip_of(A)).slow_down(Duration::ZERO);
-    let found = tally(&node.world, &rush, ..resumed);
+    let found = count_outcomes(&node.world, &rush, ..resumed);
     assert!(found.given_up > 100 && found.refused == 0, "{found:?}");
-    let found = tally(&node.world, &rush, resumed + SECOND..);
+    let found = count_outcomes(&node.world, &rush, resumed + SECOND..);
     assert!(found.answered > 100 && found.refused + found.given_up == 0, "{found:?}");
 }
 
@@ -284,7 +284,7 @@ fn requests_whose_clients_have_left_are_cancelled_with_an_answer() {
         rush.offer(per_second, TIMEOUT, move |number| {
             (vec![request(number).into_bytes()], Patience::HalfCloses(TIMEOUT))
         });
-        let found = tally(&node.world, &rush, ..);
+        let found = count_outcomes(&node.world, &rush, ..);
         assert!(found.slow_refusals > found.answered / 5 && found.given_up == 0, "{}: {found:?}", request(0));
         assert_eq!(found.refused, found.slow_refusals, "no limit had begun");
     }
@@ -295,7 +295,7 @@ fn a_client_that_closes_its_side_at_once_has_not_left() {
     let node = slow_node(1);
     let rush = clients(&node);
     rush.offer(600, 2 * SECOND, |number| (vec![new_put(number).into_bytes()], Patience::HalfCloses(Duration::ZERO)));
-    let found = tally(&node.world, &rush, ..);
+    let found = count_outcomes(&node.world, &rush, ..);
     assert!(found.answered == 1200 && found.longest_answer > TIMEOUT, "{found:?}");
 }
 
@@ -308,9 +308,9 @@ fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable()
         let requests = [put(&format!("a{number}"), "v"), get("/kv/warm0"), put(&format!("b{number}"), "v")];
         (requests.map(String::into_bytes).into(), Patience::Closes(10 * SECOND))
     });
-    tally(&node.world, &rush, ..);
+    count_outcomes(&node.world, &rush, ..);
     node.world.run_for(3 * SECOND);
-    assert!(tally(&node.world, &pipelines, ..).refused > 0);
+    assert!(count_outcomes(&node.world, &pipelines, ..).refused > 0);
     let mut both_refused = 0;
     for exchange in pipelines.exchanges.take() {
         let [(first, _), (read, _), (last, _)] = &exchange.replies[..] else { panic!("three replies") };
@@ -324,7 +324,7 @@ fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable()
     }
     assert!(both_refused > 0);
     offer(&pipelines, 100, SECOND / 10, 10 * SECOND, new_put);
-    assert_eq!(tally(&node.world, &pipelines, ..).answered, 10);
+    assert_eq!(count_outcomes(&node.world, &pipelines, ..).answered, 10);
 }
 
 #[test]

@@ -17,7 +17,7 @@ struct Shard {
 
 impl Shard {
     fn write(&mut self, key: &[u8], version_ms: u64, expires_at_ms: Option<u64>) {
-        let meta = Metadata { ends_ms: expires_at_ms, ..Metadata::default() };
+        let meta = Metadata { expiry_ms: expires_at_ms, ..Metadata::default() };
         let entry = meta.wrap(Version::at_ms(version_ms), State::text("v"));
         let stored = self.rows.entry(key.to_vec()).or_default();
         *stored = (entry.version, expires_at_ms).max(*stored);

@@ -152,7 +152,7 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
         let mut shard = open_with(&rt, options(), Some(4)).await;
         shard.shared.filter_prefixes(false);
         let version = |hlc| Version { hlc, origin: 7 };
-        let meta = Metadata { mark: Some(5), ..Metadata::default() };
+        let meta = Metadata { idempotency_hash: Some(5), ..Metadata::default() };
         let rows = [
             ("a", Metadata::default().wrap(version(258), State::text("large"))),
             ("b", Metadata::default().wrap(version(259), State::text("1"))),
@@ -246,7 +246,7 @@ fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
 fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
         let mut model = Model::new();
-        let meta = Metadata { ends_ms: Some(u64::MAX / 2), ..Metadata::default() };
+        let meta = Metadata { expiry_ms: Some(u64::MAX / 2), ..Metadata::default() };
         shard.put_values(&mut model, 0..40, meta).await;
         shard.settle().await;
         world.disk(1).rot_reads(".blob", 1);
@@ -340,7 +340,7 @@ fn expiry_and_cleanup_free_blob_files() {
     with_shard(async |rt, world, mut shard| {
         let mut model = Model::new();
         let disk = world.disk(1);
-        let meta = Metadata { ends_ms: Some(rt.wall_ms() + 30_000), ..Metadata::default() };
+        let meta = Metadata { expiry_ms: Some(rt.wall_ms() + 30_000), ..Metadata::default() };
         for n in 0..100 {
             shard.put_values(&mut model, [2 * n].into_iter(), Metadata::default()).await;
             shard.put_values(&mut Model::new(), [2 * n + 1].into_iter(), meta).await;

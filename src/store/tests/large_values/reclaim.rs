@@ -78,15 +78,15 @@ impl TestShard {
                 } else {
                     rng.usize(..200)
                 };
-                let ends_ms = (rng.u8(..8) == 0).then(|| self.store.rt.wall_ms() + 1000);
-                let entry = self.next_entry(bytes, Metadata { ends_ms, ..Metadata::default() });
+                let expiry_ms = (rng.u8(..8) == 0).then(|| self.store.rt.wall_ms() + 1000);
+                let entry = self.next_entry(bytes, Metadata { expiry_ms, ..Metadata::default() });
                 model.remove(&key);
                 if round > 0 && rng.u8(..8) == 0 {
                     self.write_all([key].into_iter(), None).await;
                     continue;
                 }
                 assert!(self.try_store(&key, entry.as_entry()).await);
-                model.extend(ends_ms.is_none().then_some((key, entry)));
+                model.extend(expiry_ms.is_none().then_some((key, entry)));
             }
         }
         model

@@ -39,12 +39,11 @@ mod transaction;
 pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;
 pub(super) use self::transaction::parse_transaction;
-pub use crate::compat::bodies::{BadBody, batch, put};
 pub(crate) use crate::node::coordinator::batch::Content;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub key: Cow<'a, str>,
     pub value: Cow<'a, str>,
 }
@@ -52,7 +51,7 @@ pub struct Item<'a> {
 /// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
 /// options.
 #[inline(always)] // Lets the caller see that a plain put has no options.
-pub(crate) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
+pub fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
     match plain_items::parse_one(body) {
         Some(item) => Ok((item.key, item.content, WriteOptions::default())),
         None => parse_any_put(body),

@@ -98,14 +98,14 @@ fn the_time_of_a_cursor_wins_over_that_of_the_query() {
 #[test]
 fn an_expired_value_can_be_read_until_its_expiry() {
     alone_and_in_a_cluster(|cluster| {
-        let ends_ms = cluster.mark_ms() + 1_000;
-        cluster.expect(A, &format!("PUT /kv/k?ends={ends_ms}"), "v", "200");
+        let expiry_ms = cluster.mark_ms() + 1_000;
+        cluster.expect(A, &format!("PUT /kv/k?ends={expiry_ms}"), "v", "200");
         cluster.world.run_for(Duration::from_secs(3));
         cluster.expect(A, "POST /compact", "", "20");
         cluster.world.run_for(Duration::from_secs(1));
         cluster.expect(A, "POST /txn", r#"{"items":[{"key":"k","by":1,"max":0}]}"#, "412");
-        cluster.expect(A, &format!("GET /kv/k?at={}", ends_ms - 1), "", "200 v");
-        cluster.expect(A, &format!("GET /kv/k?at={ends_ms}"), "", "404");
+        cluster.expect(A, &format!("GET /kv/k?at={}", expiry_ms - 1), "", "200 v");
+        cluster.expect(A, &format!("GET /kv/k?at={expiry_ms}"), "", "404");
     });
 }
 
@@ -180,7 +180,7 @@ fn a_bad_time_and_a_time_on_a_write_or_a_watch_are_rejected() {
 #[test]
 fn a_token_reads_the_past_only_of_its_prefixes() {
     let mut tokens = Tokens::default();
-    tokens.add_with_scope("app", Right::Read, Some(Scope { prefixes: ["a/".to_owned()].into() }));
+    tokens.add("app", Right::Read, Some(Scope { prefixes: ["a/".to_owned()].into() }));
     let single = standalone(Some(Latest::new(Credentials { tokens, tls: None, is_stale: false })));
     for (target, allowed) in [
         ("/get?at=now&key=", "404"),

@@ -188,7 +188,7 @@ fn history_moves_at_the_move_rate_even_if_one_core_has_all_of_it() {
     cluster.members = 2;
     cluster.adjust = Box::new(|config| {
         config.prefix_rules = Some(Latest::new(rules(HOUR)));
-        config.cluster.as_mut().unwrap().changes.move_rate = RATE;
+        config.cluster.as_mut().unwrap().reconfig.move_rate = RATE;
     });
     cluster.nodes.iter_mut().for_each(|node| node.cores = 2);
     cluster.nodes().for_each(|node| cluster.boot(node));

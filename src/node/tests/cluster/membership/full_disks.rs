@@ -269,7 +269,7 @@ fn the_progress_of_compressed_tables_and_blob_files_follows_the_time() {
             config.store.memtable_bytes = 8 << 10;
             config.store.l0_files_max = 1;
             config.store.keys_per_block_max = 2;
-            config.cluster.as_mut().unwrap().changes.move_rate = 12 << 10;
+            config.cluster.as_mut().unwrap().reconfig.move_rate = 12 << 10;
         });
         (A..=B).for_each(|node| cluster.boot(node));
         (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));

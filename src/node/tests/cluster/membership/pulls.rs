@@ -29,7 +29,7 @@ fn with_lost_member(seed: u64, move_rate: u64) -> (TestCluster, Model, String) {
         config.prefix_rules = Some(Latest::new(PrefixRules::new(&[].into()).with_history(windows)));
         config.blob_threshold = Some(200);
         config.tunables.piece_bytes_max = 400;
-        config.cluster.as_mut().unwrap().changes.move_rate = move_rate;
+        config.cluster.as_mut().unwrap().reconfig.move_rate = move_rate;
     });
     cluster.setup(B).shards.set(2);
     cluster.wipe(B, 101);

@@ -20,9 +20,9 @@ fn create(members: usize, memtable_bytes: u64, full_interval: Option<Duration>) 
     cluster.adjust = Box::new(move |config| {
         config.store.memtable_bytes = memtable_bytes;
         config.repair_full_interval = full_interval;
-        let comparing = &mut config.cluster.as_mut().expect("a member").comparing;
-        comparing.rows = 50;
-        comparing.heads_max = 400;
+        let anti_entropy = &mut config.cluster.as_mut().expect("a member").anti_entropy;
+        anti_entropy.rows = 50;
+        anti_entropy.versions_max = 400;
     });
     cluster
 }

@@ -169,7 +169,7 @@ pub(super) fn no_needless_refusal(
     rushes.iter().for_each(|rush| rush.stop());
     for ((group, rush), shed_before) in groups.iter().zip(&rushes).zip(shed_before) {
         let needs_slow_disk = group.work.level == "all" && matches!(machines.flaw, Flaw::SlowDisk(_));
-        let found = tally(world, rush, settled(group)..);
+        let found = count_outcomes(world, rush, settled(group)..);
         if found.refused > 0 && testbed.shed(group.work.kind) > shed_before && !needs_slow_disk {
             return Err(format!("needless refusals for {group:?}: {found:?}\n{offers:?}"));
         }
@@ -202,7 +202,7 @@ fn count_answers(testbed: Testbed, offers: &[Offer], answers: &mut Answers) {
     testbed.world().run_for(10 * longest_timeout);
     rushes.iter().for_each(|rush| rush.stop());
     for (Offer { group, .. }, rush) in offers.iter().zip(&rushes) {
-        let found = tally(testbed.world(), rush, ..);
+        let found = count_outcomes(testbed.world(), rush, ..);
         // A node cannot know what other members have in memory.
         let is_exempt = group.work.is_cached && testbed.machines.members > 3;
         *answers.entry(group.work.kind).or_default() += if is_exempt { 0 } else { found.answered };
@@ -278,5 +278,5 @@ fn rush(machines: Machines, groups: &[Group], offers: &[Offer], span: Duration) 
     let settled = world.now();
     world.run_for(span + timeout);
     rushes.iter().for_each(|rush| rush.stop());
-    tally(world, &rushes[0], settled..settled + span)
+    count_outcomes(world, &rushes[0], settled..settled + span)
 }

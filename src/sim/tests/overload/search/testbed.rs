@@ -239,7 +239,7 @@ impl Testbed {
             let began = self.world().now();
             rush.repeat(clients, span + SECOND, move |number| work.request(number));
             let ended = began + SECOND + span;
-            let found = tally(self.world(), &rush, began..);
+            let found = count_outcomes(self.world(), &rush, began..);
             let exchanges = rush.exchanges.take();
             let replies = exchanges.iter().flat_map(|exchange| &exchange.replies);
             let answers = replies.filter(|(reply, at)| is_answer(reply) && (began + SECOND..ended).contains(at));

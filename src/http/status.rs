@@ -1,3 +1,0 @@
-//! The public status codes and parse errors.
-
-pub use crate::compat::http::{Reject, Status};
