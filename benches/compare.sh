@@ -3,8 +3,4 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The tests of the releases source this line.
-# shellcheck disable=SC2034,SC2154
-on_core_0() { taskset -c 0 "$@" >"$dir/log.${#started[@]}.${1##*/}" 2>&1 & started+=($!); last=$!; }
-
 exec python3 -B benches/compare/main.py "$@"

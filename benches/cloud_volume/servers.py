@@ -128,18 +128,8 @@ class Store:
         return sum(json.loads(server.metrics())["cache_misses"] for server in self.servers)
 
     def wait_until_healthy(self) -> None:
-        """Waits as the build's manual says for an upgrade. With `-wait`, that includes filling the caches."""
-        if "-wait" in output_of([self.program, "status", "-help"]):
-            self.command(f"status -wait {IDLE_TIMEOUT_S}s")
-            return
-        deadline = time.monotonic() + IDLE_TIMEOUT_S
-        while time.monotonic() < deadline:
-            with contextlib.suppress(Failed):
-                self.command("status")
-                if not any(json.loads(server.metrics()).get("hint_bytes") for server in self.servers):
-                    return
-            time.sleep(0.5)
-        raise Failed(f"the nodes are not healthy after {IDLE_TIMEOUT_S} s")
+        """Waits as the manual says for an upgrade, which includes filling the caches."""
+        self.command(f"status -wait {IDLE_TIMEOUT_S}s")
 
 
 @contextlib.contextmanager

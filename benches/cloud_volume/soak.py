@@ -75,11 +75,9 @@ class Soak:
             "most memtables awaiting a flush": max(it["frozen_memtables"] for it in samples),
             "most MB of tables": max(it["sstable_bytes"] for it in samples) / 1e6,
             "compactions per member": statistics.mean(it[-1]["compactions"] - it[0]["compactions"] for it in by_member),
+            "most sorted runs of a member": max(it["sorted_runs"] for it in samples),
+            "seconds throttled, sum of all members": sum(it["shards_throttled"] > 0 for it in samples),
         }
-        # Releases before 0.15.0 do not report these.
-        if "sorted_runs" in samples[0]:
-            figures["most sorted runs of a member"] = max(it["sorted_runs"] for it in samples)
-            figures["seconds throttled, sum of all members"] = sum(it["shards_throttled"] > 0 for it in samples)
         self.add(third, figures)
 
     def verify_and_restart(self) -> None:

@@ -92,7 +92,7 @@ def offer(client: str, row: Row, urls: Sequence[str], rate: int, timeout_s: floa
 
 
 def measure(kvstore: str, row: Row, volume: Volume, flags: argparse.Namespace) -> list[str]:
-    """Returns a cell for each load. The first program is the client, because older ones lack its report."""
+    """Returns a cell for each load. The first program is the client of all."""
     client = flags.programs[0]
     cells = []
     with contextlib.ExitStack() as stack:

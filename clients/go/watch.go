@@ -13,12 +13,8 @@ import (
 	"time"
 )
 
-const (
-	// A watch asks for a line every second, so a silence of this length means that its connection is broken.
-	heartbeatSilence = 4 * time.Second
-	// Nodes up to 0.12.0 send a line only every 15 s.
-	oldNodeSilence = 20 * time.Second
-)
+// A watch asks for a line every second, so a silence of this length means that its connection is broken.
+const heartbeatSilence = 4 * time.Second
 
 // WatchOptions say what a watch follows. The zero value follows all keys.
 type WatchOptions struct {
@@ -91,10 +87,7 @@ func (w *watch) run(ctx context.Context) error {
 			<-probe
 		}
 		n := w.cluster.bestNode()
-		failure := w.follow(ctx, n, true)
-		if failure != nil && failure.Code == "unknown_parameter" {
-			failure = w.follow(ctx, n, false)
-		}
+		failure := w.follow(ctx, n)
 		switch {
 		case failure == nil:
 			return nil
@@ -125,20 +118,15 @@ func endOf(ctx context.Context) error {
 }
 
 // follow yields the events of one connection.
-func (w *watch) follow(ctx context.Context, n *node, hasHeartbeat bool) *Error {
-	r, silence := w.request(), oldNodeSilence
-	if hasHeartbeat {
-		r.query.Set("heartbeat", "1s")
-		silence = heartbeatSilence
-	}
-	c, failure := n.connect(ctx, silence)
+func (w *watch) follow(ctx context.Context, n *node) *Error {
+	c, failure := n.connect(ctx, heartbeatSilence)
 	if failure != nil {
 		return failure
 	}
 	defer c.close()
 	defer context.AfterFunc(ctx, c.close)()
-	c.silence = silence
-	response, err := c.send(r.toHTTP(n.host, n.header), silence)
+	c.silence = heartbeatSilence
+	response, err := c.send(w.request().toHTTP(n.host, n.header), heartbeatSilence)
 	if err == nil {
 		n.markAnswered()
 		if failure, err = w.read(ctx, response); err == nil {
@@ -150,7 +138,7 @@ func (w *watch) follow(ctx context.Context, n *node, hasHeartbeat bool) *Error {
 }
 
 func (w *watch) request() *request {
-	o, query := w.options, url.Values{}
+	o, query := w.options, url.Values{"heartbeat": {"1s"}}
 	for name, value := range map[string]string{"prefix": o.Prefix, "key": o.Key, "after": o.After} {
 		if value != "" {
 			query.Set(name, value)

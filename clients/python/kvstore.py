@@ -47,8 +47,6 @@ Duration = str | float | timedelta
 
 # A watch asks for a line every second, so a silence of this length means that its connection is broken.
 HEARTBEAT_SILENCE_SECONDS = 4.0
-# Nodes up to 0.12.0 send a line only every 15 s.
-WATCH_SILENCE_SECONDS = 20.0
 CONNECT_SECONDS = 3.0
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
@@ -714,19 +712,12 @@ class _Watch:
             self._connection.interrupt()
 
     def lines_from(self, node: "_Node") -> Iterator[Json]:
-        try:
-            yield from self._stream(node, {**self.query, "heartbeat": "1s"}, HEARTBEAT_SILENCE_SECONDS)
-        except Error as error:
-            if error.code != "unknown_parameter":
-                raise
-            yield from self._stream(node, self.query, WATCH_SILENCE_SECONDS)
-
-    def _stream(self, node: "_Node", query: Query, silence: float) -> Iterator[Json]:
         """Yields the lines of one connection, and raises an Error when it ends."""
-        connection = self._connection = node.connect(silence)
+        request = _Request("GET", _target("/watch", {**self.query, "heartbeat": "1s"}), None, self._headers)
+        connection = self._connection = node.connect(HEARTBEAT_SILENCE_SECONDS)
         try:
             with closing(connection):
-                response = connection.send(_Request("GET", _target("/watch", query), None, self._headers), silence)
+                response = connection.send(request, HEARTBEAT_SILENCE_SECONDS)
                 node.mark_answered()
                 if response.status != 200:
                     raise _error(response, response.read(), is_write=False)

@@ -510,8 +510,6 @@ pub(crate) const BACKUP_HOLD_LEASE: Duration = Duration::from_secs(5);
 pub(crate) const BACKUP_HOLDS_MAX: usize = 16;
 /// How long a download counts as running after its last report. Afterwards, another run may remove its backup.
 pub(crate) const BACKUP_DOWNLOAD_LEASE: Duration = Duration::from_secs(10);
-/// How long a download counts as running if its command is too old to send reports.
-pub(crate) const BACKUP_UNREPORTED_DOWNLOAD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The number of bytes of a backup that are read and sent at a time.
 pub(crate) const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 

@@ -45,8 +45,6 @@ pub(crate) struct Client {
     pub rng: fastrand::Rng,
     /// The highest version of each key that this client has received.
     newest: BTreeMap<u16, Version>,
-    /// True if about half of the scans run in reverse. Nodes before 0.9.0 refuse some of those.
-    scans_both_ways: bool,
 }
 
 impl Client {
@@ -57,13 +55,7 @@ impl Client {
             config,
             rng: fastrand::Rng::with_seed(seed.wrapping_mul(37) ^ u64::from(id)),
             newest: BTreeMap::new(),
-            scans_both_ways: false,
         }
-    }
-
-    /// Makes about half of the scans run in reverse.
-    pub(crate) fn with_reverse_scans(self) -> Client {
-        Client { scans_both_ways: true, ..self }
     }
 
     /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
@@ -94,10 +86,7 @@ impl Client {
             let items = (0..self.rng.usize(1..6)).map(|_| (self.rng.u16(keys.clone()), new_value()));
             Operation::Batch { items: items.collect() }
         } else if is_drawn(op_mix.scan) {
-            let mut bounds = [(); 2].map(|()| self.rng.u16(keys.clone()));
-            if !self.scans_both_ways {
-                bounds.sort_unstable();
-            }
+            let bounds = [(); 2].map(|()| self.rng.u16(keys.clone()));
             Operation::Scan(Rows {
                 from: bounds[0],
                 to: bounds[1],

@@ -50,7 +50,7 @@ impl Client {
             rt: rt.clone(),
             id,
             encoding: config.encoding.clone(),
-            workload: client::Client::new(id, plan.seed, config).with_reverse_scans(),
+            workload: client::Client::new(id, plan.seed, config),
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             connection: Connection::new(rt),

@@ -266,19 +266,6 @@ fn requests_and_keys_are_separate_and_the_slowest_kind_of_read_comes_first(brows
     assert_no_overflow(browser);
 }
 
-fn older_members_are_shown_without_the_figures_that_they_lack(browser: &mut Browser, all: &Value) {
-    let mut all = all.clone();
-    let older = all["members"][2].as_object_mut().expect("an object");
-    let newer = ["keys", "mget", "scan_", "core_", "cores_", "resident_", "memory_"];
-    older.retain(|name, _| !newer.iter().any(|start| name.starts_with(start)));
-    for seconds in [1, 2] {
-        mock_response(browser, &all, &json!({"name": "f:1", "uptime_ms": 1000 * seconds, "requests": 70 * seconds}));
-    }
-    wait_for_element_text(browser, "tbody tr:last-child", "up 70 0 – – – –");
-    wait_for_element_text(browser, ".charts", "Requests per second 70");
-    wait_for_element_text(browser, ".charts section:nth-child(2)", "without older members");
-}
-
 fn a_member_that_is_short_of_cpu_calls_no_other_slow(browser: &mut Browser, all: &Value) {
     let slow_peers = json!([{"name": "b:1", "latency_us": 40_000}]);
     mock_response(browser, all, &json!({"cores_waiting": 1, "core_cpu_wait_percent": 40, "slow_peers": slow_peers}));
@@ -402,7 +389,6 @@ fn each_problem_has_its_message_and_counters_become_rates() {
         wait_for_element_text(browser, "#sentence", words);
     }
     requests_and_keys_are_separate_and_the_slowest_kind_of_read_comes_first(browser, &all);
-    older_members_are_shown_without_the_figures_that_they_lack(browser, &all);
     a_member_that_is_short_of_cpu_calls_no_other_slow(browser, &all);
     what_says_nothing_is_hidden(browser, &all);
     purging_is_mentioned_once_it_is_overdue(browser, &all);

@@ -8,7 +8,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
-use crate::node::real_clients::runs;
 use crate::process::{Ended, Node, command, output, scratch, signal};
 
 fn bench(cwd: &std::path::Path, words: &[&str]) -> (Ended, String) {
@@ -296,23 +295,6 @@ fn a_rejected_body_is_reported_with_the_servers_message() {
     let (_, text) = bench(dir.path(), &words);
     let messages = "  [3]\tstatus 400: bad JSON: expected value at line 1 column 1, at \"```json\"\n";
     assert!(text.contains(messages), "{text}");
-}
-
-/// Runs the function of `benches/compare.sh` that starts a server, with two stand-ins that only print a word.
-#[test]
-fn servers_that_are_compared_do_not_share_a_log() {
-    let dir = scratch();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/compare.sh");
-    let starts = "dir=$2; started=(); source <(grep '^on_core_0()' \"$1\"); \
-                  on_core_0 echo first; on_core_0 printf second; wait";
-    let mut bash = std::process::Command::new("bash");
-    bash.args(["-c", starts, "bash", script]).arg(dir.path());
-    if !runs("taskset", &["-c", "0", "true"]) {
-        return println!("skipped: it needs taskset, and CPU 0");
-    }
-    output(&mut bash).exits(0);
-    let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a log");
-    assert_eq!((&*read("log.0.echo"), &*read("log.1.printf")), ("first\n", "second"));
 }
 
 #[test]

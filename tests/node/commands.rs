@@ -379,22 +379,17 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
 }
 
 #[test]
-fn line_separators_from_an_older_node_are_printed_as_escapes() {
+fn line_separators_are_printed_as_escapes() {
     let dir = scratch();
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let old = listener.local_addr().expect("it has one").to_string();
-    let row = "{\"key\":\"a\u{2028}\",\"value\":\"\u{85}é\u{2029}\",\"version\":\"v\"}\n";
-    for line in ["scan", "export -q", "watch -q"] {
-        let run = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                answer_once(&listener, 200, "x-ndjson", &format!("{row}{{\"end\":true,\"rows\":1}}\n"));
-                if line == "watch -q" {
-                    answer_once(&listener, 400, "json", "{}");
-                }
-            });
-            command(dir.path()).env("KVSTORE_URL", &old).run(line)
-        });
-        let text = run.out();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let address = url(&node);
+    command(dir.path())
+        .env("KVSTORE_URL", &address)
+        .input("{\"key\":\"a\u{2028}\",\"value\":\"\u{85}é\u{2029}\"}\n")
+        .run("import -q")
+        .exits(0);
+    for line in ["scan", "export -q"] {
+        let text = command(dir.path()).env("KVSTORE_URL", &address).run(line).out();
         assert!(text.starts_with(r#"{"key":"a\u2028","value":"\u0085é\u2029""#), "{line}: {text}");
     }
 }

@@ -1,7 +1,7 @@
 // Follows a watch from node to node.
 
 import { target, withRow } from "./encoding.js";
-import { hasCode, Unavailable } from "./errors.js";
+import { Unavailable } from "./errors.js";
 import { deferred, onAbort, sleep } from "./waiting.js";
 
 /** @import { WatchOptions } from "./api.js" */
@@ -11,8 +11,6 @@ import { deferred, onAbort, sleep } from "./waiting.js";
 
 // A watch asks for a line every second, so a silence of this length means that its connection is broken.
 const HEARTBEAT_SILENCE_MS = 4000;
-// Nodes up to 0.12.0 send a line only every 15 s.
-const WATCH_SILENCE_MS = 20_000;
 const LONGEST_PAUSE_MS = 1000;
 
 /** @param {Cluster} cluster @param {Query} query @param {AbortSignal} closing @param {WatchOptions} options */
@@ -52,7 +50,8 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
  * @param {Node} node @param {Query} query @param {AbortSignal} signal
  */
 async function* linesFrom(node, query, signal) {
-  for await (const text of streamFrom(node, query, signal)) {
+  const request = { target: target("/watch", { ...query, heartbeat: "1s" }), signal };
+  for await (const text of node.stream(request, HEARTBEAT_SILENCE_MS)) {
     signal.throwIfAborted();
     const line = JSON.parse(text);
     if ("error" in line) {
@@ -60,17 +59,5 @@ async function* linesFrom(node, query, signal) {
     }
     query.after = line.next ?? query.after;
     yield withRow(line);
-  }
-}
-
-/** @param {Node} node @param {Query} query @param {AbortSignal} signal */
-async function* streamFrom(node, query, signal) {
-  try {
-    yield* node.stream({ target: target("/watch", { ...query, heartbeat: "1s" }), signal }, HEARTBEAT_SILENCE_MS);
-  } catch (error) {
-    if (!hasCode(error, "unknown_parameter")) {
-      throw error;
-    }
-    yield* node.stream({ target: target("/watch", query), signal }, WATCH_SILENCE_MS);
   }
 }

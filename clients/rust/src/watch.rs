@@ -19,8 +19,6 @@ use crate::{Client, Error, Row};
 
 /// A watch asks for a line every second, so a silence of this length means that its connection is broken.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Nodes up to 0.12.0 send a line only every 15 s.
-const OLD_NODE_SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// What a watch reports. A change may be reported twice, and one that was soon overwritten may be left out.
 #[derive(Clone, Debug)]
@@ -197,7 +195,6 @@ struct Lines {
     node: Arc<Node>,
     connection: Connection,
     body: Incoming,
-    silence_max: Duration,
     buffer: Vec<u8>,
     /// The offset of the next line in `buffer`.
     start: usize,
@@ -205,14 +202,8 @@ struct Lines {
 
 impl Lines {
     async fn open(node: &Arc<Node>, request: &Request) -> Result<Lines, Error> {
-        let mut silence_max = SILENCE_MAX;
-        let mut opened = node.stream(&request.clone().with("heartbeat", "1s"), silence_max).await;
-        if opened.as_ref().is_err_and(|error| error.code() == Some("unknown_parameter")) {
-            silence_max = OLD_NODE_SILENCE_MAX;
-            opened = node.stream(request, silence_max).await;
-        }
-        let (connection, body) = opened?;
-        Ok(Lines { node: Arc::clone(node), connection, body, silence_max, buffer: Vec::new(), start: 0 })
+        let (connection, body) = node.stream(&request.clone().with("heartbeat", "1s"), SILENCE_MAX).await?;
+        Ok(Lines { node: Arc::clone(node), connection, body, buffer: Vec::new(), start: 0 })
     }
 
     /// Returns the next whole line, or an error when the stream ends.
@@ -227,7 +218,7 @@ impl Lines {
             self.buffer.drain(..self.start);
             self.start = 0;
             searched = self.buffer.len();
-            let reading = within(self.silence_max, self.connection.read(&mut self.body, &mut self.buffer));
+            let reading = within(SILENCE_MAX, self.connection.read(&mut self.body, &mut self.buffer));
             let has_more = reading.await.map_err(|cause| self.node.no_answer(cause, false, None))?;
             if !has_more {
                 return Err(Error::unavailable(format!("the stream from {} has ended", self.node.name())));

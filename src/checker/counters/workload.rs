@@ -25,8 +25,6 @@ pub(crate) struct CounterWorkload {
     keys: Keys,
     /// The last response that has named a version.
     last: Option<CounterCall>,
-    /// True once the nodes have acknowledged an increment.
-    is_supported: bool,
 }
 
 /// One request of the counter workload.
@@ -48,16 +46,10 @@ struct ReadRow {
 
 impl CounterWorkload {
     pub(crate) fn new(id: u16, seed: u64, keys: Keys) -> CounterWorkload {
-        CounterWorkload {
-            rng: fastrand::Rng::with_seed(seed.wrapping_mul(43) ^ u64::from(id)),
-            keys,
-            last: None,
-            is_supported: false,
-        }
+        CounterWorkload { rng: fastrand::Rng::with_seed(seed.wrapping_mul(43) ^ u64::from(id)), keys, last: None }
     }
 
-    /// Draws the next request for a key. `unique` must be a number above 0 that no other request uses. Until an
-    /// increment has succeeded, only increments are drawn, which older nodes refuse without writing anything.
+    /// Draws the next request for a key. `unique` must be a number above 0 that no other request uses.
     pub(crate) fn next(&mut self, key: u16, unique: u64, wall_ms: u64) -> CounterRequest {
         let last = self.last.filter(|call| call.key == key);
         let last_value = last.and_then(|call| match call.result {
@@ -70,7 +62,7 @@ impl CounterWorkload {
             _ => wall_ms + DISTANT_MS + unique,
         };
         let value = unique.cast_signed() * PUT_STEP;
-        let op = match self.rng.u8(..40) * u8::from(self.is_supported) {
+        let op = match self.rng.u8(..40) {
             0..22 => CounterOp::Increment { max: None, expiry_ms },
             22..26 => CounterOp::Increment { max: last_value.map(|value| value + self.rng.i64(1..4)), expiry_ms },
             roll @ 26..31 => {
@@ -131,16 +123,9 @@ impl CounterWorkload {
             Reply::Answer { status, version, body } => write_result(op, *status, *version, body)?,
         };
         let call = result.map(|result| CounterCall { key, invoke, complete, invoke_ms: wall_ms, op, result });
-        self.is_supported |= call.is_some_and(|call| call.is_applied());
         self.last = call.filter(|call| call.version().is_some()).or(self.last);
         Ok(call)
     }
-}
-
-/// True if the reply says that the node, or another member, runs a version without these requests.
-pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
-    matches!(reply, Reply::Answer { status: 404 | 503, body, .. }
-        if body.starts_with(b"no such endpoint") || body.starts_with(b"/incr, "))
 }
 
 fn read_result(status: u16, body: &[u8]) -> Result<Option<CounterResult>, String> {

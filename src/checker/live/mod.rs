@@ -33,7 +33,7 @@ pub(crate) use self::zones::Zones;
 use super::cas_workload::CasWorkload;
 use super::client::Client;
 use super::counters::call::CounterCall;
-use super::counters::workload::{CounterWorkload, needs_upgrade};
+use super::counters::workload::CounterWorkload;
 use super::encoding::Keys;
 use super::history::Record;
 use super::linearizability::Call;
@@ -69,8 +69,6 @@ enum ClientEvent {
     Transacted(Operation, CallResult),
     /// The balances of the bank at an earlier time.
     Paged(Version, Vec<i64>),
-    /// A member runs a version without increments.
-    NeedsUpgrade,
     /// See [`timed_client::TimedReply::refusal`].
     Refused(String),
     InvalidResponse(String),
@@ -112,7 +110,6 @@ pub fn run_clients(
             observations.bank.get_or_insert_default().add(&operation, &result);
         }
         ClientEvent::Paged(at, balances) => observations.bank.get_or_insert_default().add_past(at, &balances),
-        ClientEvent::NeedsUpgrade => observations.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
         ClientEvent::Refused(why) => {
             observations.refusal = Some(why);
@@ -222,9 +219,6 @@ fn run_counter_op(
 ) -> ClientEvent {
     let request = workload.next(key, unique, wall_ms());
     let timed = http.send(node, workload.request(&request));
-    if needs_upgrade(&timed.reply) {
-        return ClientEvent::NeedsUpgrade;
-    }
     if let Some(needed) = timed.refusal() {
         return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
     }
@@ -237,9 +231,7 @@ fn run_counter_op(
 /// Sends one transfer or snapshot of the bank.
 fn run_bank_op(op: Operation, http: &mut TimedClient<'_>, node: &Node, keys: &Keys) -> ClientEvent {
     let timed = http.send(node, op.request(keys, "quorum"));
-    let upgrade =
-        bank::needs_upgrade(&timed.reply).then_some("-transactions needs a version with /txn on every member");
-    if let Some(needed) = upgrade.or(timed.refusal()) {
+    if let Some(needed) = timed.refusal() {
         return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
     }
     match op.result(keys, &timed.reply) {

@@ -21,8 +21,6 @@ pub struct Observations {
     pub counter_calls: Vec<CounterCall>,
     /// The results of the transactions, if the run has any.
     pub bank: Option<BankResults>,
-    /// True if a member runs a version without increments.
-    pub needs_upgrade: bool,
     /// The number of reads that failed or were not answered, and of requests that could not be sent.
     pub unanswered: u64,
     /// The first few responses that no correct server gives.

@@ -156,7 +156,7 @@ impl Plan {
         Rules {
             moves,
             replication_factor: self.replication_factor,
-            // Members before 0.5.0 do not guarantee this order. For later members, `check_calls` checks it.
+            // `check_calls` checks this order, on the keys with conditional writes.
             ordered: false,
             // A standalone node does not report the versions of tombstones.
             deletions_told: self.replication_factor > 1,

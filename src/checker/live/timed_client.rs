@@ -72,11 +72,6 @@ impl TimedReply {
         match &self.reply {
             Reply::Answer { status: 401 | 403, .. } => Some("CLIENT_TOKEN must be a token that may write"),
             Reply::Answer { status: 421, .. } => Some("a node must be called by a name it knows"),
-            Reply::Answer { status: 400 | 503, body, .. }
-                if body.starts_with(b"unknown parameter") || body.starts_with(b"conditions and ttl need") =>
-            {
-                Some("-conditions needs 0.5.0 or later on every member")
-            }
             _ => None,
         }
     }

@@ -9,7 +9,6 @@ use std::ops::Range;
 
 use super::call::{Action, CallResult, Operation};
 use crate::base::version::Version;
-use crate::checker::response::Reply;
 
 /// The keys of the accounts, which follow those of the counters.
 pub(crate) const ACCOUNTS: Range<u16> = 65_520..65_530;
@@ -29,16 +28,6 @@ pub(crate) fn draw(rng: &mut fastrand::Rng) -> Operation {
     let amount = rng.i64(1..=AMOUNT_MAX);
     let add = |by, min| Action::Increment { by, min };
     Operation::Transaction(vec![add(-amount, Some(BALANCE_MIN)).on(accounts[0]), add(amount, None).on(accounts[1])])
-}
-
-/// True if the reply says that the node, or another member, runs a version without transactions.
-pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
-    match reply {
-        Reply::Answer { status: 503, body, .. } => {
-            serde_json::from_slice::<serde_json::Value>(body).is_ok_and(|reply| reply["error"] == "upgrading")
-        }
-        _ => matches!(reply, Reply::Answer { status: 404, .. }),
-    }
 }
 
 /// The results of all clients of the bank.

@@ -100,10 +100,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let program = program.to_string_lossy();
     let absolute = absolute.to_string_lossy();
     let command = match &list {
-        Some(list) => {
-            let partitioner = identity::inspect(&dir)?.identity.map(|identity| identity.partitioner);
-            start_command::for_member(&program, &absolute, list, replication, partitioner)
-        }
+        Some(list) => start_command::for_member(&program, &absolute, list, replication),
         None => {
             let url = entry.as_ref().map(|entry| &*entry.url);
             start_command::for_single_node(&program, &absolute, url)

@@ -1,7 +1,6 @@
 //! Pure. Builds the shell command that starts a node on a restored directory.
 
 use super::member_list::MemberList;
-use crate::base::hash::partitioner::Partitioner;
 use crate::cli::args::shell::quoted_line;
 use crate::node::shared::backup_files::Replication;
 
@@ -15,16 +14,8 @@ pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> St
 }
 
 /// Returns the command for a member of a cluster.
-pub(super) fn for_member(
-    program: &str,
-    dir: &str,
-    list: &MemberList,
-    replication: Option<Replication>,
-    partitioner: Option<Partitioner>,
-) -> String {
-    // Versions up to 0.10.0 do not find the separator in the directory of a member that the backup has left out.
-    let separator = partitioner.filter(|partitioner| partitioner.has_groups()).map(String::from);
-    let mut settings = Vec::from_iter(separator.map(|separator| format!("KEY_GROUP_SEPARATOR={separator}")));
+pub(super) fn for_member(program: &str, dir: &str, list: &MemberList, replication: Option<Replication>) -> String {
+    let mut settings = Vec::new();
     match replication {
         Some(Replication { n, w, r }) => settings.extend([
             format!("CLUSTER_REPLICATION_FACTOR={n}"),
@@ -58,27 +49,4 @@ pub(super) fn for_member(
         words.push("-join");
     }
     quoted_line(words)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::slices::Slices;
-    use crate::cluster::ring::{Member, Topology};
-
-    #[test]
-    fn a_member_is_started_with_the_group_separator_of_its_backup() {
-        let name = "a:1".to_owned();
-        let zone = String::new();
-        let list = MemberList {
-            me: name.clone(),
-            topology: Topology::new(vec![Member { name, zone }], 1, 10).unwrap(),
-            is_decided: false,
-            missing: Slices::ALL,
-            group_separator: None,
-        };
-        let command = |replication| for_member("kvstore", "d", &list, None, Some(replication));
-        assert!(command("|".parse().unwrap()).starts_with("env 'KEY_GROUP_SEPARATOR=|' "));
-        assert!(!command(Partitioner::UNGROUPED).contains("KEY_GROUP"));
-    }
 }

@@ -81,7 +81,7 @@ pub(super) fn prefix(options: Options, range: &Range, mode: DeleteMode) -> Resul
         Some(_) => None,
         None => Some(match nodes.cluster_status() {
             Err(error) if error.status().is_none() => return Err(error.into()),
-            // The first release has no `/cluster` endpoint.
+            // The status only helps to choose a quorum, so a proxy may refuse it.
             status => status.unwrap_or_default(),
         }),
     };
@@ -123,8 +123,6 @@ fn print_dry_run(keys: &[String], quiet: bool) -> Result<(), StartError> {
 }
 
 /// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.
-/// The requests name no key and have no body, so a node that does not know `prefix` deletes nothing. One that does not
-/// know `end` refuses it.
 fn delete_on_node(nodes: &mut Client, range: &Range, deleted: &mut u64) -> Result<bool, Error> {
     let mut target = format!("/delete?limit={KEYS_PER_REQUEST}");
     put_parameter(&mut target, "prefix", &range.prefix);
@@ -139,8 +137,8 @@ fn delete_on_node(nodes: &mut Client, range: &Range, deleted: &mut u64) -> Resul
             Ok(response) => response,
             Err(error) => {
                 *deleted += error.body["deleted"].as_u64().unwrap_or(0);
-                // Listing can still succeed after a `400` from an older node, without a majority, or if the prefix and
-                // `start` are too long for one query.
+                // Listing can still succeed for an empty prefix, without a majority, or if the prefix and `start` are
+                // too long for one query.
                 let may_list = error.kind != Kind::Unknown && matches!(error.status(), Some(400 | 414 | 500..));
                 return if may_list { Ok(false) } else { Err(error) };
             }

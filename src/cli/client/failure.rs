@@ -44,7 +44,9 @@ fn refusal_hint(error: &Error, status: u16) -> &'static str {
         ("quota_exceeded", _) => "kvstore du PREFIX shows what takes the space",
         ("rate_limited", _) => "raise -timeout to wait longer, or the rate of the token",
         ("no_such_backup" | "backup_conflict", _) => "kvstore backup -list shows the backups, and -rm NAME removes one",
-        _ if error.is_from_older_node() => "the node may be older than this program: kvstore status shows its version",
+        ("no_such_endpoint" | "unknown_parameter", _) => {
+            "the node may be older than this program: kvstore status shows its version"
+        }
         (_, 401 | 403) => "CLIENT_TOKEN or CLIENT_TOKEN_FILE holds the token to send",
         (_, 500..) => "kvstore status shows the state of the nodes",
         _ => "kvstore help lists the commands and how they are used",

@@ -87,7 +87,6 @@ fn explain(error: Error) -> StartError {
         ("", _) => return error.into(),
         ("bad_order", _) => return StartError::usage(message, "kvstore cluster -help"),
         (_, Some(401 | 403)) => "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send",
-        (_, Some(404 | 405)) => "the node may be older than this program: kvstore status shows its version",
         _ => "kvstore cluster shows the members and what they are doing",
     };
     StartError::new(message, hint)
@@ -403,9 +402,6 @@ fn note(member: &Value, members: &[Value]) -> String {
     match (text(&member["role"]), text(&member["why"])) {
         (_, why) if member["state"] != "up" && !why.is_empty() => why,
         (role, _) if role != "member" => role,
-        _ if member["state"] == "up" && member["knows_epochs"] != true => {
-            "its version is too old for membership changes".to_owned()
-        }
         _ if member["cleaning_bytes"].as_u64() > Some(0) => "removes rows that it no longer keeps".to_owned(),
         _ if member["copies"] == 0 => "keeps no keys".to_owned(),
         _ => slow_latency(member, members).map_or_else(String::new, |micros| {
@@ -448,9 +444,9 @@ mod tests {
     #[test]
     fn the_table_shows_latencies_and_the_member_that_others_avoid() {
         let cluster = serde_json::json!({"me": "a:1", "members": [
-            {"name": "a:1", "state": "up", "role": "member", "knows_epochs": true, "copies": 4096, "zone": "east",
+            {"name": "a:1", "state": "up", "role": "member", "copies": 4096, "zone": "east",
              "latency_us": null, "cross_zone_bytes": 45_000_000, "slow_peers": [{"name": "c:1", "latency_us": 52_000}]},
-            {"name": "c:1", "state": "up", "role": "member", "knows_epochs": true, "copies": 4096, "latency_us": 40_210},
+            {"name": "c:1", "state": "up", "role": "member", "copies": 4096, "latency_us": 40_210},
         ]});
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(

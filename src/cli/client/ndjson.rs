@@ -191,8 +191,8 @@ impl Expiry {
     }
 }
 
-/// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can occur only inside strings. Nodes before 0.9.0
-/// send them unescaped, and readers such as Python's `splitlines` would split the line there.
+/// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can occur only inside strings. `serde_json` leaves
+/// them unescaped, and readers such as Python's `splitlines` would split the line there.
 pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
     let mut escaped = Vec::new();
     let mut copied = 0;

@@ -1,7 +1,5 @@
 //! Runs a scan as a series of requests, one for each page.
 
-use std::borrow::Cow;
-
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -155,11 +153,7 @@ impl Page {
     }
 
     fn of_response(response: Response) -> Result<Page, Error> {
-        let body = match ndjson::escape_separators(&response.body) {
-            Cow::Owned(escaped) => escaped,
-            Cow::Borrowed(_) => response.body,
-        };
-        let mut text = String::from_utf8(body).map_err(|_| malformed_page())?;
+        let mut text = String::from_utf8(response.body).map_err(|_| malformed_page())?;
         if response.next.is_none() {
             // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.
             text.truncate(text.rfind("{\"end\":true,").ok_or_else(malformed_page)?);

@@ -74,8 +74,7 @@ fn format_tables(top: &Top) -> String {
     }));
     let Accesses { reads, writes } = top.total;
     let mut lines = vec![format!("About {reads} reads and {writes} writes in the last {} s", top.seconds)];
-    lines
-        .extend(top.missing.iter().map(|name| format!("Not counted: {name} did not answer, or runs an older version")));
+    lines.extend(top.missing.iter().map(|name| format!("Not counted: {name} did not answer")));
     lines.extend(text_table::align(&rows, [0; 4]));
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
@@ -89,7 +88,7 @@ mod tests {
         let json = r#"{"keys":[{"key":"a\n\u001b[2J é\u3164\ufe0f","reads":1,"writes":1}],"reads":7,"writes":1,"seconds":9,
             "clients":[{"client":"::1","name":"billing","reads":7,"writes":1}],"missing":["c:1"]}"#;
         let expected = r"About 7 reads and 1 writes in the last 9 s
-Not counted: c:1 did not answer, or runs an older version
+Not counted: c:1 did not answer
 
 READS  WRITES  SHARE   KEY
 1      1       25.0%   a\n\u{1b}[2J é\u{3164}\u{fe0f}

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::ndjson::escape_separators;
 use super::{print, warn};
 use crate::base::limits::{WATCH_HEARTBEAT, WATCH_HEARTBEAT_MIN};
 use crate::base::time::Instant;
@@ -28,15 +27,15 @@ pub(super) struct Watch {
 /// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
 pub(super) fn watch(mut watch: Watch, nodes: &mut Client, quiet: bool) -> Result<(), StartError> {
     let clock = Clock::start();
-    let (mut lines, mut heartbeat) = watch.open(|target| nodes.open_stream(target))?;
+    let mut lines = nodes.open_stream(watch.target())?;
     loop {
         let mut heartbeats = HeartbeatFilter::default();
         let why = loop {
             let (shown, error) = watch.read(&lines, |line| heartbeats.admits(line, clock.now()));
-            if !print(&escape_separators(&shown))? {
+            if !print(&shown)? {
                 return Ok(());
             }
-            match error.map_or_else(|| nodes.more_lines(heartbeat), Err) {
+            match error.map_or_else(|| nodes.more_lines(WATCH_HEARTBEAT_MIN), Err) {
                 Ok(more) => lines = more,
                 Err(why) => break why,
             }
@@ -46,19 +45,11 @@ pub(super) fn watch(mut watch: Watch, nodes: &mut Client, quiet: bool) -> Result
             let StartError { error, hint, .. } = failure.into();
             warn(quiet, &format!("{error}; trying again ({hint})"));
         };
-        (lines, heartbeat) = watch.open(|target| nodes.reopen_stream(target, report))?;
+        lines = nodes.reopen_stream(watch.target(), report)?;
     }
 }
 
 impl Watch {
-    /// Opens a stream with `request`. Returns its first lines, and the interval of its heartbeats.
-    fn open(&self, mut request: impl FnMut(String) -> Result<Vec<u8>, Error>) -> Result<(Vec<u8>, Duration), Error> {
-        match request(format!("{}&heartbeat={}ms", self.target(), WATCH_HEARTBEAT_MIN.as_millis())) {
-            Err(error) if error.is_from_older_node() => Ok((request(self.target())?, WATCH_HEARTBEAT)),
-            lines => Ok((lines?, WATCH_HEARTBEAT_MIN)),
-        }
-    }
-
     fn target(&self) -> String {
         let mut target = "/watch".to_owned();
         put_parameter(&mut target, if self.exact { "key" } else { "prefix" }, &self.prefix);
@@ -67,6 +58,7 @@ impl Watch {
         if let Some(failover) = self.failover {
             put_parameter(&mut target, "failover", format!("{}ms", failover.as_millis()).as_bytes());
         }
+        put_parameter(&mut target, "heartbeat", format!("{}ms", WATCH_HEARTBEAT_MIN.as_millis()).as_bytes());
         target
     }
 

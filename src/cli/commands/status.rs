@@ -268,7 +268,7 @@ impl NodeReport {
         self.count("shards_full") > Some(0) || self.count("shards_low") > Some(0)
     }
 
-    /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS or does not report it.
+    /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS.
     fn certificate_expiry(&self) -> Option<u64> {
         self.count("certificate_end").filter(|expires_at| *expires_at > 0)
     }
@@ -285,10 +285,8 @@ impl NodeReport {
             let up = peers.iter().filter(|peer| peer["state"] == "up").count();
             format!("{up}/{}", peers.len())
         });
-        let ops = ["reads", "writes", "deletes", "batches", "scans"];
+        let ops = ["reads", "writes", "deletes", "batches", "scans", "transactions"];
         let ops: Option<u64> = ops.iter().map(|name| self.count(name)).sum();
-        // Older nodes have no count of transactions.
-        let ops = ops.map(|ops| ops + self.count("transactions").unwrap_or(0));
         let uptime = self.count("uptime_seconds").map(Duration::from_secs);
         let cells = [
             Some(self.node.clone()),
@@ -297,8 +295,7 @@ impl NodeReport {
             self.count("hint_bytes").map(show_size),
             count("l0_files"),
             ops.map(|ops| ops.to_string()),
-            // Older nodes do not tell their failures from their answers to probes.
-            count("failures").or_else(|| count("errors")),
+            count("failures"),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
             self.count("io_uring").map(|flag| match flag {

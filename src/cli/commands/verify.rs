@@ -62,7 +62,7 @@ struct VerifyOptions {
     /// The level of the plain requests, which is given instead of W and R.
     level: ConsistencyLevel,
     seed: Option<u64>,
-    /// The additional workloads. They are off by default, because the rows that they write limit downgrades.
+    /// The additional workloads, which are off by default.
     workloads: Workloads,
     authorities: Vec<String>,
 }
@@ -210,11 +210,8 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 "instead of -w and -r: one, quorum, all, or local_quorum to check each zone's guarantee",
             ),
             flag("seed", "number", "", "seed of the random numbers [random]"),
-            switch("conditions", "also check compare-and-set; this prevents a downgrade to versions before 0.5.0"),
-            switch(
-                "transactions",
-                "also check transfers between accounts; this prevents a downgrade to 0.9.0 or earlier",
-            ),
+            switch("conditions", "also check compare-and-set"),
+            switch("transactions", "also check transfers between accounts"),
         ],
         notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive"],
         ..Syntax::default()
@@ -446,10 +443,6 @@ fn report_violations(plan: &Plan, observations: &Observations, members: &Members
 /// Checks the history of the keys with conditional writes for linearizability, and prints the number of requests
 /// checked.
 fn check_linearizability(plan: &Plan, observations: &Observations, out: &mut dyn Write) -> Result<(), Anomaly> {
-    if observations.refusal.is_some() {
-        // Members of an earlier version do not guarantee linearizability.
-        return Ok(());
-    }
     if !observations.calls.is_empty() {
         let count = observations.calls.len();
         print_to(out, &format!("{count} requests for keys with conditional writes, checked for linearizability\n"));
@@ -459,9 +452,6 @@ fn check_linearizability(plan: &Plan, observations: &Observations, out: &mut dyn
 
 /// Checks the history of the keys with increments, and prints the number of requests checked.
 fn check_counters(plan: &Plan, observations: &Observations, out: &mut dyn Write) -> Result<(), Anomaly> {
-    if observations.needs_upgrade {
-        print_to(out, "counters are checked only while all members run 0.9.0 or later\n");
-    }
     let count = observations.counter_calls.len();
     if count > 0 {
         print_to(out, &format!("{count} requests for counters and their expiry, checked\n"));

@@ -68,7 +68,7 @@ impl Settings {
             })?;
             let unquoted = env_file::unquoted(&value);
             if row.env == "CLUSTER_SECRET" && unquoted.is_some() {
-                // The quotes stay part of the secret, because running members of older versions use it in that form.
+                // The quotes stay part of the secret, because the other members use it in that form.
                 warnings.push(
                     "environment: the quotes around CLUSTER_SECRET are part of the secret here, but not in .env: \
                      remove them on all members"
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!((settings.shards, &*settings.dir), (None, "./data/node1"));
     }
 
-    /// Members of older versions treat the quotes as part of the secret.
+    /// A member that dropped the quotes at an upgrade would be refused by the others.
     #[test]
     fn a_quoted_secret_keeps_its_quotes_and_causes_a_warning() {
         let mut settings = Settings::defaults();

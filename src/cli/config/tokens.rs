@@ -9,7 +9,7 @@
 //! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
 //! new token can be added before the old one is removed. `prefix=` after a token limits the token to the keys with that
 //! prefix, `name=` names it in the logs, and `rate=` limits its requests. A word that looks like one of these or like a
-//! comment is still a valid token, as in the releases, but causes a warning.
+//! comment is still a valid token, but causes a warning.
 //!
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.

@@ -1,8 +1,8 @@
 //! Marks a data directory as incomplete while a command writes it, so that no node takes it for a new, empty store.
 //!
 //! There are two markers. The directory `incomplete-COMMAND` is the command's first change and is removed as its last,
-//! each with one system call. A directory in `shards/incomplete` also stops released versions, which reject a data
-//! directory that has entries in `shards` and no `NODE`. Nodes ignore both once `NODE` exists.
+//! each with one system call. The other is a directory in `shards/incomplete`, where commands also keep their
+//! temporary files. Nodes ignore both once `NODE` exists.
 
 use std::io;
 use std::path::Path;

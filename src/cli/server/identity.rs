@@ -520,7 +520,6 @@ mod tests {
         assert!(!current(1).exists());
     }
 
-    /// Released versions do not know `INCOMPLETE`, but reject it through `has_only_empty_shards`.
     #[test]
     fn an_unfinished_reshard_is_not_taken_for_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();

@@ -65,7 +65,6 @@ pub(super) enum Doubt<'a> {
     Stall { lag: Duration },
     BackgroundWait { host: &'a str },
     UnmeasuredMembers,
-    NoCoreMetrics { host: &'a str },
     NothingFull,
 }
 
@@ -97,8 +96,7 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     {
         return Limit::CpuWait { host, share };
     }
-    // The busiest core of an older node is at least as busy as the mean of all.
-    if let Some((host, share)) = highest(nodes, |node| node.core_busy.or(node.mean_core_busy))
+    if let Some((host, share)) = highest(nodes, |node| node.core_busy)
         && 100.0 * share >= CORE_FULL_PERCENT_MIN as f64
     {
         return Limit::FullCore { host, share };
@@ -115,9 +113,6 @@ pub(super) fn limit(client: ClientLoad, nodes: &[NodeLoad], members: usize) -> L
     }
     if nodes.len() < members {
         return Limit::Unknown(Doubt::UnmeasuredMembers);
-    }
-    if let Some(node) = nodes.iter().find(|node| node.core_busy.is_none()) {
-        return Limit::Unknown(Doubt::NoCoreMetrics { host: &node.host });
     }
     let in_flight_per_core = client.in_flight as f64 / nodes.iter().map(|node| node.cores).sum::<f64>();
     if in_flight_per_core < IN_FLIGHT_AMPLE && !client.has_conflicts {
@@ -187,7 +182,6 @@ impl fmt::Display for Doubt<'_> {
             Doubt::Stall { lag } => write!(f, "a node, the network or the client stalled, and the run fell {lag:.1?} behind"),
             Doubt::BackgroundWait { host } => write!(f, "it may be the disk of {host}, for which flushes or compactions waited"),
             Doubt::UnmeasuredMembers => f.write_str("it may be a member without figures; name each one among the URLs"),
-            Doubt::NoCoreMetrics { host } => write!(f, "{host} is too old to report the load of each core"),
             Doubt::NothingFull => f.write_str(
                 "no core, disk or client thread was full; requests may wait for the network, syncs or each other's keys",
             ),

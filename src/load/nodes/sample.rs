@@ -63,8 +63,6 @@ pub(super) struct NodeLoad {
     pub(super) cpu: f64,
     /// The longest time for which one core had work.
     pub(super) core_busy: Option<f64>,
-    /// The mean of that time over the cores, which older nodes report too.
-    pub(super) mean_core_busy: Option<f64>,
     /// The longest time for which one core waited for a CPU.
     pub(super) core_cpu_wait: Option<f64>,
     pub(super) cache_misses: Option<f64>,
@@ -144,7 +142,6 @@ impl NodeLoad {
             members: 1 + last.matching("kvstore_peer_up{").filter(|(_, up)| **up > 0.0).count(),
             cpu: sum(CPU_TIME).unwrap_or(0.0),
             core_busy: highest("kvstore_core_busy_seconds_total{"),
-            mean_core_busy: sum("kvstore_busy_seconds_total{").map(|busy| busy / cores),
             core_cpu_wait: highest("kvstore_core_cpu_wait_seconds_total{"),
             cache_misses: sum("kvstore_cache_lookups_total{result=\"miss\"}"),
             disk_operations: sum("kvstore_disk_operations_total{"),

@@ -39,8 +39,6 @@ type Change = fn(&mut NodeLoad);
 const IDLE: Change = |_| {};
 const FULL: Change = |node| node.core_busy = Some(0.95);
 const SATURATED: Change = |node| node.is_disk_saturated = true;
-const OLD: Change = |node| (node.core_busy, node.core_cpu_wait) = (None, None);
-const OLD_AND_FULL: Change = |node| (node.core_busy, node.mean_core_busy) = (None, Some(0.95));
 const FULL_CORE: Limit<'_> = Limit::FullCore { host: "b", share: 0.95 };
 const DISK: Limit<'_> = Limit::Disk { host: "b", by_reads: false };
 
@@ -55,9 +53,8 @@ fn compaction_is_the_limit_if_it_throttles_writes_for_long() {
 fn the_limit_is_what_was_full() {
     let behind = |ms| ClientLoad { lag: Some(Duration::from_millis(ms)), ..CLIENT };
     let busy = ClientLoad { busy: 0.97, ..CLIENT };
-    let table: [(ClientLoad, Change, Limit<'_>); 16] = [
+    let table: [(ClientLoad, Change, Limit<'_>); 14] = [
         (CLIENT, FULL, FULL_CORE),
-        (CLIENT, OLD_AND_FULL, FULL_CORE),
         (CLIENT, |node| node.core_cpu_wait = Some(0.4), Limit::CpuWait { host: "b", share: 0.4 }),
         (CLIENT, SATURATED, DISK),
         (CLIENT, |node| node.disk_wait = 8.0, DISK),
@@ -68,7 +65,6 @@ fn the_limit_is_what_was_full() {
         ),
         (ClientLoad { failed: 0.2, ..CLIENT }, SATURATED, DISK),
         (busy, IDLE, Limit::Client { share: 0.97 }),
-        (busy, OLD, Limit::Client { share: 0.97 }),
         (busy, FULL, FULL_CORE),
         (behind(0), IDLE, Limit::Rate),
         // A compaction can fill a core that still keeps up.
@@ -121,13 +117,12 @@ fn no_share_exceeds_the_whole_time() {
 
 #[test]
 fn the_limit_is_unknown_without_evidence() {
-    let table: [(ClientLoad, Change, Doubt<'_>); 8] = [
+    let table: [(ClientLoad, Change, Doubt<'_>); 7] = [
         (ClientLoad { elapsed: Duration::from_millis(300), ..CLIENT }, FULL, Doubt::ShortRun),
         (ClientLoad { failed: 0.2, ..CLIENT }, FULL, Doubt::Failures),
         (ClientLoad { failed: 1.0, lag: Some(Duration::ZERO), ..CLIENT }, IDLE, Doubt::Failures),
         (CLIENT, |node| node.background_disk_wait = 0.8, Doubt::BackgroundWait { host: "b" }),
         (CLIENT, |node| node.members = 3, Doubt::UnmeasuredMembers),
-        (CLIENT, OLD, Doubt::NoCoreMetrics { host: "b" }),
         (ClientLoad { in_flight: 1000, ..CLIENT }, IDLE, Doubt::NothingFull),
         (ClientLoad { has_conflicts: true, ..CLIENT }, IDLE, Doubt::NothingFull),
     ];

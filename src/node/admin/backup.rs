@@ -164,7 +164,7 @@ impl Backups {
         let mut downloads = self.downloads.borrow_mut();
         match request {
             BackupRequest::Create(name) => downloads.on_create(name.as_str(), now, wall_ms),
-            BackupRequest::Remove(name) => downloads.on_remove(name.as_str(), now, wall_ms),
+            BackupRequest::Remove(name) => downloads.on_remove(name.as_str()),
             BackupRequest::Report(name, state) => downloads.on_report(name.as_str(), *state, now, wall_ms),
             BackupRequest::DownloadMore(rest) => {
                 if let Some(name) = rest.completes() {

@@ -1,42 +1,29 @@
 //! Pure. The runs of `kvstore backup -to` and `-into` that use this node (docs/internals/backups.md).
 //!
-//! A run reports its state. Its backup is a leftover once it has failed, or its reports have stopped. The commands of
-//! 0.10.0 and older report nothing, but remove their backup only after they have verified it.
+//! A run reports its state. Its backup is a leftover once it has failed, or its reports have stopped.
 
 use std::collections::BTreeMap;
 
-use crate::base::limits::{BACKUP_DOWNLOAD_LEASE, BACKUP_UNREPORTED_DOWNLOAD_MAX, BACKUPS_MAX};
+use crate::base::limits::{BACKUP_DOWNLOAD_LEASE, BACKUPS_MAX};
 use crate::base::time::Instant;
 use crate::node::shared::backup_files::{DownloadState, is_download};
 
 /// The runs in progress, by the names of their backups, and the outcome of earlier ones.
 #[derive(Default)]
 pub(super) struct Downloads {
-    runs: BTreeMap<String, Run>,
+    /// When the lease of each run ends.
+    runs: BTreeMap<String, Instant>,
     /// When a run was last verified, or a backup that was made by name was last sent.
     pub succeeded_ms: Option<u64>,
     /// When the first run since the last verified one began.
     pub unverified_since_ms: Option<u64>,
 }
 
-struct Run {
-    until: Instant,
-    stage: Stage,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Reporting,
-    /// The command sends no reports, and has asked for its backup.
-    Created,
-    /// The command sends no reports, and has got its whole backup.
-    Sent,
-}
-
 impl Downloads {
+    /// Starts the lease of a run whose first report was lost.
     pub(super) fn on_create(&mut self, name: &str, now: Instant, wall_ms: u64) {
         if is_download(name) && !self.runs.contains_key(name) {
-            self.insert(name, Run { until: now + BACKUP_UNREPORTED_DOWNLOAD_MAX, stage: Stage::Created }, wall_ms);
+            self.on_report(name, DownloadState::Running, now, wall_ms);
         }
     }
 
@@ -44,9 +31,17 @@ impl Downloads {
         self.runs.remove(name);
         match state {
             DownloadState::Running => {
-                self.insert(name, Run { until: now + BACKUP_DOWNLOAD_LEASE, stage: Stage::Reporting }, wall_ms)
+                if self.runs.len() >= BACKUPS_MAX {
+                    // The names sort by time.
+                    self.runs.pop_first();
+                }
+                self.runs.insert(name.to_owned(), now + BACKUP_DOWNLOAD_LEASE);
+                self.unverified_since_ms.get_or_insert(wall_ms);
             }
-            DownloadState::Verified => self.on_verified(wall_ms),
+            DownloadState::Verified => {
+                self.succeeded_ms = Some(wall_ms);
+                self.unverified_since_ms = None;
+            }
             DownloadState::Failed | DownloadState::Damaged => {}
         }
     }
@@ -55,34 +50,16 @@ impl Downloads {
     pub(super) fn on_sent(&mut self, name: &str, wall_ms: u64) {
         if !is_download(name) {
             self.succeeded_ms = Some(wall_ms);
-        } else if let Some(run) = self.runs.get_mut(name).filter(|run| run.stage == Stage::Created) {
-            run.stage = Stage::Sent;
         }
     }
 
-    pub(super) fn on_remove(&mut self, name: &str, now: Instant, wall_ms: u64) {
-        if self.runs.remove(name).is_some_and(|run| run.stage == Stage::Sent && now < run.until) {
-            self.on_verified(wall_ms);
-        }
+    pub(super) fn on_remove(&mut self, name: &str) {
+        self.runs.remove(name);
     }
 
     /// True if the backup with this name belongs to a run that has ended.
     pub(super) fn is_leftover(&self, name: &str, now: Instant) -> bool {
-        is_download(name) && self.runs.get(name).is_none_or(|run| now >= run.until)
-    }
-
-    fn insert(&mut self, name: &str, run: Run, wall_ms: u64) {
-        if self.runs.len() >= BACKUPS_MAX {
-            // The names sort by time.
-            self.runs.pop_first();
-        }
-        self.runs.insert(name.to_owned(), run);
-        self.unverified_since_ms.get_or_insert(wall_ms);
-    }
-
-    fn on_verified(&mut self, wall_ms: u64) {
-        self.succeeded_ms = Some(wall_ms);
-        self.unverified_since_ms = None;
+        is_download(name) && self.runs.get(name).is_none_or(|until| now >= *until)
     }
 }
 
@@ -112,12 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_reports_succeeds_only_by_saying_so() {
+    fn a_run_succeeds_only_by_saying_so() {
         let mut downloads = Downloads::default();
         for wall_ms in [1, 2] {
             downloads.on_report(RUN, Running, START, wall_ms);
             downloads.on_sent(RUN, wall_ms);
-            downloads.on_remove(RUN, START, wall_ms);
+            downloads.on_remove(RUN);
         }
         assert_eq!((downloads.succeeded_ms, downloads.unverified_since_ms), (None, Some(1)));
         downloads.on_report(RUN, Verified, START, 3);
@@ -125,21 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn an_older_command_succeeds_by_removing_the_backup_that_it_has_got() {
-        let too_late = START + BACKUP_UNREPORTED_DOWNLOAD_MAX;
-        let in_time = START + BACKUP_DOWNLOAD_LEASE;
-        for (is_sent, removed, succeeded_ms) in
-            [(true, in_time, Some(3)), (false, in_time, None), (true, too_late, None)]
-        {
-            let mut downloads = Downloads::default();
-            downloads.on_create(RUN, START, 1);
-            if is_sent {
-                downloads.on_sent(RUN, 2);
-            }
-            assert_eq!(downloads.is_leftover(RUN, removed), removed == too_late);
-            downloads.on_remove(RUN, removed, 3);
-            assert_eq!(downloads.succeeded_ms, succeeded_ms);
-        }
+    fn a_run_whose_first_report_was_lost_has_a_lease() {
+        let mut downloads = Downloads::default();
+        downloads.on_create(RUN, START, 1);
+        assert!(!downloads.is_leftover(RUN, START) && downloads.is_leftover(RUN, START + BACKUP_DOWNLOAD_LEASE));
     }
 
     #[test]

@@ -113,19 +113,6 @@ impl Error {
         }
     }
 
-    /// True for the errors with which an older node refuses a new endpoint or parameter, `ttl=keep`, a `ttl` below a
-    /// second, or `if=present,VERSION`. Released nodes tell the last three from bad values only by their text.
-    pub(crate) fn is_from_older_node(&self) -> bool {
-        matches!(self.code(), "no_such_endpoint" | "unknown_parameter")
-            || self.message.contains(": ttl is from 1 second")
-            || self.message.contains(": if is absent, present, any, or a version as")
-    }
-
-    /// True if a `ttl` was refused, as `none` is by nodes up to 0.9.0. They have no code for that.
-    pub(crate) fn is_ttl_refused(&self) -> bool {
-        self.message.contains("ttl is ")
-    }
-
     pub(crate) fn is_busy_with_backup(&self) -> bool {
         self.body["message"] == BACKUP_BUSY_TEXT
     }
@@ -195,16 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_an_older_node_does_not_know_is_recognised_and_gets_one_line() {
-        for (status, code, message) in [
-            (404, "no_such_endpoint", "no such endpoint; there are:\n  POST /put"),
-            (400, "bad_parameter", "ttl is from 1 second to 10 years"),
-        ] {
-            let body = serde_json::json!({"error": code, "message": message});
-            let error = error(status, true, &body.to_string(), RequestKind::Write);
-            assert_eq!(error.kind, Kind::NotDone);
-            assert!(error.is_from_older_node() && !error.message.contains('\n'), "{error:?}");
-        }
+    fn an_unknown_endpoint_gets_one_line() {
+        let body =
+            serde_json::json!({"error": "no_such_endpoint", "message": "no such endpoint; there are:\n  POST /put"});
+        let error = error(404, true, &body.to_string(), RequestKind::Write);
+        assert_eq!(error.kind, Kind::NotDone);
+        assert!(!error.message.contains('\n'), "{error:?}");
     }
 
     #[test]

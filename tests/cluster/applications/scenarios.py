@@ -523,8 +523,6 @@ def client():
         with answering(answer) as uncertain, raises(UnknownOutcome):
             uncertain.delete("a")
 
-    with answering((400, '{"error":"unknown_parameter"}'), (200, '{"next":"a"}\n')) as older:
-        assert next(older.watch("")) == {"next": "a"}
     without_tls = Client([f"https://{NODES[0]}"], tls=ssl.create_default_context())
     with TestCase().assertLogs("kvstore") as logs, raises(SystemExit):
         next(without_tls.watch("", on_break=sys.exit))

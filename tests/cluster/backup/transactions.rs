@@ -207,11 +207,6 @@ fn a_backup_starts_again_after_a_broken_hold_and_needs_none_of_an_older_node() {
         assert_eq!(dir.join("b").exists(), exit == 0);
         assert_eq!(command(dir).run(&format!("backup -list {}", node.port)).exits(0).out(), "");
     }
-    let ended = relayed(dir, "backup -to c", node.port, |request| {
-        let unknown = (404, json!({"error": "no_such_endpoint"}).to_string());
-        request.contains("/backup/hold").then_some(unknown)
-    });
-    ended.exits(0);
 }
 
 #[test]

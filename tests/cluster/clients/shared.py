@@ -625,12 +625,12 @@ def closing_ends_a_watch(Client, key):
     assert list(unstarted) == [] and kv.get(key) is None
 
 
-def a_watch_resumes_at_its_token_and_serves_older_nodes(Client, key):
-    answers = [(200, '{"next":"a"}\n{"key":"cut'), (400, '{"error":"unknown_parameter"}'), (200, '{"next":"b"}\n')]
+def a_watch_resumes_at_its_token(Client, key):
+    answers = [(200, '{"next":"a"}\n{"key":"cut'), (200, '{"next":"b"}\n')]
     with stub(*answers) as server:
         lines = Client([server.name]).watch(key)
         assert [next(lines), next(lines)] == [{"next": "a"}, {"next": "b"}]
-        assert "after=a" in server.last_target and "heartbeat" not in server.last_target
+        assert "after=a" in server.last_target and "heartbeat=1s" in server.last_target
 
 
 def calls():
@@ -671,7 +671,7 @@ def calls():
         new_watches_move_between_the_nodes,
         closing_ends_a_retry,
         closing_ends_a_watch,
-        a_watch_resumes_at_its_token_and_serves_older_nodes,
+        a_watch_resumes_at_its_token,
     ]:
         for language, Client in CLIENTS.items():
             print(f"{language}: {scenario.__name__}", file=sys.stderr)

@@ -107,7 +107,7 @@ fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_
     let page = ("GET /scan?", 200, "{\"key\":\"p/1\"}\n{\"end\":true,\"rows\":1}\n");
     let batch = ("POST /batch", 200, "Batch Processed");
     for (code, error, want) in [
-        (400, r#"{"error":"unknown_parameter"}"#, "6 keys deleted\n"),
+        (400, r#"{"error":"bad_parameter"}"#, "6 keys deleted\n"),
         (503, r#"{"error":"unavailable","outcome":"not_applied","deleted":2}"#, "8 keys deleted\n"),
     ] {
         let run = delete_with_responses(&[status, first, ("POST /delete?", code, error), page, batch]);
@@ -150,17 +150,6 @@ fn del_names_the_level_of_its_listing_so_that_no_rule_lowers_it() {
         let run = run_with_responses("del -timeout 60s -dry-run -prefix p/", &script);
         assert_eq!(printed(&run, 0), "p/1\n1 key would be deleted\n");
     }
-}
-
-#[test]
-fn import_overrides_no_prefix_rule_on_a_node_that_refuses_ttl_none() {
-    let dir = scratch();
-    let file = dir.path().join("rows.csv");
-    std::fs::write(&file, "key,value,ttl\nk,1,none\nk,2,none\n").unwrap();
-    let refusal = r#"{"error":"bad_parameter","message":"ttl is a whole number"}"#;
-    let plain = ("PUT /kv/k?if=absent", 200, "OK");
-    let line = format!("import -q -if absent {}", file.display());
-    printed(&run_with_responses(&line, &[("PUT /kv/k?ttl=none&", 400, refusal), plain, plain]), 0);
 }
 
 #[test]

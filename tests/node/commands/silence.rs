@@ -103,16 +103,3 @@ fn a_watch_leaves_a_frozen_node() {
     child.kill().and(child.wait()).unwrap();
     assert!(has_moved);
 }
-
-#[test]
-fn a_watch_works_with_a_node_that_knows_no_heartbeat() {
-    let dir = scratch();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let line = format!("watch -url {}", listener.local_addr().unwrap());
-    std::thread::spawn(move || {
-        answer_once(&listener, 400, "json", r#"{"error":"unknown_parameter","message":"heartbeat"}"#);
-        answer_once(&listener, 200, "x-ndjson", "{\"next\":\"a\"}\n");
-        answer_once(&listener, 400, "json", "{}");
-    });
-    assert_eq!(command(dir.path()).run(&line).exits(3).out(), "{\"next\":\"a\"}\n");
-}

@@ -102,17 +102,6 @@ fn failed_downloads_leave_only_the_newest_backup_and_a_successful_one_none() {
 }
 
 #[test]
-fn the_run_of_an_older_command_is_spared_and_counts() {
-    let test_node = TestNode::with(&rows(3));
-    test_node.run_ok(&format!("backup {RUN}"));
-    fail(&test_node);
-    assert_eq!(test_node.0.connect().get(&format!("/backup?name={RUN}")).expect("an answer").status, 200);
-    assert_eq!(counted(&test_node), [false, false]);
-    test_node.run_ok(&format!("backup -rm {RUN}"));
-    assert_eq!(counted(&test_node), [false, true]);
-}
-
-#[test]
 fn the_leftovers_from_before_a_restart_are_removed() {
     let test_node = TestNode::with(&rows(3));
     for random in ["0001", "0002"] {

@@ -122,14 +122,14 @@ fn intact_files_with_the_same_name_and_length_but_other_rows_are_not_reused() {
 fn everything_is_copied_from_a_node_that_reports_no_checksums() {
     let test_node = TestNode::with(&rows(20));
     back_up(&test_node);
-    let as_older_node = |answer: Vec<u8>| {
+    let without_checksums = |answer: Vec<u8>| {
         if answer.windows(9).any(|window| window == b"  shards/") {
-            b"HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"unknown_parameter\"}".to_vec()
+            b"HTTP/1.1 500 Internal Server Error\r\n\r\n{\"error\":\"unreadable\"}".to_vec()
         } else {
             answer
         }
     };
-    let second = back_up_through(&test_node, as_older_node);
+    let second = back_up_through(&test_node, without_checksums);
     assert_eq!(own_and_shared_bytes(&second)[1], 0);
     assert_latest_is_complete(&test_node);
 }

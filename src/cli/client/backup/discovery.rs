@@ -121,9 +121,9 @@ fn is_down(status: &Value, name: &str) -> bool {
 fn leaves_majorities(status: &Value, missing: &[String]) -> bool {
     let n = status["n"].as_u64().unwrap_or(1) as u16;
     let dispensable = usize::from(n.saturating_sub(majority(n)));
-    // An older node does not report the placement, so any key may have all missing members as replicas.
+    // A standalone node has no topology.
     let Some(topology) = status["topology"].as_str().and_then(Topology::of_fields) else {
-        return missing.len() <= dispensable;
+        return missing.is_empty();
     };
     let ring = Ring::new(&topology);
     let missing: Vec<_> = missing.iter().filter_map(|name| topology.find(name)).collect();

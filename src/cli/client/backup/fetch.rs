@@ -158,7 +158,7 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Returns the backup's tables and blob files, or `None` if the node does not list them, as older ones do not.
+    /// Returns the backup's tables and blob files, or `None` if the node fails to list them.
     fn data_files(&mut self) -> Option<Vec<DataFile>> {
         let target = self.target(Some("checksums"));
         let mut list = Vec::new();

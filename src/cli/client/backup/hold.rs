@@ -47,11 +47,7 @@ impl Hold<'_> {
             options.timeout = options.timeout.min(BACKUP_HOLD_LEASE);
         }
         let target = format!("/backup/hold?name={}&step={}", member.backup, step.name());
-        let answer: Value = match Client::for_node(&options, url)?.json(Method::Post, &target, RequestKind::Read) {
-            // A cluster runs no transactions while it has such an old member.
-            Err(error) if error.code() == "no_such_endpoint" => return Ok(()),
-            answer => answer?,
-        };
+        let answer: Value = Client::for_node(&options, url)?.json(Method::Post, &target, RequestKind::Read)?;
         // A member that is left out holds nothing, so it could commit.
         let heard = answer["heard"].as_array().into_iter().flatten();
         match heard.filter_map(Value::as_str).find(|name| self.set.missing.iter().any(|missing| missing == name)) {

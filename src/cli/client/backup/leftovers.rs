@@ -1,7 +1,7 @@
 //! Tells the nodes the state of a download, and removes the backups that failed downloads have left on them
 //! (docs/internals/backups.md).
 //!
-//! No failure in here fails a backup. Older nodes refuse the reports, and name no leftovers.
+//! No failure in here fails a backup.
 
 use std::time::Duration;
 

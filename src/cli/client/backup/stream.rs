@@ -28,7 +28,7 @@ pub(super) fn write_stream(options: &Options, set: &BackupSet, bytes: u64, stop:
     if out.blocked >= WRITE_TIMEOUT {
         failure.error +=
             &format!("; the reader of standard output had held up the download for {} s", out.blocked.as_secs());
-        failure.hint = "proxies and nodes up to 0.11.0 drop a slow download, so write to a file first".to_owned();
+        failure.hint = "proxies drop a slow download, so write to a file first".to_owned();
     }
     Err(failure)
 }

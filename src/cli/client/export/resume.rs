@@ -1,8 +1,8 @@
 //! Reads the file of an interrupted export, and makes sure that its rest will show the same moment.
 //!
-//! The lines of an export do not name its time, and older programs refuse to import further fields. The time is
-//! therefore an extended attribute of the file, where the output can have one. An export that fails also ends
-//! with an unfinished line that has the time, which survives a pipe or a copy. Older programs take it for a cut line.
+//! The lines of an export do not name its time, so that two exports of the same rows are equal. The time is an extended
+//! attribute of the file, where the output can have one. An export that fails also ends with an unfinished line that
+//! has the time, which survives a pipe or a copy.
 
 use std::ffi::CStr;
 use std::io::{self, BufReader, Read};

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::batches::BatchGroup;
 use super::rate::GroupPacer;
-use super::{Import, Sender, SkippedRows};
+use super::{Import, SkippedRows, send_rows};
 use crate::base::limits::IMPORT_BATCHES;
 use crate::base::time::Instant;
 use crate::cli::StartError;
 use crate::cli::client::failure::prepend_hint;
 use crate::cli::client::ndjson::Row;
 use crate::cli::client::progress::Progress;
-use crate::remote::client::{Error, Options};
+use crate::remote::client::{Client, Error, Options};
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::threads::{self, Background};
 use crate::rt::threaded::{Clock, sleep};
@@ -23,7 +23,7 @@ const INPUT_WAIT_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct Loader {
     /// Empty while a group is being sent.
-    senders: Vec<Sender>,
+    senders: Vec<Client>,
     sending: Option<Background<Sent>>,
     next: BatchGroup,
     clock: Clock,
@@ -38,7 +38,7 @@ pub(super) struct Loader {
 }
 
 struct Sent {
-    senders: Vec<Sender>,
+    senders: Vec<Client>,
     group: BatchGroup,
     results: Vec<Result<SkippedRows, Error>>,
 }
@@ -46,7 +46,9 @@ struct Sent {
 impl Loader {
     pub(super) fn new(options: &Options, import: &Import) -> Result<Loader, StartError> {
         Ok(Loader {
-            senders: (0..IMPORT_BATCHES).map(|_| Sender::new(options)).collect::<Result<_, _>>()?,
+            senders: (0..IMPORT_BATCHES)
+                .map(|_| Ok(Client::from_settings(options.clone())?.for_bulk()))
+                .collect::<Result<_, StartError>>()?,
             sending: None,
             next: BatchGroup::default(),
             progress: Progress::start(options.quiet),
@@ -91,7 +93,7 @@ impl Loader {
         let if_absent = self.if_absent;
         self.sending = Some(Background::start(move || {
             let batches = senders.iter_mut().zip(&group.batches);
-            let results = threads::each(batches, |(sender, rows)| sender.send(rows, if_absent), || ());
+            let results = threads::each(batches, |(sender, rows)| send_rows(sender, rows, if_absent), || ());
             Sent { senders, group, results }
         }));
     }
@@ -113,7 +115,7 @@ impl Loader {
 
     /// True if a node may still begin a request that was given up. Call it after [`Loader::flush`].
     pub(super) fn has_open_attempt(&self) -> bool {
-        self.senders.iter().any(|sender| sender.nodes.has_open_attempt)
+        self.senders.iter().any(|sender| sender.has_open_attempt)
     }
 
     pub(super) fn print_summary(mut self) {

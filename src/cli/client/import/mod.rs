@@ -41,9 +41,6 @@ use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, for
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::wall_ms;
 
-/// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
-const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
-
 const OPEN_ATTEMPT_WARNING: &str = "a node has not answered an attempt to store some rows; it may still store them, \
     and so undo later writes to their keys; wait until kvstore status shows all nodes before you change those keys";
 
@@ -63,7 +60,7 @@ pub(super) struct Import {
 /// The numbers of rows that were not stored.
 #[derive(Default)]
 struct SkippedRows {
-    /// Rows that have expired or are about to expire.
+    /// Rows that have expired.
     expired: u64,
     /// Rows that `-if absent` did not apply.
     present: u64,
@@ -79,6 +76,8 @@ struct Item<'a> {
     base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ends: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     delete: bool,
 }
@@ -145,87 +144,72 @@ fn read_rows(input: FlushingInput<'_>, import: &Import, repeats: &mut Repeats) -
     Ok(())
 }
 
-/// Sends one batch at a time.
-struct Sender {
-    nodes: Client,
-    /// The last node that has refused `ttl=none`. It runs 0.9.0 or older, so it has no prefix rules to override.
-    old_node: Option<String>,
-}
-
-impl Sender {
-    fn new(options: &Options) -> Result<Sender, StartError> {
-        Ok(Sender { nodes: Client::from_settings(options.clone())?.for_bulk(), old_node: None })
-    }
-
-    fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, Error> {
-        let mut skipped = SkippedRows::default();
-        // After a refusal, the whole chunk is sent again.
-        for chunk in rows.chunks(if if_absent { 1 } else { IMPORT_BATCH_ROWS }) {
-            let sends_none = self.old_node.as_deref() != Some(self.nodes.current())
-                && chunk.iter().any(|row| row.expiry == Expiry::Never);
-            let more = match write_rows(&mut self.nodes, chunk, if_absent, sends_none) {
-                Err(failure) if sends_none && failure.is_ttl_refused() => {
-                    self.old_node = Some(self.nodes.current().to_owned());
-                    let again = write_rows(&mut self.nodes, chunk, if_absent, false);
-                    again.map_err(|error| Error { kind: error.kind.max(failure.kind), ..error })?
-                }
-                written => written?,
-            };
-            skipped.expired += more.expired;
-            skipped.present += more.present;
-        }
-        Ok(skipped)
-    }
-}
-
-/// Writes rows. If `sends_none` is true, the permanent ones get `ttl=none`.
-fn write_rows(nodes: &mut Client, rows: &[Row], if_absent: bool, sends_none: bool) -> Result<SkippedRows, Error> {
-    let mut items = Vec::new();
+/// Stores rows, one request at a time.
+fn send_rows(nodes: &mut Client, rows: &[Row], if_absent: bool) -> Result<SkippedRows, Error> {
     let mut skipped = SkippedRows::default();
+    for chunk in rows.chunks(IMPORT_BATCH_ROWS) {
+        if if_absent {
+            put_absent(nodes, chunk, &mut skipped)?;
+        } else {
+            write_batch(nodes, chunk, &mut skipped)?;
+        }
+    }
+    Ok(skipped)
+}
+
+fn has_expired(row: &Row) -> bool {
+    matches!(row.expiry, Expiry::At(ends_ms) if ends_ms <= wall_ms())
+}
+
+/// Stores the rows whose keys have no value.
+fn put_absent(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Result<(), Error> {
     for row in rows {
         let Some(bytes) = &row.value else {
-            if if_absent {
-                skipped.present += 1;
-            } else {
-                items.push(Item { key: &row.key, delete: true, ..Item::default() })
-            }
+            skipped.present += 1;
             continue;
         };
-        // Nodes before 0.9.0 ignore `ends`, so every expiry is sent as `ttl`.
-        let ttl = match row.expiry {
-            Expiry::Unspecified | Expiry::Never | Expiry::Implied => None,
-            Expiry::At(expires_at_ms) => Some(Duration::from_millis(expires_at_ms.saturating_sub(wall_ms()))),
-            Expiry::After(ttl) => Some(ttl),
-        };
-        let overrides_rule = sends_none && row.expiry == Expiry::Never;
-        if matches!(row.expiry, Expiry::At(_)) && ttl < Some(REMAINING_TTL_MIN) {
+        if has_expired(row) {
             skipped.expired += 1;
-            // As in `/batch`, the key's earlier value must not outlive the row.
-            if !if_absent {
-                items.push(Item { key: &row.key, delete: true, ..Item::default() });
-            }
-        } else if if_absent {
-            let write_options = WriteOptions {
-                condition: Some(Condition::Absent),
-                if_present: false,
-                ttl: ttl.map(Ttl::After).or(overrides_rule.then_some(Ttl::Remove)),
-            };
-            match nodes.put(row.key.as_bytes(), bytes.clone(), write_options) {
-                Err(failure) if failure.kind == Kind::ConditionFailed => skipped.present += 1,
-                put => drop(put?),
-            }
-        } else {
-            // An old node that would ignore `ttl`, and keep the row forever, rejects `base64`. So a row with a TTL is
-            // always sent as `base64`.
-            let value = str::from_utf8(bytes).ok().filter(|_| ttl.is_none());
-            items.push(Item {
-                key: &row.key,
-                value,
-                base64: value.is_none().then(|| STANDARD.encode(bytes)),
-                ttl: ttl.map(format_ttl).or_else(|| overrides_rule.then(|| "none".to_owned())),
-                delete: false,
-            });
+            continue;
+        }
+        let ttl = match row.expiry {
+            Expiry::Unspecified | Expiry::Implied => None,
+            Expiry::Never => Some(Ttl::Remove),
+            Expiry::At(ends_ms) => Some(Ttl::EndsAt(ends_ms)),
+            Expiry::After(ttl) => Some(Ttl::After(ttl)),
+        };
+        let options = WriteOptions { condition: Some(Condition::Absent), if_present: false, ttl };
+        match nodes.put(row.key.as_bytes(), bytes.clone(), options) {
+            Err(failure) if failure.kind == Kind::ConditionFailed => skipped.present += 1,
+            put => drop(put?),
         }
     }
-    nodes.batch(&items, None).map(|()| skipped)
+    Ok(())
+}
+
+fn write_batch(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Result<(), Error> {
+    let mut items = Vec::new();
+    for row in rows {
+        let mut item = Item { key: &row.key, ..Item::default() };
+        match &row.value {
+            None => item.delete = true,
+            // As in `/batch`, the key's earlier value must not outlive the row.
+            Some(_) if has_expired(row) => {
+                skipped.expired += 1;
+                item.delete = true;
+            }
+            Some(bytes) => {
+                item.value = str::from_utf8(bytes).ok();
+                item.base64 = item.value.is_none().then(|| STANDARD.encode(bytes));
+                match row.expiry {
+                    Expiry::Unspecified | Expiry::Implied => {}
+                    Expiry::Never => item.ttl = Some("none".to_owned()),
+                    Expiry::At(ends_ms) => item.ends = Some(ends_ms),
+                    Expiry::After(ttl) => item.ttl = Some(format_ttl(ttl)),
+                }
+            }
+        }
+        items.push(item);
+    }
+    nodes.batch(&items, None)
 }

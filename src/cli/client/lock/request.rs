@@ -120,10 +120,7 @@ impl Reply {
             408 | 429 | 500 | 502.. => Cause::Unavailable,
             _ => Cause::Refused,
         };
-        let older = "locks need version 0.6.0 or later on all nodes: kvstore status shows their versions";
         let failure = match Error::of_response(response, RequestKind::Read, node) {
-            _ if status == 200 && response.ours => StartError::new(format!("{node} answers without a version"), older),
-            error if error.code() == "unknown_parameter" => StartError::new(error.message, older),
             error if error.code() == "rate_limited" => {
                 // The rest of the message says that nothing was done, which is not true of the command.
                 let rate = error.message.split(';').next().unwrap_or_default();

@@ -69,14 +69,7 @@ impl Snapshot {
         while self.rows.is_empty()
             && let Some(scan) = self.scans.front_mut()
         {
-            let page = match scan.next_with(&mut self.nodes, "&thorough=true") {
-                Err(error) if error.is_from_older_node() => {
-                    self.omissions.insert(format!("{} is too old to ask more than a majority", self.nodes.current()));
-                    scan.next(&mut self.nodes)?
-                }
-                page => page?,
-            };
-            let Some(page) = page else {
+            let Some(page) = scan.next_with(&mut self.nodes, "&thorough=true")? else {
                 self.scans.pop_front();
                 continue;
             };

@@ -22,7 +22,7 @@ pub(super) struct CpuShortage {
 }
 
 impl CpuShortage {
-    /// Returns `None` if the node has enough CPU, or is too old to tell.
+    /// Returns `None` if the node has enough CPU, or has reported no figures.
     pub(super) fn of(node: &Value) -> Option<CpuShortage> {
         let (cause, percent) = if node["cores_waiting"].as_u64()? > 0 {
             (Cause::Waiting, &node["core_cpu_wait_percent"])
@@ -75,7 +75,7 @@ mod tests {
             ("c", node(2, 0, 0)),
             ("d", node(1, 0, 0)),
             ("idle", node(0, 0, 0)),
-            ("older", json!({"cores": 2})),
+            ("silent", json!({})),
         ];
         let shortages = nodes.iter().filter_map(|(name, node)| Some((name.to_string(), CpuShortage::of(node)?)));
         assert_eq!(

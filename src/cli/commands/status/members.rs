@@ -18,13 +18,11 @@ pub(super) fn findings(cluster: &Value) -> Vec<String> {
     if let Some(groups) = differences(&members, "consistency") {
         report("consistency", groups, "CLUSTER_CONSISTENCY, or CLUSTER_WRITE_QUORUM and CLUSTER_READ_QUORUM");
     }
-    // The hash of the rules includes `HISTORY`, which older members do not report by itself.
+    // The hash of the rules includes `HISTORY`.
     if let Some(groups) = differences(&members, "history") {
         report("history", groups, "HISTORY");
     } else if let Some(groups) = differences(&members, "prefix_rules_hash") {
-        let is_history_known = members.iter().all(|member| member["history"].is_string());
-        let setting = if is_history_known { "PREFIX_RULES_FILE" } else { "HISTORY and PREFIX_RULES_FILE" };
-        report("the hash of their prefix rules", groups, setting);
+        report("the hash of their prefix rules", groups, "PREFIX_RULES_FILE");
     }
     findings.extend(members.iter().filter_map(|member| slowness(&members, member)));
     findings
@@ -111,7 +109,6 @@ mod tests {
                 Some("(1h on c; off on a, b): give all the same HISTORY"),
             ),
             (json!({"prefix_rules_hash": 7}), Some("the same PREFIX_RULES_FILE")),
-            (json!({"history": null, "prefix_rules_hash": 7}), Some("the same HISTORY and PREFIX_RULES_FILE")),
             (json!({"slow_peers": [slow("b")]}), Some("b is slow (40ms), so")),
             (json!({"zone": "west", "slow_peers": [slow("b")]}), Some("b is slow (40ms) for other zones")),
             (json!({"zone": "west", "slow_peers": [slow("a"), slow("b")]}), None),

@@ -36,14 +36,11 @@ let tracks = new Map();
 /** The samples for the charts, oldest first. Each has its time, and rates in total and by member. */
 let history = [];
 
-/** Subtracts two latency histograms. Older members lack those of some reads. */
-const difference = (now, then) => now && then && { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
+/** Subtracts two latency histograms. */
+const difference = (now, then) => ({ ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) });
 
-/** Adds up latency histograms. Returns undefined if there is none. */
-function merged(histograms) {
-  const all = histograms.filter(Boolean);
-  return all[0] && { ...all[0], count: sum(all.map((it) => it.count)), counts: all[0].counts.map((_, at) => sum(all.map((it) => it.counts[at]))) };
-}
+/** Adds up latency histograms, of which there is at least one. */
+const merged = (all) => ({ ...all[0], count: sum(all.map((it) => it.count)), counts: all[0].counts.map((_, at) => sum(all.map((it) => it.counts[at]))) });
 
 /** Adds a member's report to its track. Rates use the member's own uptime, so delayed reports do not distort them. */
 function follow(member, { told, rates } = { told: [] }) {
@@ -54,24 +51,19 @@ function follow(member, { told, rates } = { told: [] }) {
   const perSecond = (name) => (Math.max(0, member[name] - last[name]) * 1000) / (member.uptime_ms - last.uptime_ms);
   const writes = difference(member.write_times, kept[0].write_times);
   const reads = READ_KINDS.map(([, name]) => difference(member[name], kept[0][name]));
-  // A member counts each key of /mget as a request. An older one reports neither how many those are, nor its keys.
-  const requests = Math.max(0, perSecond("requests") + (perSecond("mgets") - perSecond("mget_keys") || 0));
-  const keys = "keys" in member ? perSecond("keys") : undefined;
-  // Nor does it count failed writes and reads, or tell its own failures from other answers with a 5xx status.
-  const [failedWrites, failedReads] = ["writes_failed", "reads_failed"].map((name) => perSecond(name) || 0);
-  const errors = perSecond("failures" in member ? "failures" : "errors");
+  // A member counts each key of /mget as a request.
+  const requests = Math.max(0, perSecond("requests") + perSecond("mgets") - perSecond("mget_keys"));
+  const [keys, errors, failedWrites, failedReads] = ["keys", "failures", "writes_failed", "reads_failed"].map(perSecond);
   const [hits, misses] = ["cache_hits", "cache_misses"].map((name) => member[name] - kept[0][name]);
   return { told: [...kept, member], rates: { requests, keys, errors, failedWrites, failedReads, writes, reads, hitRate: hits / (hits + misses), busy: member.core_busy_percent } };
 }
 
 function together(all) {
   if (!all.length) return undefined;
-  const known = (name) => all.map((it) => it[name]).filter((it) => it !== undefined);
-  const total = (name) => (known(name).length ? sum(known(name)) : undefined);
-  const totals = Object.fromEntries(["requests", "keys", "errors", "failedWrites", "failedReads"].map((name) => [name, total(name)]));
-  const busy = known("busy").length ? Math.max(...known("busy")) : undefined;
+  const each = (name) => all.map((it) => it[name]);
+  const totals = Object.fromEntries(["requests", "keys", "errors", "failedWrites", "failedReads"].map((name) => [name, sum(each(name))]));
   const reads = READ_KINDS.map((_, at) => merged(all.map((it) => it.reads[at])));
-  return { ...totals, writes: merged(known("writes")), reads, busy, hasOlder: known("keys").length < all.length };
+  return { ...totals, writes: merged(each("writes")), reads, busy: Math.max(...each("busy")) };
 }
 
 function record(cluster) {
@@ -223,8 +215,7 @@ function* ofSlow(cluster) {
   }
 }
 
-// Older members report only level 0.
-const backlog = (member) => Math.max(member.l0_files, member.compaction_backlog ?? 0);
+const backlog = (member) => Math.max(member.l0_files, member.compaction_backlog);
 const isBehind = (member) => member.shards_throttled > 0 || backlog(member) > BACKLOG_PER_SHARD_MAX * member.shards;
 const isDamaged = (member) => member.gaps + member.shards_closed > 0;
 const owes = (member) => member.hint_bytes + member.dirty_slices > 0;
@@ -271,7 +262,7 @@ function* ofPurging(cluster) {
   const warning = cluster.members.find((it) => it.name === cluster.me)?.purge_warning;
   if (!warning || warning.needs_attention === false) return;
   const sentence = `${warning.message[0].toUpperCase()}${warning.message.slice(1)}.`;
-  // A member that is down or runs an older version has its own finding, which must come first.
+  // A member that is down or reports nothing has its own finding, which must come first.
   yield [["member_down", "older_version"].includes(warning.reason) ? "note" : "warn", sentence];
 }
 
@@ -297,11 +288,10 @@ function* ofDifferences(members) {
   const [consistency, history] = ["consistency", "history"].map(compare);
   if (consistency) yield ["warn", `${consistency} CLUSTER_CONSISTENCY, or CLUSTER_WRITE_QUORUM and CLUSTER_READ_QUORUM.`];
   if (history) yield ["warn", `${history} HISTORY.`];
-  // The hash of the rules includes HISTORY, which older members do not report by itself.
+  // The hash of the rules includes HISTORY.
   const otherRules = members.filter((it) => (it.prefix_rules_hash ?? 0) !== (members[0].prefix_rules_hash ?? 0)).map(nameOf);
   if (history || !otherRules.length) return;
-  const setting = members.every((it) => it.history) ? "PREFIX_RULES_FILE" : "HISTORY and PREFIX_RULES_FILE";
-  yield ["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(members[0])}: give all members the same ${setting}.`];
+  yield ["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(members[0])}: give all members the same PREFIX_RULES_FILE.`];
 }
 
 function findings(cluster) {
@@ -315,7 +305,7 @@ function findings(cluster) {
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
   all.push(...ofDifferences(fresh));
   const mute = members.filter((it) => isUp(it) && !isFresh(it)).map(nameOf);
-  if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
+  if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: if that lasts, check the load and the network.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
   all.push(...ofPurging(cluster), ...ofCpu(cluster), ...ofSlow(cluster));
@@ -370,14 +360,13 @@ function tiles({ members }) {
   const [slowest] = readsByLatency(all);
   const readNote = slowest ? `for ${slowest.kind}, ${median(slowest.times)}` : "no reads";
   const busiest = members.find((it) => isFresh(it) && it.core_busy_percent === all?.busy);
-  const note = (words) => (all?.hasOlder ? small("without older members") : words && small(words));
   return el("div", { class: "charts" },
-    tile("Requests per second", [rate(all?.requests), all?.hasOlder && small("older members count each key")], (it) => it.all?.requests, digits, "note"),
-    tile("Keys per second", [rate(all?.keys), note()], (it) => it.all?.keys, digits, "note"),
+    tile("Requests per second", [rate(all?.requests)], (it) => it.all?.requests, digits, "note"),
+    tile("Keys per second", [rate(all?.keys)], (it) => it.all?.keys, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
     tile("Read latency, p99", [p99Text(slowest?.times), all && small(readNote)], (it) => readsByLatency(it.all)[0]?.p99.us, micros, "c2"),
     tile("Write latency, p99", [p99Text(all?.writes), all && small(median(all.writes) || "no writes")], (it) => percentile(it.all?.writes, 0.99)?.us, micros, "c2"),
-    tile("Busiest core", [share(all?.busy), note(all?.busy > 0 && busiest?.name)], (it) => it.all?.busy, share, members.some(isShortOfCpu) ? "warn" : "c1", 100));
+    tile("Busiest core", [share(all?.busy), all?.busy > 0 && busiest?.name && small(busiest.name)], (it) => it.all?.busy, share, members.some(isShortOfCpu) ? "warn" : "c1", 100));
 }
 
 function who(member, at) {
@@ -422,7 +411,6 @@ function reads(_, rates) {
 
 function busiestCore(member) {
   const { core_busy_percent: busy, core_cpu_wait_percent: wait } = member;
-  if (busy === undefined) return line(NONE);
   const tone = isShortOfCpu(member) ? "warn" : "";
   return [line(`${share(busy)} busy`, tone), bar(busy / 100, tone), wait > 0 && small(`waits ${share(wait)} for a CPU`)];
 }
