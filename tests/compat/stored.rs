@@ -1,23 +1,29 @@
-//! Opens data directories that released binaries have written (`tests/golden/stored`). The current binary must find
-//! every value with its version and no deleted key, accept further writes, and find everything again after a restart.
+//! Opens data directories and backups that released binaries have written (`tests/golden/stored`). The current binary
+//! must find every value with its version and no deleted key, accept further writes, and find everything again after a
+//! restart.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use crate::client::{Answer, Connection};
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, Run, command, output, scratch};
 use crate::three_nodes::{get, peer_list, wait_for_health, wait_until};
 
+mod backups;
 mod history;
 mod key_groups;
 mod reshard;
 mod transactions;
+mod unfinished;
 mod watch;
 
 /// The names of the members are in their data, so these ports are fixed.
@@ -29,6 +35,10 @@ const LOCK_PORT: u16 = 7350;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Hints older than `GC_GRACE` are not sent one by one, and these grow old.
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
+
+/// The characters of a key that the listings percent-encode.
+const ENCODED_IN_LISTINGS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b':').remove(b'_').remove(b'.').remove(b'-').remove(b'~');
 
 /// The fixtures of one node that have no damage.
 const INTACT_SINGLE_NODES: [&str; 6] =
@@ -54,11 +64,15 @@ struct Value {
 
 impl Value {
     fn new(bytes: &[u8], answer: &Answer) -> Value {
+        Value::with_version(bytes, answer.field("x-kv-version").expect("a version"))
+    }
+
+    fn with_version(bytes: &[u8], version: &str) -> Value {
         let digest = Sha256::digest(bytes);
         Value {
             bytes: bytes.len(),
             hash: digest[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
-            version: answer.field("x-kv-version").expect("a version").to_owned(),
+            version: version.to_owned(),
         }
     }
 }
@@ -85,8 +99,13 @@ fn rows(listing: &Path) -> Vec<Row> {
 }
 
 /// Unpacks the fixture of this name of each format that has one, and hands it to `check` with its listing.
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn for_each_format(name: &str, check: impl Fn(&Path, Vec<Row>)) {
+    for_each_folder(name, |_, dir, rows| check(dir, rows));
+}
+
+/// Like [`for_each_format`], but `check` first gets the folder that holds the fixture.
+#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
+fn for_each_folder(name: &str, check: impl Fn(&Path, &Path, Vec<Row>)) {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/stored");
     let entries = std::fs::read_dir(stored).expect("the fixtures");
     let formats: Vec<PathBuf> = entries
@@ -96,6 +115,7 @@ fn for_each_format(name: &str, check: impl Fn(&Path, Vec<Row>)) {
     assert!(!formats.is_empty());
     for format in formats {
         let archive = format.join(format!("{name}.tar.gz"));
+        println!("{}", archive.display());
         let dir: TempDir = scratch();
         let mut tar = Command::new("tar");
         match tar.arg("-xzf").arg(&archive).current_dir(&dir).output() {
@@ -108,7 +128,7 @@ fn for_each_format(name: &str, check: impl Fn(&Path, Vec<Row>)) {
                 assert!(unpacked.status.success(), "{errors}");
             }
         }
-        check(dir.path(), rows(&format.join(format!("{name}.txt"))));
+        check(&format, dir.path(), rows(&format.join(format!("{name}.txt"))));
     }
 }
 
@@ -144,6 +164,31 @@ fn assert_matches_listing(node: &Node, query: &str, rows: &[Row]) {
     if let Err(why) = compare(node, query, rows) {
         panic!("{why}");
     }
+}
+
+/// Runs `kvstore export` in `dir`, and returns the value of each percent-encoded key.
+fn export(dir: &Path, flags: &str) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    for line in command(dir).run(&format!("export {flags}")).exits(0).out().lines() {
+        let row: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        let Some(key) = row["key"].as_str() else { continue };
+        let bytes = match row["value"].as_str() {
+            Some(text) => text.as_bytes().to_vec(),
+            None => BASE64_STANDARD.decode(row["base64"].as_str().expect("a value")).expect("base64"),
+        };
+        let key = utf8_percent_encode(key, ENCODED_IN_LISTINGS).to_string();
+        values.insert(key, Value::with_version(&bytes, row["version"].as_str().expect("a version")));
+    }
+    values
+}
+
+/// Asserts that the backups or data directories `sources` in `dir` together have the listed values, and no others.
+fn assert_exports_listing(dir: &Path, sources: &[&str], rows: &[Row]) {
+    let mut exported = export(dir, &format!("-dir {}", sources.join(" -dir ")));
+    for row in rows {
+        assert_eq!(exported.remove(&row.key), row.value, "{}", row.key);
+    }
+    assert_eq!(exported, BTreeMap::new());
 }
 
 /// Overwrites, deletes and adds keys, and notes that in the listing.
@@ -266,7 +311,7 @@ fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
         for cwd in ["1", "2", "3"].map(|node| dir.join(node)) {
             check_and_copy(&cwd);
             let [old, new] = ["data/hints", "new/data/hints"].map(|path| manifest_format(&cwd.join(path)));
-            assert_eq!(old, new, "older programs must refuse the same hints");
+            assert_eq!(old, new, "a copy keeps the format of the hints");
         }
     });
 }
@@ -331,7 +376,7 @@ fn three_nodes_with_a_mistyped_member() {
     for_each_format("three-mistyped", |dir, rows| {
         let _turn = lock_ports();
         for node in &members(dir, "1") {
-            wait_until("handed over", || compare(node, "", &rows));
+            wait_until("handed over", || compare(node, "?r=1", &rows));
         }
     });
 }

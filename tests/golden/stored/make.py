@@ -5,6 +5,7 @@
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
 import contextlib
+import errno
 import glob
 import hashlib
 import http.client
@@ -14,15 +15,19 @@ import os
 import random
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from urllib.parse import quote
 
 # Members know each other by these names for the life of their data, so the tests use the same ports.
 PORTS = [7351, 7352, 7353]
+# Only the process that listens on this port may use the others.
+LOCK_PORT = 7350
 SMALL = {"MEMTABLE_SIZE": "64KB", "MAX_L0_FILES": "2", "KVSTORE_CORES": "1", "REPAIR_INTERVAL": "0s"}
 WORDS = "alpha beta gamma delta epsilon zeta eta theta iota kappa lambda my".split()
 DELETED = None
@@ -157,10 +162,14 @@ def certain(wanted):
     return {key: [value] for key, value in wanted.items()}
 
 
-def pack(name, place, about, lines):
+def write_listing(name: str, about: str, lines: list[str]) -> None:
     with open(os.path.join(FOLDER, f"{name}.txt"), "w") as listing:
         listing.write(f"# {about}\n# key, bytes, start of the SHA-256, version\n")
         listing.writelines(lines)
+
+
+def pack(name, place, about, lines):
+    write_listing(name, about, lines)
     # Segments of the log are mostly zeros: as holes they cost nothing, here and when they are unpacked. `tar` looks for
     # holes only in files that have some, so `cp` makes them.
     command = ["tar", "-c", "--format=gnu", "--sparse", "--sort=name", "--mtime=@0", "--owner=0", "--group=0"]
@@ -299,7 +308,7 @@ def one_killed(place):
                 wanted[key] = wanted[key][-1:]
             answers.release()
 
-    kill_while_writing(node, work, answers, 1000)
+    kill_while_writing(node, work, answers, 200)
     with opened_copy(place) as opened:
         lines = found(opened.port, wanted)
     return "one node, two shards, ended by SIGKILL while eight clients were writing", lines
@@ -607,23 +616,41 @@ def one_runs_transactions(place):
     return "one node, two shards, with transactions and more than four sorted runs, ended by SIGKILL", lines
 
 
-if __name__ == "__main__":
+def lock_ports() -> socket.socket:
+    """Waits until no test on this host uses `PORTS`. Closing the socket releases them."""
+    while True:
+        try:
+            return socket.create_server(("127.0.0.1", LOCK_PORT))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+        time.sleep(0.02)
+
+
+def main(makers: list[Callable[[str], tuple[str, list[str]]]]) -> None:
+    """Packs the fixtures that the command line names, or else all."""
+    global PROGRAM, FOLDER
     if len(sys.argv) < 3:
-        sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
+        sys.exit(f"usage: {sys.argv[0]} PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
-    os.makedirs(FOLDER)  # must be new: what has been released stays as it is
+    os.makedirs(FOLDER, exist_ok=True)
+    by_name = {make.__name__.replace("_", "-"): make for make in makers}
+    for name in sys.argv[3:] or by_name:
+        if os.path.exists(f"{FOLDER}/{name}.tar.gz"):
+            sys.exit(f"{FOLDER}/{name}.tar.gz exists, and a fixture is never made again")
+        with lock_ports(), tempfile.TemporaryDirectory(prefix="kvstore-stored-") as place:
+            try:
+                about, lines = by_name[name](place)
+                pack(name, place, about, lines)
+            finally:
+                while RUNNING:
+                    process = RUNNING.pop()
+                    process.kill()
+                    process.wait()
+
+
+if __name__ == "__main__":
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
     ones += [one_grace, one_watched, one_runs, one_runs_transactions]
-    for make in [*ones, *threes, three_history, three_mistyped, three_starting, three_repairing]:
-        name = make.__name__.replace("_", "-")
-        if name not in (sys.argv[3:] or [name]):
-            continue
-        place = tempfile.mkdtemp(prefix="kvstore-stored-")
-        try:
-            about, lines = make(place)
-            pack(name, place, about, lines)
-        finally:
-            for process in RUNNING:
-                process.kill()
-            shutil.rmtree(place)
+    main([*ones, *threes, three_history, three_mistyped, three_starting, three_repairing])
