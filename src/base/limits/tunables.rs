@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{
     CONNECTIONS_PER_CORE_MAX, FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN,
     MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX, PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX,
-    ROWS_PER_APPLY_STEP, RUNS_MAX, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM,
-    TRANSACTION_KEYS_IN_FLIGHT_MAX, WATCH_HEARTBEAT_CHANGES,
+    ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX,
+    WATCH_HEARTBEAT_CHANGES,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -59,7 +59,6 @@ pub(crate) struct Tunables {
     pub l0_files_wait_min: usize,
     /// A step of a merge aims at this many times its largest table. It also copies about half a table of each run.
     pub merge_step_tables: usize,
-    pub runs_max: usize,
     /// Compactions end a table at this size even if a memtable is larger.
     pub table_bytes_max: u64,
     /// A piece of an ingestion ends after rows of this length, even if few of them are new to the shard.
@@ -104,7 +103,6 @@ impl Default for Tunables {
             prefetch_cached_bytes_min: 4 << 20,
             l0_files_wait_min: L0_FILES_WAIT_MIN,
             merge_step_tables: 24,
-            runs_max: RUNS_MAX,
             table_bytes_max: u64::MAX,
             piece_bytes_max: 512 << 20,
             pull_bytes_per_core_max: 64 << 20,

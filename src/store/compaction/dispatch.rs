@@ -9,7 +9,6 @@ use super::futile::Rewrite;
 use super::gc::Collector;
 use super::ingestion::install_waiting_piece;
 use super::job::{Job, JobError, Work};
-use super::numbering::renumber;
 use super::pace::Pace;
 use super::picker::{BadPlan, Compaction, Goal, fallback};
 use super::run::{Compactor, Superseded};
@@ -95,7 +94,6 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
         Work::Ingest => install_waiting_piece(job).await,
         Work::Survey => store.reclaimer.survey(job).await,
         Work::Merge(plan) => merge(job, plan).await,
-        Work::Renumber(numbers) => renumber(job, numbers).await,
         Work::Compact(goal, plan) => compact_for(job, *goal, plan).await,
         Work::ExamineBlobs(table) => store.manual_compaction.examine_blobs(job, *table).await,
         Work::Manual { plan, upto } => {

@@ -28,6 +28,7 @@ use super::job::{Job, JobError};
 use super::numbering::number_oldest_run;
 use super::pace::Pace;
 use crate::base::bugs::{self, Bug};
+use crate::base::limits::RUNS_MAX;
 use crate::base::notify::Notify;
 use crate::store::Store;
 use crate::store::format::edit::Edit;
@@ -186,7 +187,7 @@ async fn install_beneath(job: &Job<'_>, piece: FinishedPiece) -> Result<Result<(
     let is_free = |table: &Rc<Table>| levels.overlapping_range(oldest, table.meta()).next().is_none();
     let number = if levels.is_oldest_run_filling() && piece.tables.iter().all(is_free) {
         levels.numbers()[oldest]
-    } else if oldest < store.shared.tunables.runs_max {
+    } else if oldest < RUNS_MAX {
         number_oldest_run(job).await?
     } else {
         return Ok(Err(IngestionError::Impossible("the shard has too many runs")));

@@ -88,8 +88,6 @@ pub(crate) enum Work {
     Merge(Compaction),
     /// A compaction that has another goal, which is mostly to free space.
     Compact(Goal, Compaction),
-    /// Give the runs these numbers in the manifest.
-    Renumber(Vec<u8>),
     /// Find the blob files of this table that a manual compaction must convert.
     ExamineBlobs(u64),
     /// A step of a manual compaction, which covers the oldest run up to a key.
@@ -120,7 +118,7 @@ impl Work {
             Work::Compact(Goal::SupersededRows, _) => "a compaction for overwritten values",
             Work::Compact(Goal::Cleanup, _) => "a compaction for keys that have moved to other members",
             Work::Compact(Goal::BlobReferences, _) => "a compaction for values that are to leave their blob files",
-            Work::Compact(Goal::Manual, _) | Work::Manual { .. } | Work::Renumber(_) | Work::ExamineBlobs(_) => {
+            Work::Compact(Goal::Manual, _) | Work::Manual { .. } | Work::ExamineBlobs(_) => {
                 "a step of a manual compaction"
             }
             Work::Survey => "a search for overwritten values",
@@ -140,7 +138,7 @@ impl Work {
             Work::Merge(plan) | Work::Compact(_, plan) | Work::Manual { plan, .. } => plan.inputs().map(bytes_of).sum(),
             Work::Scrub(table) | Work::Verify(table) | Work::ExamineBlobs(table) => bytes_of(*table),
             Work::Collect(plan) => plan.live_bytes,
-            Work::ReleaseLog(_) | Work::Renumber(_) | Work::Survey | Work::Ingest => 0,
+            Work::ReleaseLog(_) | Work::Survey | Work::Ingest => 0,
         }
     }
 }

@@ -4,8 +4,7 @@
 //! something to drop, and collects every blob file with garbage. These are ordinary jobs, which run when no other
 //! compaction is due. Each phase has a fixed end, so it finishes although writes continue. Its state is not persisted.
 //!
-//! It also converts the files that an earlier start has written under another setting of `COMPRESSION`, and
-//! renumbers the runs so that the manifest needs no newer format for them.
+//! It also converts the files that an earlier start has written under another setting of `COMPRESSION`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -16,7 +15,6 @@ use super::conversion::blob_files_to_convert;
 use super::gc::full_collection;
 use super::gc_picker::FileUsage;
 use super::job::{Job, JobError, Work};
-use super::numbering;
 use super::picker::step::{self, Runs};
 use super::picker::{self, Goal, PickerPolicy};
 use crate::store::format::compress::Compression;
@@ -244,10 +242,8 @@ impl Run {
                     Phase::Blobs(end)
                 }
                 Phase::Blobs(below) => {
-                    return match full_collection(store, state, |file| file.id < below && self.collects(file)) {
-                        Some(collection) => Some(Work::Collect(collection)),
-                        None => numbering::for_oldest_format(&state.levels).map(Work::Renumber),
-                    };
+                    let collection = full_collection(store, state, |file| file.id < below && self.collects(file));
+                    return collection.map(Work::Collect);
                 }
             };
         }

@@ -1,14 +1,12 @@
 //! Assigns the numbers under which the manifest lists the runs.
 //!
-//! A run keeps its number while it can, because a change lists all its tables again. Numbers above 4 need a newer
-//! manifest format, so they are first used when a shard gets a fifth run.
+//! A run keeps its number while it can, because a change lists all its tables again.
 
 use std::rc::Rc;
 
 use super::job::{Job, JobError};
 use crate::base::limits::RUNS_MAX;
-use crate::store::format::edit::{Edit, GAPS, LEVEL_MAX, LEVELS};
-use crate::store::levels::Levels;
+use crate::store::format::edit::{Edit, GAPS, LEVEL_MAX};
 
 const _: () = assert!(RUNS_MAX < LEVEL_MAX as usize, "each run needs a number, and gaps have one");
 
@@ -19,7 +17,7 @@ pub(super) async fn number_new_run(job: &Job<'_>) -> Result<u8, JobError> {
     Ok(numbers[0])
 }
 
-/// Returns a number for a new run beneath all others, and renumbers those if that saves a newer format.
+/// Returns a number for a new run beneath all others, and renumbers some of those if none is free.
 pub(super) async fn number_oldest_run(job: &Job<'_>) -> Result<u8, JobError> {
     let mut numbers = with_oldest_run(&job.store.levels().numbers()[1..]);
     let oldest = numbers.pop().expect("one number has been added");
@@ -27,14 +25,8 @@ pub(super) async fn number_oldest_run(job: &Job<'_>) -> Result<u8, JobError> {
     Ok(oldest)
 }
 
-/// Returns numbers for the runs that every manifest format allows, if they have others and are few enough.
-pub(super) fn for_oldest_format(levels: &Levels) -> Option<Vec<u8>> {
-    let is_due = levels.depth() <= LEVELS && levels.numbers().iter().any(|number| *number > GAPS);
-    is_due.then(|| (GAPS + 1 - levels.depth() as u8..GAPS).collect())
-}
-
 /// Gives the runs these numbers, which must ascend.
-pub(super) async fn renumber(job: &Job<'_>, numbers: &[u8]) -> Result<(), JobError> {
+async fn renumber(job: &Job<'_>, numbers: &[u8]) -> Result<(), JobError> {
     let store = job.store;
     let levels = store.levels();
     assert_eq!(numbers.len(), levels.depth() - 1, "only the compaction lane changes runs");
@@ -60,9 +52,12 @@ pub(super) async fn renumber(job: &Job<'_>, numbers: &[u8]) -> Result<(), JobErr
     Ok(())
 }
 
+fn usable() -> impl DoubleEndedIterator<Item = u8> {
+    (1..=LEVEL_MAX).filter(|number| *number != GAPS)
+}
+
 /// Returns the numbers of a new run and of the existing ones, of which as few as possible change.
 fn with_new_run(existing: &[u8]) -> Vec<u8> {
-    let usable = || (1..=LEVEL_MAX).filter(|number| *number != GAPS);
     let above_newest = existing.first().and_then(|newest| usable().rfind(|number| number < newest));
     let free = above_newest.or_else(|| usable().find(|number| !existing.contains(number)));
     let mut numbers = existing.to_vec();
@@ -73,9 +68,9 @@ fn with_new_run(existing: &[u8]) -> Vec<u8> {
 
 /// Returns the numbers of the existing runs, and of a new one after them.
 fn with_oldest_run(existing: &[u8]) -> Vec<u8> {
-    match existing.last() {
-        Some(oldest) if oldest + 1 < GAPS => [existing, &[oldest + 1]].concat(),
-        _ => with_new_run(existing),
+    match usable().find(|number| Some(number) > existing.last()) {
+        Some(number) => [existing, &[number]].concat(),
+        None => with_new_run(existing),
     }
 }
 
@@ -92,10 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_oldest_run_needs_no_newer_format_than_any_other() {
+    fn a_new_oldest_run_renumbers_others_only_if_the_last_number_is_taken() {
         assert_eq!(with_oldest_run(&[]), [1]);
         assert_eq!(with_oldest_run(&[2]), [2, 3]);
-        assert_eq!(with_oldest_run(&[4]), [3, 4]);
+        assert_eq!(with_oldest_run(&[4]), [4, 6]);
+        assert_eq!(with_oldest_run(&[LEVEL_MAX]), [LEVEL_MAX - 1, LEVEL_MAX]);
         assert_eq!(with_oldest_run(&[1, 2, 3, 4]), [1, 2, 3, 4, 6]);
     }
 }

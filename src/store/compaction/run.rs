@@ -6,7 +6,7 @@
 //! value first becomes a tombstone with the same version.
 //!
 //! References to blobs are copied as they are. A large value that is still in a table moves to a blob file, but only if
-//! the shard has blob files already. An upgrade alone therefore does not prevent a downgrade.
+//! the shard has blob files already. An upgrade alone therefore changes no format.
 //!
 //! If the disk has no space for the whole result beside the inputs, the result is installed incrementally:
 //!

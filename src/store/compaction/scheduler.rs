@@ -17,6 +17,7 @@ use super::job::{Lane, Work};
 use super::picker;
 use super::picker::{Compaction, Goal, PickerPolicy, garbage, tiers};
 use super::tombstone_flush::IdleDetector;
+use crate::base::limits::RUNS_MAX;
 use crate::base::notify::Notify;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -309,7 +310,7 @@ pub(super) fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let blob_factors = upper_levels.filter(|totals| totals.tables > 0).map(blob_factor);
     PickerPolicy {
         step_tables: store.shared.tunables.merge_step_tables,
-        runs_max: store.shared.tunables.runs_max - usize::from(state.levels.is_oldest_run_filling()),
+        runs_max: RUNS_MAX - usize::from(state.levels.is_oldest_run_filling()),
         manual_merge: store.manual_compaction.merging_runs(&state.levels),
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),

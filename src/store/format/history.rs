@@ -165,7 +165,7 @@ impl Index {
     }
 }
 
-/// The content of `WINDOWS`. It is no part of `INDEX`, so that version 0.11.0 can still read that.
+/// The content of `WINDOWS`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredWindows {
     /// The latest expiry time of a value that the shard may have dropped.

@@ -13,7 +13,7 @@
 //!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has row metadata
 //!              5 to 8 like 1 to 4, if any value is in a blob file
 //!  68 file list, only in versions 5 to 8
-//!  80 the prefixes that the filter has (prefixes.rs); releases up to 0.15.0 write zeros, and ignore them
+//!  80 the prefixes that the filter has (prefixes.rs); zeros in tables of releases up to 0.15.0
 //!     zeros ...   4092 crc32 of the 4092 bytes before
 //! ```
 //!

@@ -43,7 +43,7 @@ pub(crate) const END_POSITION: [u8; 64] = {
     position
 };
 /// Like [`END_POSITION`], for a reader that asks all members. The page says since when the shard has what it received,
-/// although a changed member list may keep it from answering reads. Version 0.11.0 treats both positions alike.
+/// although a changed member list may keep it from answering reads.
 pub(crate) const RECEIVED_POSITION: [u8; 64] = {
     let mut position = END_POSITION;
     position[63] = 0;

@@ -269,24 +269,17 @@ fn a_merge_survives_writes_disk_errors_backups_and_a_cleanup_between_its_steps()
 }
 
 #[test]
-fn only_a_fifth_run_needs_the_new_format_and_a_manual_compaction_leaves_it() {
+fn a_fifth_run_raises_the_format_of_the_manifest_and_keeps_that_of_the_rows() {
     for (rows, old_format, new_format) in [(RowFormat::Plain, 1, 5), (RowFormat::Transactions, 4, 6)] {
         let world = world(1);
         let rt = world.boot(1, 1).remove(0);
         let mut model = Model::new(1);
         world.run(&rt, async {
             let options = Options { memtable_bytes: 1 << 20, ..options() };
-            let mut shard = open(&rt, options.clone(), Tunables { runs_max: 4, ..short_steps() }).await;
+            let mut shard = open(&rt, options.clone(), short_steps()).await;
             shard.store.manifest.append_with_format(&shard.store.empty_edit(), rows).await.unwrap();
             model.grow_runs(&mut shard, 4).await;
-            for _ in 0..10 {
-                model.write_table(&mut shard, 8).await;
-                shard.finish_compactions().await;
-                assert_eq!(manifest_format(&world), old_format);
-            }
-            shard.store.close().await;
-
-            let mut shard = open(&rt, options.clone(), short_steps()).await;
+            assert_eq!(manifest_format(&world), old_format);
             model.grow_runs(&mut shard, 5).await;
             shard.store.close().await;
             assert_eq!((shard.runs(), manifest_format(&world)), (5, new_format));
@@ -295,7 +288,7 @@ fn only_a_fifth_run_needs_the_new_format_and_a_manual_compaction_leaves_it() {
             assert_eq!(shard.store.row_format.get(), rows);
             shard.store.manual_compaction.start(&shard.store);
             rt.sleep(LONG_WAIT).await;
-            assert_eq!((shard.runs(), manifest_format(&world)), (1, old_format));
+            assert_eq!(shard.runs(), 1);
             assert_eq!(model.check(&shard).await, Ok(()));
         });
     }

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{HintLog, Inner, StoreState, Target, cannot_open};
-use crate::base::limits::tunables::Tunables;
 use crate::base::member::NodeId;
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
@@ -25,7 +24,6 @@ use crate::base::time::Instant;
 use crate::base::version::Clock;
 use crate::node::repair::hint_row::{DIRTY, END, section};
 use crate::rt::Rt;
-use crate::store::format::edit::LEVELS;
 use crate::store::format::shard_dir;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -99,10 +97,8 @@ impl HintLog {
     ) -> Result<(Rc<HintLog>, Vec<Pending>), OpenError> {
         let last = last_folder(rt, &options.dir, options.shard).await;
         let last = last.map_err(|error| cannot_open(&error))?;
-        // `kvstore compact` does not reach hints, so they keep a format that every version can open.
-        let tunables = Tunables { runs_max: LEVELS - 1, ..Tunables::default() };
         // Batches read the log sequentially, so a block cache would only hold what is never read again.
-        let shared = Shared::with_tunables(rt, 0, Rc::clone(&log), tunables);
+        let shared = Shared::new(rt, 0, Rc::clone(&log));
         shared.filter_prefixes(false);
         shared.limit_table_memory(TABLE_MEMORY_BYTES);
         let hints = HintLog {
