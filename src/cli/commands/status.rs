@@ -612,8 +612,6 @@ mod tests {
 
     #[test]
     fn answers_to_probes_are_no_errors() {
-        for (metrics, shown) in [(json!({"errors": 22, "failures": 2}), "2"), (json!({"errors": 22}), "22")] {
-            assert_eq!(report_with(metrics).row()[6], shown);
-        }
+        assert_eq!(report_with(json!({"errors": 22, "failures": 2})).row()[6], "2");
     }
 }

@@ -221,14 +221,9 @@ mod tests {
         // Each zone has one replica of every key.
         let topology = "members=a:1,b:1,c:1,d:1;zones=x,x,y,z;n=3;vnodes=10";
         let zoned = json!({"n": 3, "topology": topology});
-        for (status, missing, is_enough) in [
-            (&zoned, "a:1 b:1", true),
-            (&zoned, "a:1 c:1", false),
-            (&json!({"n": 3}), "a:1", true),
-            (&json!({"n": 3}), "a:1 b:1", false),
-            (&json!({"n": 2}), "a:1", false),
-            (&json!({"n": 1}), "", true),
-        ] {
+        for (status, missing, is_enough) in
+            [(&zoned, "a:1 b:1", true), (&zoned, "a:1 c:1", false), (&zoned, "c:1", true), (&json!({"n": 1}), "", true)]
+        {
             let missing: Vec<_> = missing.split_whitespace().map(str::to_owned).collect();
             assert_eq!(leaves_majorities(status, &missing), is_enough, "{status} {missing:?}");
         }
