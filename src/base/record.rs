@@ -39,8 +39,8 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// True for a transaction's record or a row with its intent, which 0.9.0 would misread. A tombstone under a
-    /// reserved key does not count, because released programs can store one under any key.
+    /// True for a transaction's record or a row with its intent. A tombstone under a reserved key does not count,
+    /// because old data may have one under any key.
     #[inline]
     pub(crate) fn is_transactional(&self) -> bool {
         is_reserved_key(self.key) && !self.entry.is_deletion() || self.entry.intent().is_some()

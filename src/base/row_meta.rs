@@ -44,7 +44,7 @@ pub(crate) struct Metadata {
     pub lineage: Option<Lineage>,
     /// The transaction that has locked the key. Its record says whether this row's value is still the current one.
     pub intent: Option<TransactionId>,
-    /// Set if the row is the tombstone of a value that expired at this time. Releases up to 0.10.0 ignore it.
+    /// Set if the row is the tombstone of a value that expired at this time.
     pub expired_ms: Option<u64>,
 }
 

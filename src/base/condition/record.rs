@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The record of a group ends with an entry under the record's own key. Its row has the group's lowest version, and as
-//! its value the replaced writes, again as `(key, new row)*`. That key never has an intent, so 0.16.0 applies nothing
-//! there. It would apply every entry of a key that appeared twice, and an earlier write could then win.
+//! its value the replaced writes, again as `(key, new row)*`. That key never has an intent, so nothing is applied
+//! there. If a key appeared twice instead, both its entries would be applied, and the earlier write could win.
 
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, State};
@@ -122,7 +122,7 @@ impl<'a> Record<'a> {
         Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value, text })
     }
 
-    /// With the lowest version in this row, 0.16.0 refuses to read a time within the group instead of misreading it.
+    /// Returns the row of the group's last entry, which has its lowest version and its replaced writes.
     fn row_of_replaced(&self, replaced: &[Lock<'_>]) -> OwnedEntry {
         let mut value = Vec::new();
         put_locks(&mut value, replaced);
