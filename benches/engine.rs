@@ -45,7 +45,7 @@ use kvstore::rt::{Rt, linux};
 use kvstore::store::format::compress::Compression;
 use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
-use kvstore::store::shared::Shared;
+use kvstore::store::shared::{Shared, SharedConfig};
 use kvstore::store::{Lookup, Store};
 
 /// Bytes of the values of one batch.
@@ -172,8 +172,9 @@ async fn measure(rt: &Rt, bench_options: &BenchOptions) {
         wal_records_per_group_max: 512,
         gc_grace: Duration::from_secs(864_000),
     };
-    let shared = Shared::new(rt, CACHE_BYTES, Rc::new(|line: &str| println!("{line}")));
-    shared.compress_tables(bench_options.compression);
+    let mut config = SharedConfig::with_cache(CACHE_BYTES);
+    config.compression = bench_options.compression;
+    let shared = Shared::new(rt, config, Rc::new(|line: &str| println!("{line}")));
     let (store, _) = Store::open(rt, options, &shared).await.expect("it opens");
     println!(
         "{:<8}{:>10}{:>8}{:>8}{:>9}{:>9}{:>9}{:>10}{:>10}",

@@ -19,7 +19,7 @@ use kvstore::rt::sim::World;
 use kvstore::store::Store;
 use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
-use kvstore::store::shared::Shared;
+use kvstore::store::shared::{Shared, SharedConfig};
 
 const KEYS: u64 = 100_000;
 const ROWS: usize = 100;
@@ -52,7 +52,7 @@ async fn measure_all(rt: &Rt, dir: PathBuf) {
         wal_records_per_group_max: 512,
         gc_grace: Duration::from_secs(3600),
     };
-    let shared = Shared::new(rt, 256 << 20, Rc::new(|_: &str| {}));
+    let shared = Shared::new(rt, SharedConfig::with_cache(256 << 20), Rc::new(|_: &str| {}));
     let (store, _) = Store::open(rt, options, &shared).await.expect("it opens");
     let mut rng = fastrand::Rng::with_seed(1);
     let mut order: Vec<u64> = (0..KEYS).collect();

@@ -111,7 +111,7 @@ use crate::rt::reload::Latest;
 use crate::store::CacheGrowth;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::wire::key_groups::topology_text;
 
 pub(crate) use self::event_loop::credentials::Credentials;
@@ -179,15 +179,20 @@ pub(crate) async fn run_core(
     if let Some(settings) = config.disk {
         rt.disk().turn_on(settings);
     }
-    let shared = Shared::with_tunables(&rt, config.cache_bytes, logger.warnings(), config.tunables);
+    let shared_config = SharedConfig {
+        cache_bytes: config.cache_bytes,
+        table_bytes_max: config.table_bytes,
+        compression: config.compression,
+        blob_threshold: config.blob_threshold,
+        queues_use_request_memory: true,
+        tombstone_age_min: TOMBSTONE_AGE_MIN,
+        shards_on_disk: config.shards,
+        tunables: config.tunables,
+        filters_prefixes: true,
+    };
+    let shared = Shared::new(&rt, shared_config, logger.warnings());
     shared.set_partitioner(config.partitioner);
-    shared.limit_table_memory(config.table_bytes);
     shared.table_memory.let_cache_grow(config.cache_growth, config.shards).await;
-    shared.compress_tables(config.compression);
-    shared.separate_values(config.blob_threshold);
-    shared.use_request_memory_for_wal_queues(&rt);
-    shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
-    shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());
     let dir = config.store.dir.clone();
     let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));

@@ -31,6 +31,50 @@ use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
+/// The settings that all shards of a core have in common.
+#[derive(Clone, Copy, Debug)]
+pub struct SharedConfig {
+    /// The capacity of the block cache.
+    pub cache_bytes: u64,
+    /// The memory of the block cache together with the indexes and filters of all tables. Indexes and filters that do
+    /// not fit are read on demand.
+    pub table_bytes_max: u64,
+    /// The compression of new tables. Existing tables stay as they are until a compaction rewrites them.
+    pub compression: Compression,
+    /// True if the Bloom filters of new tables get the prefixes of their keys.
+    pub filters_prefixes: bool,
+    /// The length from which values are written to blob files. With `None`, all values are written to tables, and
+    /// those in blob files move back in the background.
+    pub blob_threshold: Option<usize>,
+    /// True if writes have reserved memory from the budget of requests, or are small. A shard's WAL queue may then be
+    /// as large as that budget.
+    pub queues_use_request_memory: bool,
+    /// Tombstones are kept up to this age even if `GC_GRACE` is shorter.
+    pub tombstone_age_min: Duration,
+    /// The number of shards on the disk, including those of other cores. Each shard budgets with its share of the free
+    /// space, and keeps a reserve file. With 0, a shard budgets with all free space and keeps no reserve.
+    pub shards_on_disk: u16,
+    pub(crate) tunables: Tunables,
+}
+
+impl SharedConfig {
+    /// Returns settings with this cache, and without compression, blob files, a reserve or a limit for tables.
+    #[must_use]
+    pub fn with_cache(cache_bytes: u64) -> SharedConfig {
+        SharedConfig {
+            cache_bytes,
+            table_bytes_max: u64::MAX,
+            compression: Compression::Off,
+            filters_prefixes: true,
+            blob_threshold: None,
+            queues_use_request_memory: false,
+            tombstone_age_min: Duration::ZERO,
+            shards_on_disk: 0,
+            tunables: Tunables::default(),
+        }
+    }
+}
+
 /// The resources that the shards of one core share. Each core creates one before it opens its shards.
 pub struct Shared {
     pub(crate) tunables: Tunables,
@@ -45,14 +89,14 @@ pub struct Shared {
     partitioner: Cell<Partitioner>,
     /// Identifies the placement of the replicas by which this core routes. It is 0 without a cluster.
     pub(crate) placement: Cell<u64>,
-    compression: Cell<Compression>,
-    filters_prefixes: Cell<bool>,
-    blob_threshold: Cell<Option<usize>>,
+    compression: Compression,
+    filters_prefixes: bool,
+    blob_threshold: Option<usize>,
     /// `None` outside a node, where a shard's history is left as it is.
     history_windows: RefCell<Option<Rc<Windows>>>,
     /// The number of shards that have history.
     pub(super) active_histories: Cell<usize>,
-    queue_bytes_max: Cell<usize>,
+    queue_bytes_max: usize,
     /// For each lane, a notification that a shard may have work.
     work: [Notify; Lane::ALL.len()],
     /// For each lane, the shard that got the last job.
@@ -62,9 +106,8 @@ pub struct Shared {
     clock_is_trusted: Cell<bool>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
-    tombstone_age_min: Cell<Duration>,
-    /// The number of shards on the disk, including those of other cores. It is 0 until `divide_disk` is called.
-    shards_on_disk: Cell<u16>,
+    tombstone_age_min: Duration,
+    shards_on_disk: u16,
     log: Rc<dyn Fn(&str)>,
 }
 
@@ -78,38 +121,38 @@ struct Candidate {
 }
 
 impl Shared {
-    /// Creates the shared state of a core, and starts its background tasks. `cache_bytes` is the capacity of the core's
-    /// block cache. `log` receives messages about background work for the operator.
+    /// Creates the shared state of a core, and starts its background tasks. `log` receives messages about background
+    /// work for the operator.
     #[must_use]
-    pub fn new(rt: &Rt, cache_bytes: u64, log: Rc<dyn Fn(&str)>) -> Rc<Shared> {
-        Shared::with_tunables(rt, cache_bytes, log, Tunables::default())
-    }
-
-    pub(crate) fn with_tunables(rt: &Rt, cache_bytes: u64, log: Rc<dyn Fn(&str)>, tunables: Tunables) -> Rc<Shared> {
+    pub fn new(rt: &Rt, config: SharedConfig, log: Rc<dyn Fn(&str)>) -> Rc<Shared> {
+        let tunables = config.tunables;
+        let request_bytes = rt.memory_pool().size() as usize;
+        let queue_bytes_max =
+            if config.queues_use_request_memory { request_bytes } else { WAL_QUEUE_BYTES_MAX.min(request_bytes / 8) };
         let shared = Rc::new(Shared {
             tunables,
             completions: Completions::default(),
             sizes: SizeSamples::default(),
-            table_memory: TableMemory::new(rt, cache_bytes),
+            table_memory: TableMemory::new(rt, config.cache_bytes, config.table_bytes_max),
             long_scans: Rc::new(LongScans::new(rt, tunables.long_read_bytes)),
             unmeasured_bytes: Cell::new(0),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
             placement: Cell::new(0),
-            compression: Cell::default(),
-            filters_prefixes: Cell::new(true),
-            blob_threshold: Cell::new(None),
+            compression: config.compression,
+            filters_prefixes: config.filters_prefixes,
+            blob_threshold: config.blob_threshold.map(|bytes| bytes.max(1)),
             history_windows: RefCell::default(),
             active_histories: Cell::new(0),
-            queue_bytes_max: Cell::new(WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8)),
+            queue_bytes_max,
             work: Default::default(),
             last_served: Default::default(),
             stores: RefCell::default(),
             job_failures: Cell::new(0),
             clock_is_trusted: Cell::new(true),
             purge_limit_ms: Cell::new(u64::MAX),
-            tombstone_age_min: Cell::default(),
-            shards_on_disk: Cell::new(0),
+            tombstone_age_min: config.tombstone_age_min,
+            shards_on_disk: config.shards_on_disk,
             log,
         });
         for lane in Lane::ALL {
@@ -117,12 +160,6 @@ impl Shared {
         }
         rt.spawn(run_maintenance(rt.clone(), Rc::downgrade(&shared), tunables));
         shared
-    }
-
-    /// Raises the WAL queue limit of shards that are opened from now on to the memory budget of requests. This is safe
-    /// because their writes have reserved memory from that budget, or are small.
-    pub(crate) fn use_request_memory_for_wal_queues(&self, rt: &Rt) {
-        self.queue_bytes_max.set(rt.memory_pool().size() as usize);
     }
 
     pub(super) fn open_stores(&self) -> Vec<Rc<Store>> {
@@ -135,16 +172,9 @@ impl Shared {
         open.filter(|store| store.options.shard >= shard).min_by_key(|store| store.options.shard)
     }
 
-    /// Returns the WAL queue limit for a store that is opened now.
+    /// Returns the WAL queue limit of each shard.
     pub(crate) fn queue_bytes_max(&self) -> usize {
-        self.queue_bytes_max.get()
-    }
-
-    /// Limits the memory of the block cache together with the indexes and filters of all tables. Indexes and filters
-    /// that do not fit are read on demand.
-    pub(crate) fn limit_table_memory(&self, bytes: u64) {
-        self.table_memory.limit.set(bytes);
-        self.fit_table_memory();
+        self.queue_bytes_max
     }
 
     /// Sets how keys are placed, which is initially without groups. No open shard may have rows.
@@ -157,33 +187,16 @@ impl Shared {
         self.partitioner.get()
     }
 
-    /// Sets the compression of new tables, which is initially off. Existing tables stay as they
-    /// are until a compaction rewrites them.
-    pub fn compress_tables(&self, compression: Compression) {
-        self.compression.set(compression);
-    }
-
     pub(crate) fn compression(&self) -> Compression {
-        self.compression.get()
-    }
-
-    /// Sets whether the Bloom filters of new tables get the prefixes of their keys, which is initially the case.
-    pub(crate) fn filter_prefixes(&self, is_on: bool) {
-        self.filters_prefixes.set(is_on);
+        self.compression
     }
 
     pub(super) fn prefix_rule(&self) -> PrefixRule {
-        if self.filters_prefixes.get() { PrefixRule::all(self.partitioner()) } else { PrefixRule::NONE }
-    }
-
-    /// Sets the length from which values are written to blob files. With `None`, which is the initial setting, all
-    /// values are written to tables, and those in blob files move back in the background.
-    pub(crate) fn separate_values(&self, threshold: Option<usize>) {
-        self.blob_threshold.set(threshold.map(|bytes| bytes.max(1)));
+        if self.filters_prefixes { PrefixRule::all(self.partitioner()) } else { PrefixRule::NONE }
     }
 
     pub(crate) fn blob_threshold(&self) -> Option<usize> {
-        self.blob_threshold.get()
+        self.blob_threshold
     }
 
     /// Sets the windows of history for all shards. What they no longer cover is deleted after a grace.
@@ -223,7 +236,7 @@ impl Shared {
     }
 
     /// Divides the memory for tables again. Called when the set of tables changes.
-    fn fit_table_memory(&self) {
+    pub(super) fn fit_table_memory(&self) {
         self.measure_memtables();
         let stores: Vec<_> = self.stores.borrow().iter().filter_map(Weak::upgrade).collect();
         let trees: Vec<_> = stores.iter().map(|store| store.levels()).collect();
@@ -264,27 +277,18 @@ impl Shared {
         self.job_failures.get()
     }
 
-    /// Sets the number of shards on the disk, including those of other cores. Must be called before any shard is
-    /// opened.
-    ///
-    /// Each shard budgets with its share of the free space, and keeps a reserve file. Without this call, a shard
-    /// budgets with all free space and keeps no reserve.
-    pub(crate) fn divide_disk(&self, shards: u16) {
-        self.shards_on_disk.set(shards);
-    }
-
     /// True for the shards of a node's rows, and false for its hints.
     pub(crate) fn divides_disk(&self) -> bool {
-        self.shards_on_disk.get() > 0
+        self.shards_on_disk > 0
     }
 
     pub(crate) fn shards_on_disk(&self) -> u64 {
-        self.shards_on_disk.get().max(1).into()
+        self.shards_on_disk.max(1).into()
     }
 
     /// The length of the reserve that a shard with these settings keeps.
     pub(crate) fn reserve_bytes(&self, options: &Options, disk: Option<Space>) -> u64 {
-        match self.shards_on_disk.get() {
+        match self.shards_on_disk {
             0 => 0,
             shards => disk_space::reserve_bytes(options, disk, shards.into()),
         }
@@ -317,13 +321,8 @@ impl Shared {
         self.purge_limit_ms.get()
     }
 
-    /// Keeps tombstones up to this age even if `GC_GRACE` is shorter.
-    pub(crate) fn keep_tombstones_for(&self, age: Duration) {
-        self.tombstone_age_min.set(age);
-    }
-
     pub(crate) fn tombstone_age_min(&self) -> Duration {
-        self.tombstone_age_min.get()
+        self.tombstone_age_min
     }
 
     /// Starts cleanup in all open shards: the removal of the rows of these slices, which are no longer read or written
@@ -352,8 +351,7 @@ impl Shared {
     /// Registers an opened store, so that its background work is scheduled.
     pub(crate) fn add(&self, store: &Rc<Store>) {
         self.sizes.rescan();
-        let queue_bytes_max = self.queue_bytes_max.get();
-        store.wal.set_queue_bytes_max(queue_bytes_max);
+        store.wal.set_queue_bytes_max(self.queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));
         if self.has_history_settings() {
             store.history.apply_windows(store);

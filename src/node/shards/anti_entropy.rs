@@ -185,7 +185,7 @@ mod tests {
     use crate::node::shared::mesh::ShardFilter;
     use crate::rt::sim::World;
     use crate::store::format::initial_current;
-    use crate::store::shared::Shared;
+    use crate::store::shared::{Shared, SharedConfig};
     use crate::wire::anti_entropy::RepairFilter;
 
     /// A full page that ends with the last key of the range completes the comparison.
@@ -198,7 +198,7 @@ mod tests {
         world.disk(1).write(&options.dir.join(path), &bytes);
         let log_handler: LogHandler = Rc::new(|_: &str| {}).into();
         let compared = world.run(&rt, async {
-            let shared = Shared::new(&rt, 0, Rc::clone(&log_handler.warn));
+            let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::clone(&log_handler.warn));
             let (store, _) = Store::open(&rt, options, &shared).await.expect("it opens");
             let version = Version::at_ms(5);
             let state = State::Deleted;

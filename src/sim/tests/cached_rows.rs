@@ -20,7 +20,7 @@ use crate::sim::Violation;
 use crate::store::Store;
 use crate::store::format::initial_current;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 const NODE: u16 = 1;
 const KEYS: u8 = 12;
@@ -134,8 +134,12 @@ fn run(seed: u64) -> u64 {
     let mut rng = fastrand::Rng::with_seed(seed);
     let options = Plan::draw(seed).options;
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 512 << rng.u8(9..12), Rc::new(|_: &str| {}));
-        shared.separate_values(rng.bool().then_some(BLOB_THRESHOLD));
+        let cache_bytes = 512 << rng.u8(9..12);
+        let config = SharedConfig {
+            blob_threshold: rng.bool().then_some(BLOB_THRESHOLD),
+            ..SharedConfig::with_cache(cache_bytes)
+        };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         let store = open_empty(&world, &rt, &options, &shared).await;
         let mut run = Run { world: &world, rt: &rt, rng, options, shared, store, writes: 0 };
         for _ in 0..STEPS {

@@ -24,7 +24,7 @@ use crate::base::version::{Clock, Version};
 use crate::rt::Rt;
 use crate::sim::Violation;
 use crate::store::completions::{Completion, WriteFailure};
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::{Lookup, Stats, Store, WriteRejected};
 
 use super::model::{Key, Model, ReadResult};
@@ -82,9 +82,13 @@ impl Session {
         model: &Rc<RefCell<Model>>,
         run_number: u64,
     ) -> Result<Session, SessionError> {
-        let shared = Shared::with_tunables(rt, plan.cache_bytes, Rc::new(|_: &str| {}), plan.tunables);
-        shared.divide_disk(1);
-        shared.separate_values(plan.blob_threshold);
+        let config = SharedConfig {
+            shards_on_disk: 1,
+            blob_threshold: plan.blob_threshold,
+            tunables: plan.tunables,
+            ..SharedConfig::with_cache(plan.cache_bytes)
+        };
+        let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
         let opened = Store::open(rt, plan.options.clone(), &shared).await;
         let (store, opened) = opened.map_err(|error| SessionError::Failed(error.0))?;
         let work = Rc::new(Workload {

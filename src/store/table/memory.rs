@@ -42,12 +42,12 @@ pub(crate) struct TableMemory {
 }
 
 impl TableMemory {
-    pub(crate) fn new(rt: &Rt, cache_bytes: u64) -> Rc<TableMemory> {
+    pub(crate) fn new(rt: &Rt, cache_bytes: u64, limit: u64) -> Rc<TableMemory> {
         Rc::new(TableMemory {
             rt: rt.clone(),
             cache: Rc::new(Cache::new(cache_bytes)),
             sizing: Cell::new(Sizing { base: cache_bytes, own: cache_bytes, ..Sizing::default() }),
-            limit: Cell::new(u64::MAX),
+            limit: Cell::new(limit),
             used: Rc::default(),
             shortfall: Cell::new(0),
             longest_item_bytes: Cell::new(0),

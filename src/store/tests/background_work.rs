@@ -11,7 +11,7 @@ use crate::rt::sim::disk::{Disk, Op};
 use crate::store::Store;
 use crate::store::format::table_name;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::warming::Warmer;
 
 const MANY_TABLES: u32 = 40;
@@ -87,7 +87,11 @@ fn only_a_job_that_takes_over_a_minute_is_logged() {
     let lines = Rc::new(RefCell::new(Vec::new()));
     let log = Rc::clone(&lines);
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 0, Rc::new(move |line: &str| log.borrow_mut().push(line.to_owned())));
+        let shared = Shared::new(
+            &rt,
+            SharedConfig::with_cache(0),
+            Rc::new(move |line: &str| log.borrow_mut().push(line.to_owned())),
+        );
         let mut shard = TestShard::open_on(&shared, &rt, options(), 0).await;
         shard.write(&[("a", Some("1"))]).await;
         shard.store.flush().await;
@@ -139,7 +143,8 @@ fn a_steady_load_recycles_every_segment_until_space_is_low() {
 /// Leaves a closed shard with [`MANY_TABLES`] tables on the disk.
 async fn write_many_tables(rt: &Rt) {
     let tunables = Tunables { table_bytes_max: 1, ..Tunables::default() };
-    let shared = Shared::with_tunables(rt, 0, Rc::new(|_: &str| {}), tunables);
+    let config = SharedConfig { tunables, ..SharedConfig::with_cache(0) };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     let mut shard = TestShard::open_on(&shared, rt, Options { l0_files_max: 1, ..options() }, 0).await;
     for number in 0..MANY_TABLES as usize {
         shard.write(&[(&key(number), Some("value"))]).await;
@@ -157,7 +162,7 @@ fn a_start_opens_several_tables_at_once() {
     world.run(&rt, async {
         write_many_tables(&rt).await;
         world.disk(1).slow_down(LATENCY);
-        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         let (_, opened) = Store::open(&rt, options(), &shared).await.unwrap();
         assert!(opened.tables == u64::from(MANY_TABLES) && opened.tables_time < MANY_TABLES * LATENCY, "{opened:?}");
     });
@@ -169,8 +174,8 @@ fn warming_does_not_look_at_all_tables_for_each_that_it_reads() {
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
         write_many_tables(&rt).await;
-        let shared = Shared::new(&rt, 8 << 20, Rc::new(|_: &str| {}));
-        shared.limit_table_memory(8 << 20);
+        let config = SharedConfig { table_bytes_max: 8 << 20, ..SharedConfig::with_cache(8 << 20) };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         let _shard = TestShard::open_on(&shared, &rt, options(), 0).await;
         let warmer = Warmer::new(&shared);
         assert!(warmer.remaining_bytes() > 0);

@@ -11,7 +11,7 @@ use crate::rt::sim::disk::Op;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::warming::Warmer;
 use crate::store::{CacheGrowth, Lookup};
 
@@ -31,11 +31,14 @@ fn value(number: usize) -> String {
 
 /// Opens the shard with a cache of `bytes`, which shares `more` bytes with the memtables.
 async fn open(rt: &Rt, bytes: u64, more: u64) -> TestShard {
-    let shared = Shared::new(rt, bytes, Rc::new(|_: &str| {}));
-    shared.limit_table_memory(bytes);
+    let config = SharedConfig {
+        table_bytes_max: bytes,
+        compression: Compression::Lz4,
+        blob_threshold: Some(2000),
+        ..SharedConfig::with_cache(bytes)
+    };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     shared.table_memory.let_cache_grow(CacheGrowth { bytes_max: bytes + more, node_bytes: bytes + more }, 1).await;
-    shared.compress_tables(Compression::Lz4);
-    shared.separate_values(Some(2000));
     TestShard::open_on(&shared, rt, Options { memtable_bytes: 16 << 20, ..options() }, 0).await
 }
 
@@ -107,7 +110,7 @@ fn a_cached_row_survives_compactions_and_may_be_used_while_the_cache_shrinks() {
         shard.shared.cache().erase_shard(0);
         let before = reads(world);
         let got = shard.store.get(b"k0001", KeyHash::of(b"k0001"), |entry| {
-            shard.shared.limit_table_memory(0);
+            shard.limit_table_memory(0);
             entry.and_then(|entry| entry.value()) == Some(value(1).as_bytes())
         });
         assert!(matches!(got, Ok(Lookup::Answer(true))));

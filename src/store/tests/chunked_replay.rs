@@ -10,7 +10,7 @@ use crate::base::test_size::seeds;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Fault, Op};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::{CacheGrowth, Store};
 
 const KEYS: usize = 100;
@@ -89,7 +89,7 @@ fn corruption_near_the_end_of_a_long_log_leaves_all_files_unchanged() {
     let before = disk.files();
     let rt = world.boot(1, 1).remove(0);
     let refused = world.run(&rt, async {
-        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         Store::open(&rt, options(), &shared).await.is_err()
     });
     assert!(refused);
@@ -113,8 +113,8 @@ fn a_replay_ends_if_the_manifest_fails_meanwhile() {
         let world = with_long_log(1);
         let rt = world.boot(1, 1).remove(0);
         world.disk(1).fail_from(op, Fault::Io);
-        let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
-        shared.divide_disk(1);
+        let config = SharedConfig { shards_on_disk: 1, ..SharedConfig::with_cache(64 << 10) };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         let opened = world.run(&rt, Store::open(&rt, options(), &shared));
         errors.extend(opened.err().map(|error| error.0));
     }
@@ -128,8 +128,8 @@ fn a_failed_replay_leaves_no_job_running() {
         let rt = world.boot(1, 1).remove(0);
         let disk = world.disk(1);
         disk.fail_at(op, Fault::Io);
-        let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
-        shared.divide_disk(1);
+        let config = SharedConfig { shards_on_disk: 1, ..SharedConfig::with_cache(64 << 10) };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         assert!(world.run(&rt, Store::open(&rt, options(), &shared)).is_err());
         let tables = || {
             let mut files = disk.files();
@@ -150,9 +150,8 @@ fn a_failed_replay_leaves_no_cached_block() {
         let world = with_long_log(1);
         let rt = world.boot(1, 1).remove(0);
         world.disk(1).fail_from(op, Fault::Io);
-        let shared = Shared::new(&rt, 8 << 20, Rc::new(|_: &str| {}));
-        shared.divide_disk(1);
-        shared.limit_table_memory(8 << 20);
+        let config = SharedConfig { shards_on_disk: 1, table_bytes_max: 8 << 20, ..SharedConfig::with_cache(8 << 20) };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         let growth = CacheGrowth { bytes_max: 8 << 20, node_bytes: u64::MAX };
         world.run(&rt, shared.table_memory.let_cache_grow(growth, 1));
         if world.run(&rt, Store::open(&rt, options(), &shared)).is_err() {

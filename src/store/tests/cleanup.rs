@@ -4,12 +4,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{LONG_WAIT, TestShard, options, world};
+use super::{LONG_WAIT, TestShard, options, shared_config, world};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::seeds;
 use crate::store::format::table_name;
 use crate::store::options::Options;
+use crate::store::shared::SharedConfig;
 
 #[test]
 fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
@@ -70,8 +71,8 @@ fn cleanup_frees_the_space_of_large_values() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let mut shard = TestShard::open(&rt, Options { memtable_bytes: 1 << 20, ..options() }, 0).await;
-        shard.shared.separate_values(Some(64));
+        let config = SharedConfig { blob_threshold: Some(64), ..shared_config() };
+        let mut shard = TestShard::open_with(&rt, config, Options { memtable_bytes: 1 << 20, ..options() }, 0).await;
         for n in 0..200 {
             shard.put_pipelined(&format!("{n:03}"), 20_000).await.unwrap();
         }

@@ -5,14 +5,14 @@ use std::rc::Rc;
 
 use fastrand::Rng;
 
-use super::{LONG_WAIT, TestShard, options, world};
+use super::{LONG_WAIT, TestShard, options, shared_config, world};
 use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
 use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 /// Returns the number of tables that have compressed blocks.
 pub(super) fn compressed_tables(world: &World) -> usize {
@@ -38,8 +38,8 @@ fn rows_stay_the_same_while_restarts_change_the_setting() {
         for setting in [Compression::Lz4, Compression::Off].repeat(2) {
             let rt = world.boot(1, 1).remove(0);
             world.run(&rt, async {
-                let mut shard = TestShard::open(&rt, options(), hlc).await;
-                shard.shared.compress_tables(setting);
+                let config = SharedConfig { compression: setting, ..shared_config() };
+                let mut shard = TestShard::open_with(&rt, config, options(), hlc).await;
                 assert_contents(&shard, &expected).await;
                 for _ in 0..300 {
                     let key = format!("k{:03}", rng.u8(..150));
@@ -80,8 +80,8 @@ fn sequentially_written_rows_are_compressed_too() {
         let world = world(1);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
-            let mut shard = TestShard::open(&rt, options(), 0).await;
-            shard.shared.compress_tables(setting);
+            let config = SharedConfig { compression: setting, ..shared_config() };
+            let mut shard = TestShard::open_with(&rt, config, options(), 0).await;
             for n in 0..500 {
                 let key = format!("k{n:04}");
                 shard.write(&[(&key, Some(&"words ".repeat(20)))]).await;
@@ -103,9 +103,9 @@ fn a_manual_compaction_converts_tables_and_blob_files_both_ways_but_only_once() 
     let mut previous = None;
     for setting in [Compression::Off, Compression::Lz4, Compression::Lz4, Compression::Off, Compression::Off] {
         world.run(&rt, async {
-            let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
-            shared.compress_tables(setting);
-            shared.separate_values(Some(4096));
+            let config =
+                SharedConfig { compression: setting, blob_threshold: Some(4096), ..SharedConfig::with_cache(0) };
+            let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
             let mut shard = TestShard::open_on(&shared, &rt, Options { memtable_bytes: 1 << 20, ..options() }, 0).await;
             for (key, value) in expected.iter().filter(|_| previous.is_none()) {
                 shard.write(&[(key, value.as_deref())]).await;

@@ -10,7 +10,7 @@ use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
 use crate::store::format::{initial_current, shard_dir};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::{Store, WriteRejected};
 
 /// Flips one bit in every table that the shard has on disk.
@@ -30,7 +30,7 @@ fn a_corrupt_table_blocks_neither_compactions_nor_writes() {
     world.disk(1).write(&options().dir.join(path), &bytes);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         let mut bad = TestShard::open_on(&shared, &rt, options(), 0).await;
         bad.write(&[("a", Some(&"1".repeat(100)))]).await;
         bad.store.flush().await;
@@ -110,8 +110,8 @@ fn the_warning_of_a_full_disk_names_tombstones_if_they_are_most_rows() {
         let logged = Rc::new(RefCell::new(String::new()));
         let log = Rc::clone(&logged);
         world.run(&rt, async {
-            let shared = Shared::new(&rt, 0, Rc::new(move |text: &str| log.borrow_mut().push_str(text)));
-            shared.divide_disk(1);
+            let config = SharedConfig { shards_on_disk: 1, ..SharedConfig::with_cache(0) };
+            let shared = Shared::new(&rt, config, Rc::new(move |text: &str| log.borrow_mut().push_str(text)));
             let mut shard = TestShard::open_on(&shared, &rt, options(), rt.wall_ms() << 16).await;
             for n in 0..10 {
                 shard.write(&[(&n.to_string(), (n >= deleted).then_some("v"))]).await;
@@ -135,7 +135,7 @@ fn flushes_that_read_back_corrupt_reject_writes_and_are_logged_once() {
     let log = Rc::clone(&log_lines);
     world.run(&rt, async {
         let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));
-        let shared = Shared::new(&rt, 0, log);
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), log);
         let mut shard = TestShard::open_on(&shared, &rt, options(), 0).await;
         disk.rot_reads(".sst", 1);
         let mut n = 0;
@@ -227,7 +227,7 @@ fn a_failed_open_changes_no_file_and_names_the_corrupt_one() {
         let content = || disk.files().into_iter().map(|(path, _)| (disk.read(&path), path));
         let before: Vec<_> = content().collect();
         let rt = world.boot(1, 1).remove(0);
-        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         let refused = world.run(&rt, Store::open(&rt, options(), &shared));
         let why = refused.map(|_| ()).unwrap_err().to_string();
         assert!(why.starts_with(&format!("shards/0000/{damaged}/00000000000000")), "{why}");

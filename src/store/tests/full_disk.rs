@@ -13,7 +13,7 @@ use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::WriteRejected;
 use crate::store::format::{RESERVE, initial_current};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 mod copy_on_write;
 
@@ -103,9 +103,8 @@ fn deletions_repeatedly_free_a_disk_filled_by_puts() {
 async fn open_one_of_two(rt: &Rt, disk: &Disk, shard: u16) -> TestShard {
     let (path, bytes) = initial_current(shard);
     disk.write(&options().dir.join(path), &bytes);
-    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
-    shared.divide_disk(2);
-    shared.separate_values(Some(64));
+    let config = SharedConfig { shards_on_disk: 2, blob_threshold: Some(64), ..SharedConfig::with_cache(64 << 10) };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     TestShard::open_on(&shared, rt, Options { shard, ..larger_options() }, 0).await
 }
 

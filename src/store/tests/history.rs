@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{TestShard, options, world};
+use super::{TestShard, options, shared_config, world};
 use crate::base::condition::record::{Lock, Record, RecordState, record_key};
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::windows::Windows;
@@ -26,7 +26,7 @@ use crate::store::format::initial_current;
 use crate::store::history::coverage::Coverage;
 use crate::store::history::read::{PastError, past_page};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The keys begin with each other, and have the lowest and nearly the highest bytes.
@@ -41,8 +41,8 @@ async fn open(rt: &Rt, options: Options, windows: Windows) -> TestShard {
         tunables.merge_step_tables = 1;
         tunables.table_bytes_max = 256;
     }
-    let shared = Shared::with_tunables(rt, 64 << 10, Rc::new(|_: &str| {}), tunables);
-    shared.separate_values(Some(200));
+    let config = SharedConfig { blob_threshold: Some(200), tunables, ..SharedConfig::with_cache(64 << 10) };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     shared.keep_history(windows);
     let shard = TestShard::open_on(&shared, rt, options, 0).await;
     shard.pass(Duration::from_millis(1)).await;
@@ -196,8 +196,10 @@ fn a_tombstone_is_purged_only_after_a_much_later_write_or_after_its_window() {
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
         let window = Duration::from_secs(300);
-        let mut shard = open(&rt, Options { gc_grace: Duration::ZERO, ..options() }, Windows::uniform(window)).await;
-        shard.shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
+        let config = SharedConfig { tombstone_age_min: TOMBSTONE_AGE_MIN, ..shared_config() };
+        let mut shard = TestShard::open_with(&rt, config, Options { gc_grace: Duration::ZERO, ..options() }, 0).await;
+        shard.shared.keep_history(Windows::uniform(window));
+        shard.pass(Duration::from_millis(1)).await;
         for key in ["first", "second"] {
             shard.store_row(key, Entry { version: Version::at_ms(rt.wall_ms()), state: State::Deleted }).await;
             shard.compact().await;

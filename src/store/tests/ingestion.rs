@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{LONG_WAIT, TestShard, options, tables_on_disk, world};
+use super::{LONG_WAIT, TestShard, options, shared_config, tables_on_disk, world};
 use crate::base::bugs::{self, Bug};
 use crate::base::record::{Entry, Row, State};
 use crate::base::scan::ScanRange;
@@ -15,7 +15,7 @@ use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
 use crate::store::compaction::ingestion::{Ingestion, IngestionError, Piece, StoredRows};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 fn row<'a>(key: &'a str, hlc: u64, value: &'a str) -> Row<'a> {
     Row { key: key.as_bytes(), entry: Entry { version: Version { hlc, origin: 0 }, state: State::text(value) } }
@@ -123,7 +123,7 @@ fn read_a_cached_row_after_an_ingestion() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 1 << 20, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(1 << 20), Rc::new(|_: &str| {}));
         let mut shard = TestShard::open_on(&shared, &rt, options(), 0).await;
         let cache_old_row = async |shard: &mut TestShard| {
             shard.write_at("k", 10, Some("old")).await;
@@ -185,8 +185,8 @@ fn pieces_form_one_run_that_clients_do_not_make_the_shard_rewrite() {
 /// Ingests three pieces, with small and large values, while the shard takes older and newer writes. `durable` gets what
 /// has been acknowledged. A piece that fails is repeated.
 async fn ingest_beside_writes(rt: &Rt, durable: &mut BTreeMap<String, (u64, String)>) {
-    let mut shard = TestShard::open(rt, Options { memtable_bytes: 1 << 10, ..options() }, 0).await;
-    shard.shared.separate_values(Some(100));
+    let config = SharedConfig { blob_threshold: Some(100), ..shared_config() };
+    let mut shard = TestShard::open_with(rt, config, Options { memtable_bytes: 1 << 10, ..options() }, 0).await;
     let ingestion = shard.begin_ingestion();
     let mut acknowledge = |key: &String, hlc: u64, value: &str| {
         let newest = durable.entry(key.clone()).or_default();
@@ -249,8 +249,8 @@ fn a_piece_that_fails_at_any_step_frees_its_files_and_can_be_repeated() {
         let world = world(op);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
-            let mut shard = TestShard::open(&rt, options(), 0).await;
-            shard.shared.separate_values(Some(100));
+            let config = SharedConfig { blob_threshold: Some(100), ..shared_config() };
+            let mut shard = TestShard::open_with(&rt, config, options(), 0).await;
             rt.sleep(Duration::from_secs(1)).await;
             let ingestion = shard.begin_ingestion();
             world.disk(1).fail_at(world.disk(1).ops() + op, Fault::Io);

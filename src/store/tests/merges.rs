@@ -22,7 +22,7 @@ use crate::store::compaction::job::Lane;
 use crate::store::compaction::stats::CompactionStats;
 use crate::store::format::row_format::RowFormat;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 const KEYS: u32 = 240;
 const TICK: Duration = Duration::from_micros(100);
@@ -34,8 +34,8 @@ fn short_steps() -> Tunables {
 }
 
 async fn open(rt: &Rt, options: Options, tunables: Tunables) -> TestShard {
-    let shared = Shared::with_tunables(rt, 0, Rc::new(|_: &str| {}), tunables);
-    shared.separate_values(Some(300));
+    let config = SharedConfig { blob_threshold: Some(300), tunables, ..SharedConfig::with_cache(0) };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     TestShard::open_on(&shared, rt, Options { l0_files_max: 1, ..options }, 0).await
 }
 

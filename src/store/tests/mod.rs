@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::format::initial_current;
 use super::options::Options;
 use super::prefetch::{is_worth_prefetching, prefetch_rows};
-use super::shared::Shared;
+use super::shared::{Shared, SharedConfig};
 use super::{FROZEN_MAX, Store, WriteRejected};
 use crate::base::hash::KeyHash;
 use crate::base::limits::L0_FILES_WAIT_MIN;
@@ -69,6 +69,10 @@ fn world(seed: u64) -> World {
     world
 }
 
+fn shared_config() -> SharedConfig {
+    SharedConfig { shards_on_disk: 1, ..SharedConfig::with_cache(64 << 10) }
+}
+
 /// A store under test, with its completion queue and a counter that serves as its clock.
 struct TestShard {
     store: Rc<Store>,
@@ -79,9 +83,17 @@ struct TestShard {
 
 impl TestShard {
     async fn open(rt: &Rt, options: Options, hlc: u64) -> TestShard {
-        let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
-        shared.divide_disk(1);
-        TestShard::open_on(&shared, rt, options, hlc).await
+        TestShard::open_with(rt, shared_config(), options, hlc).await
+    }
+
+    async fn open_with(rt: &Rt, config: SharedConfig, options: Options, hlc: u64) -> TestShard {
+        TestShard::open_on(&Shared::new(rt, config, Rc::new(|_: &str| {})), rt, options, hlc).await
+    }
+
+    /// Changes the memory for tables, as if other shards took or released some.
+    fn limit_table_memory(&self, bytes: u64) {
+        self.shared.table_memory.limit.set(bytes);
+        self.shared.fit_table_memory();
     }
 
     /// Opens one of several shards on a core.
@@ -168,8 +180,8 @@ fn prefetching_from_cached_blocks_changes_no_result_and_no_statistic() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let shared = Shared::new(&rt, 32 << 20, Rc::new(|_: &str| {}));
-        shared.divide_disk(1);
+        let config = SharedConfig { shards_on_disk: 1, ..SharedConfig::with_cache(32 << 20) };
+        let shared = Shared::new(&rt, config, Rc::new(|_: &str| {}));
         let options = Options { memtable_bytes: 16 << 20, ..options() };
         let mut shard = TestShard::open_on(&shared, &rt, options, 0).await;
         let keys: Vec<String> = (0..1500).map(|n| format!("k{n:04}")).collect();

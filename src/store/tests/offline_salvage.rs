@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::compression::compressed_tables;
-use super::{TestShard, options, world};
+use super::{TestShard, options, shared_config, world};
 use crate::base::bugs::{Bug, inject};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::DISK_PAGE_BYTES;
@@ -25,7 +25,7 @@ use crate::store::format::row_format::RowFormat;
 use crate::store::format::table::FOOTER_BYTES;
 use crate::store::offline::{Damage, Layout, Lost, ShardFiles, check, salvage_shard};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::{ReadError, Store};
 
 /// Every key of a shard with its newest entry, including tombstones. Each entry was written in its own WAL group, and
@@ -44,10 +44,8 @@ fn filled(seed: u64) -> FilledShard {
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);
     let entries = world.run(&rt, async {
-        let mut shard = TestShard::open(&rt, options(), 0).await;
-        if seed.is_multiple_of(2) {
-            shard.shared.compress_tables(Compression::Lz4);
-        }
+        let compression = if seed.is_multiple_of(2) { Compression::Lz4 } else { Compression::Off };
+        let mut shard = TestShard::open_with(&rt, SharedConfig { compression, ..shared_config() }, options(), 0).await;
         let flushed = rng.u64(20..400);
         for group in 1..=flushed + rng.u64(0..20) {
             let key = format!("k{:03}", rng.u8(..150));
@@ -310,7 +308,7 @@ fn files_of_a_newer_format_are_not_treated_as_corrupt() {
         assert!(refused.to_string().contains("newer version"), "{refused}");
         // A shard with such a file must not be reset as corrupt either.
         let rt = world.boot(1, 1).remove(0);
-        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         let opened = world.run(&rt, Store::open_again(&rt, options(), &shared));
         let closed = opened.map(drop).expect_err("the format is unknown");
         assert!(closed.why.contains("newer version"), "{}", closed.why);

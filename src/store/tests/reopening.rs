@@ -14,7 +14,7 @@ use crate::store::Store;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
 use crate::store::recovery::reset::reset_shard;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 /// Returns a world with a closed shard that has one table, and one write that is only in the WAL.
 fn closed_shard() -> World {
@@ -35,7 +35,7 @@ fn attempt(world: &World) -> Option<u32> {
     world.kill(1);
     let rt = &world.boot(1, 1).remove(0);
     world.run(rt, async {
-        let shared = Shared::new(rt, 0, Rc::new(|_: &str| {}));
+        let shared = Shared::new(rt, SharedConfig::with_cache(0), Rc::new(|_: &str| {}));
         match Store::open_again(rt, options(), &shared).await {
             Ok((store, _)) => {
                 store.close().await;

@@ -12,7 +12,7 @@ use crate::base::scan::{Direction, ScanRange};
 use crate::rt::Rt;
 use crate::rt::disk::IoClass;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 const VALUE_BYTES: usize = 1000;
 /// The rows of the tests of long scans, which lie in three tables.
@@ -31,7 +31,7 @@ fn with_shard(cache_bytes: u64, bloom: u64, test: impl AsyncFnOnce(&Rt, &mut Tes
         ..without_purging()
     };
     world.run(&rt, async {
-        let shared = Shared::new(&rt, cache_bytes, Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, SharedConfig::with_cache(cache_bytes), Rc::new(|_: &str| {}));
         test(&rt, &mut TestShard::open_on(&shared, &rt, options, 0).await).await;
     });
 }
@@ -139,9 +139,11 @@ fn a_scan_within_a_prefix_reads_one_block_of_each_table_that_has_the_prefix() {
 fn tables_without_prefixes_in_memory_are_read() {
     for (bloom, has_prefixes, memory) in [(0, true, u64::MAX), (20, false, u64::MAX), (20, true, 0)] {
         with_shard(0, bloom, async |rt, shard| {
-            shard.shared.filter_prefixes(has_prefixes);
+            shard.store.close().await;
+            let config = SharedConfig { filters_prefixes: has_prefixes, ..SharedConfig::with_cache(0) };
+            *shard = TestShard::open_with(rt, config, shard.store.options.clone(), 0).await;
             shard.flush_orders(rt, "/").await;
-            shard.shared.limit_table_memory(memory);
+            shard.limit_table_memory(memory);
             let (keys, reads, _) = measure(rt, shard.keys(with_prefix("orders/100/", Direction::Forward), 256)).await;
             assert_eq!(keys, ["orders/100/1"]);
             assert_eq!(reads, if memory == 0 { 6 } else { 3 }, "a block of each table, after its index if need be");

@@ -17,7 +17,7 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::store::ReadError;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 pub(super) const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 /// Values expire from this time on. The simulated clock never reaches it, so compactions keep them.
@@ -193,15 +193,25 @@ fn scans_within_a_prefix_match_a_model_over_tables_with_and_without_prefixes() {
         let tunables =
             Tunables { long_read_bytes: 1 << rng.u8(7..11), index_partition_blocks: 3, ..Tunables::default() };
         world.run(&rt, async {
-            let shared = Shared::with_tunables(&rt, rng.u64(..2) << 16, Rc::new(|_: &str| {}), tunables);
-            shared.limit_table_memory([u64::MAX, u64::MAX, 6 << 10][rng.usize(..3)]);
-            shared.set_partitioner(["", "->", "::", "a"][rng.usize(..4)].parse().unwrap_or(Partitioner::UNGROUPED));
-            let mut shard = TestShard::open_on(&shared, &rt, options, 0).await;
+            let table_bytes_max = [u64::MAX, u64::MAX, 6 << 10][rng.usize(..3)];
+            let config = SharedConfig { table_bytes_max, tunables, ..SharedConfig::with_cache(rng.u64(..2) << 16) };
+            let partitioner = ["", "->", "::", "a"][rng.usize(..4)].parse().unwrap_or(Partitioner::UNGROUPED);
+            let open = async |filters_prefixes| {
+                let shared = Shared::new(&rt, SharedConfig { filters_prefixes, ..config }, Rc::new(|_: &str| {}));
+                shared.set_partitioner(partitioner);
+                TestShard::open_on(&shared, &rt, options.clone(), 0).await
+            };
+            let mut filters_prefixes = true;
+            let mut shard = open(filters_prefixes).await;
             let len_max = [4, 7, 20][rng.usize(..3)];
             let keys: Vec<_> = (0..150).map(|_| [b"k", &*bytes_with_separators(&mut rng, len_max)].concat()).collect();
             let mut model = Model::new();
             for round in 1..20 {
-                shared.filter_prefixes(rng.u8(..4) > 0);
+                if filters_prefixes != (rng.u8(..4) > 0) {
+                    filters_prefixes = !filters_prefixes;
+                    shard.store.close().await;
+                    shard = open(filters_prefixes).await;
+                }
                 let entry = entry(&rt, round, rng.bool().then_some("value"), rng.bool().then_some(EXPIRY_MS));
                 let rows = (0..rng.usize(1..40)).map(|_| (keys[rng.usize(..keys.len())].clone(), entry.clone()));
                 let rows: Vec<_> = rows.collect::<Model>().into_iter().collect();

@@ -12,7 +12,7 @@ use crate::store::Lookup;
 use crate::store::format::table_name;
 use crate::store::options::Options;
 use crate::store::read::Loaded;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::table::Table;
 use crate::store::table::pinned::Pin;
 
@@ -22,8 +22,8 @@ impl TestShard {
     /// Opens a shard that has small partitions, no block cache, and `limit` bytes of memory for its tables.
     pub(super) async fn open_limited(rt: &Rt, options: Options, limit: u64) -> TestShard {
         let tunables = Tunables { index_partition_blocks: 5, filter_partition_lines: 2, ..Tunables::default() };
-        let shared = Shared::with_tunables(rt, 0, Rc::new(|_: &str| {}), tunables);
-        shared.limit_table_memory(limit);
+        let config = SharedConfig { table_bytes_max: limit, tunables, ..SharedConfig::with_cache(0) };
+        let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
         TestShard::open_on(&shared, rt, options, 0).await
     }
 
@@ -65,7 +65,7 @@ fn a_get_takes_three_reads_without_memory_and_one_when_it_returns() {
         shard.add_table(1).await;
         shard.add_table(3).await;
         for (limit, expected_reads) in [(0, 3), (1 << 20, 1), (0, 3)] {
-            shard.shared.limit_table_memory(limit);
+            shard.limit_table_memory(limit);
             rt.sleep(LONG_WAIT).await;
             assert_eq!(shard.shared.unpinned_index_bytes() > 0, limit == 0);
             for key in (0..KEYS - 1).map(key) {
@@ -109,7 +109,7 @@ fn tables_outside_the_tree_count_until_they_are_dropped() {
     world.run(&rt, async {
         let mut shard = TestShard::open_limited(&rt, large_tables(), u64::MAX).await;
         shard.add_table(1).await;
-        shard.shared.limit_table_memory(2 * shard.store.stats().index_bytes);
+        shard.limit_table_memory(2 * shard.store.stats().index_bytes);
         let meta = shard.store.levels().level(0)[0].meta().clone();
         let path = shard.store.dir.join("sst").join(table_name(meta.id));
         for _ in 0..2 {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::row_meta::manifest_format;
-use super::{TestShard, options, world};
+use super::{TestShard, options, shared_config, world};
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{TOMBSTONE_AGE_MIN, TRANSACTION_ATTEMPT_MAX, TRANSACTION_RECORD_BYTES_MAX};
@@ -18,6 +18,7 @@ use crate::store::format::Owner;
 use crate::store::format::row_format::RowFormat;
 use crate::store::offline::{Layout, ShardFiles, check, salvage_shard};
 use crate::store::options::Options;
+use crate::store::shared::SharedConfig;
 
 const RECORD_KEY: &[u8] = b"\xff12345678";
 const MINUTE: Duration = Duration::from_secs(60);
@@ -50,16 +51,26 @@ fn rewritten(first_ms: u64, ms: u64, state: State<'_>) -> OwnedEntry {
 
 /// Opens the shard in `dir` with blob files and without `GC_GRACE`.
 async fn open_in(rt: &Rt, dir: &str) -> TestShard {
+    open_configured(rt, dir, with_blob_files()).await
+}
+
+fn with_blob_files() -> SharedConfig {
+    SharedConfig { blob_threshold: Some(128), ..shared_config() }
+}
+
+async fn open_configured(rt: &Rt, dir: &str, config: SharedConfig) -> TestShard {
     let options = Options { dir: dir.into(), gc_grace: Duration::ZERO, ..options() };
-    let shard = TestShard::open(rt, options, 0).await;
-    shard.shared.separate_values(Some(128));
-    shard
+    TestShard::open_with(rt, config, options, 0).await
 }
 
 /// Boots the host, runs `body` on its shard, and cuts the power.
 fn with_shard(world: &World, body: impl AsyncFnOnce(&Rt, TestShard)) {
+    with_configured_shard(world, with_blob_files(), body);
+}
+
+fn with_configured_shard(world: &World, config: SharedConfig, body: impl AsyncFnOnce(&Rt, TestShard)) {
     let rt = world.boot(1, 1).remove(0);
-    world.run(&rt, async { body(&rt, open_in(&rt, "/data").await).await });
+    world.run(&rt, async { body(&rt, open_configured(&rt, "/data", config).await).await });
     world.crash(1);
 }
 
@@ -162,8 +173,8 @@ fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
 
 #[test]
 fn a_tombstone_outlasts_an_attempt_without_gc_grace() {
-    with_shard(&world(1), async |rt, mut shard| {
-        shard.shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
+    let config = SharedConfig { tombstone_age_min: TOMBSTONE_AGE_MIN, ..with_blob_files() };
+    with_configured_shard(&world(1), config, async |rt, mut shard| {
         shard.store_entry(b"old", &plain(1, State::Deleted)).await;
         shard.store.flush().await;
         shard.store_entry(b"new", &plain(rt.wall_ms(), State::Deleted)).await;
@@ -212,8 +223,8 @@ fn the_largest_record_passes_through_the_log_a_table_and_a_blob_file() {
     for threshold in [None, Some(128)] {
         let world = world(1);
         with_shard(&world, async |_, mut shard| shard.store_entry(RECORD_KEY, &record).await);
-        with_shard(&world, async |rt, shard| {
-            shard.shared.separate_values(threshold);
+        let config = SharedConfig { blob_threshold: threshold, ..shared_config() };
+        with_configured_shard(&world, config, async |rt, shard| {
             shard.store.flush().await;
             assert!(shard.stored_entry(RECORD_KEY).await.as_ref() == Some(&record));
             assert_eq!(shard.store.blob_stats().bytes > 0, threshold.is_some());

@@ -13,6 +13,7 @@ use crate::base::history::windows::parse_window;
 use crate::base::record::Row;
 use crate::store::format::history::{HistoryKey, Index, RunTimes, StoredWindows, put_subject, put_times};
 use crate::store::format::record::{self, Ops};
+use crate::store::shared::SharedConfig;
 
 pub(super) const TIMES: Case = Case::new(|| TIME_SEEDS.split(' ').map(Vec::from).collect(), times);
 pub(super) const CURSORS: Case = Case::new(|| vec![prepend(1, "a"), prepend(5, [1; 13]), prepend(6, [1; 12])], cursor);
@@ -83,7 +84,8 @@ fn row_seeds() -> Vec<Vec<u8>> {
 
 fn rows(input: &[u8]) {
     shard::on_disk(&[], async |rt| {
-        let (store, _) = shard::open_store(rt).await.expect("the shard is new");
+        let (store, _) =
+            shard::open_store(rt, SharedConfig::with_cache(shard::CACHE_BYTES)).await.expect("the shard is new");
         store.read_as_history(Ops::new(input).map_while(Result::ok)).await;
     });
 }

@@ -18,13 +18,14 @@ use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, NO_MANIFEST, Owner, TMP_SUFFIX, current_line, manifest_id};
 use crate::store::offline::{self, Layout, ShardFiles};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 // The memory includes the simulated disk, on which opening and salvaging create files.
 pub(super) const READ: Case = Case::new(seeds, |image| on_disk(image, read)).with_memory(4 << 20);
 pub(super) const OPEN: Case = Case::new(seeds, |image| on_disk(image, open)).with_memory(16 << 20);
 pub(super) const SALVAGE: Case = Case::new(seeds, |image| on_disk(image, salvage)).with_memory(16 << 20);
 
+pub(super) const CACHE_BYTES: u64 = 64 << 10;
 const DATA: &str = "/data";
 const SHARD: &str = "/data/shards/0000";
 const OWNER: Owner = Owner { node: 7, shard: 0 };
@@ -53,7 +54,7 @@ pub(super) fn on_disk(image: &[u8], work: impl AsyncFnOnce(&Rt)) {
     world.run(&rt, work(&rt));
 }
 
-pub(super) async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
+pub(super) async fn open_store(rt: &Rt, config: SharedConfig) -> Option<(Rc<Store>, Rc<Shared>)> {
     let options = Options {
         dir: DATA.into(),
         shard: OWNER.shard,
@@ -67,7 +68,7 @@ pub(super) async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
         wal_records_per_group_max: 512,
         gc_grace: Duration::from_secs(u64::MAX),
     };
-    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     let (store, _) = Store::open(rt, options, &shared).await.ok()?;
     Some((store, shared))
 }
@@ -82,9 +83,8 @@ fn seeds() -> Vec<Vec<u8>> {
 fn seed(compression: Compression, blob_threshold: Option<usize>) -> Vec<u8> {
     let (world, rt) = world_with(&[]);
     world.run(&rt, async {
-        let (store, shared) = open_store(&rt).await.expect("the shard is new");
-        shared.compress_tables(compression);
-        shared.separate_values(blob_threshold);
+        let config = SharedConfig { compression, blob_threshold, ..SharedConfig::with_cache(CACHE_BYTES) };
+        let (store, _) = open_store(&rt, config).await.expect("the shard is new");
         let rows = rows(ROWS);
         for round in 0..3 {
             let rows = Vec::from_iter(rows[round..].iter().step_by(3).map(OwnedRow::as_row));
@@ -126,7 +126,7 @@ async fn read(rt: &Rt) {
 }
 
 async fn open(rt: &Rt) {
-    let Some((store, _)) = open_store(rt).await else {
+    let Some((store, _)) = open_store(rt, SharedConfig::with_cache(CACHE_BYTES)).await else {
         return;
     };
     for direction in [Direction::Forward, Direction::Reverse] {

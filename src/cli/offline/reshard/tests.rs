@@ -35,7 +35,7 @@ use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::{initial_current, table_id};
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 
 const NODE_UUID: u128 = 7;
 const MEMBERS: [&str; 2] = ["a:1", "b:1"];
@@ -43,6 +43,10 @@ const MEMBERS: [&str; 2] = ["a:1", "b:1"];
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 async fn open_store(rt: &Rt, dir: &str, shard: u16) -> (Rc<Store>, Rc<Shared>) {
+    open_compressing(rt, dir, shard, Compression::Off).await
+}
+
+async fn open_compressing(rt: &Rt, dir: &str, shard: u16, compression: Compression) -> (Rc<Store>, Rc<Shared>) {
     let options = Options {
         dir: dir.into(),
         shard,
@@ -56,7 +60,8 @@ async fn open_store(rt: &Rt, dir: &str, shard: u16) -> (Rc<Store>, Rc<Shared>) {
         wal_records_per_group_max: 512,
         gc_grace: Duration::from_secs(u64::MAX),
     };
-    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
+    let config = SharedConfig { compression, ..SharedConfig::with_cache(64 << 10) };
+    let shared = Shared::new(rt, config, Rc::new(|_: &str| {}));
     let opened = Store::open(rt, options, &shared).await;
     (opened.expect("the shard opens").0, shared)
 }
@@ -405,8 +410,7 @@ fn new_tables_are_compressed_if_old_ones_are() {
         let world = filled(60, 1, 2);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
-            let (store, shared) = open_store(&rt, "/dir", 0).await;
-            shared.compress_tables(compression);
+            let (store, _) = open_compressing(&rt, "/dir", 0, compression).await;
             for ticket in 0..40 {
                 let key = format!("long{ticket}");
                 let value = "x".repeat(3000);

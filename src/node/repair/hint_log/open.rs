@@ -26,7 +26,7 @@ use crate::node::repair::hint_row::{DIRTY, END, section};
 use crate::rt::Rt;
 use crate::store::format::shard_dir;
 use crate::store::options::Options;
-use crate::store::shared::Shared;
+use crate::store::shared::{Shared, SharedConfig};
 use crate::store::{OpenError, ReadError};
 
 /// Memtables and log segments are small, because hints are rare and each shard has such a store.
@@ -98,9 +98,12 @@ impl HintLog {
         let last = last_folder(rt, &options.dir, options.shard).await;
         let last = last.map_err(|error| cannot_open(&error))?;
         // Batches read the log sequentially, so a block cache would only hold what is never read again.
-        let shared = Shared::new(rt, 0, Rc::clone(&log));
-        shared.filter_prefixes(false);
-        shared.limit_table_memory(TABLE_MEMORY_BYTES);
+        let config = SharedConfig {
+            filters_prefixes: false,
+            table_bytes_max: TABLE_MEMORY_BYTES,
+            ..SharedConfig::with_cache(0)
+        };
+        let shared = Shared::new(rt, config, Rc::clone(&log));
         let hints = HintLog {
             rt: rt.clone(),
             options,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{TestShard, options, world};
+use super::{TestShard, options, shared_config, world};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
@@ -26,7 +26,7 @@ use crate::store::format::compress::Compression;
 use crate::store::format::golden;
 use crate::store::options::Options;
 use crate::store::read::Loaded;
-use crate::store::shared::Shared;
+use crate::store::shared::SharedConfig;
 use crate::store::{Lookup, ReadError};
 
 const THRESHOLD: usize = 1000;
@@ -41,10 +41,15 @@ fn large_options() -> Options {
 
 /// Opens the shard without a block cache, so that every read goes to the disk.
 async fn open_with(rt: &Rt, options: Options, threshold: Option<usize>) -> TestShard {
-    let shared = Shared::new(rt, 0, Rc::new(|_: &str| {}));
-    shared.divide_disk(1);
-    shared.separate_values(threshold);
-    let mut shard = TestShard::open_on(&shared, rt, options, 0).await;
+    open_configured(rt, options, without_cache(threshold)).await
+}
+
+fn without_cache(blob_threshold: Option<usize>) -> SharedConfig {
+    SharedConfig { cache_bytes: 0, blob_threshold, ..shared_config() }
+}
+
+async fn open_configured(rt: &Rt, options: Options, config: SharedConfig) -> TestShard {
+    let mut shard = TestShard::open_with(rt, config, options, 0).await;
     shard.hlc = shard.store.newest_version().hlc;
     shard
 }
@@ -149,8 +154,8 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
-        let mut shard = open_with(&rt, options(), Some(4)).await;
-        shard.shared.filter_prefixes(false);
+        let config = SharedConfig { filters_prefixes: false, ..without_cache(Some(4)) };
+        let mut shard = open_configured(&rt, options(), config).await;
         let version = |hlc| Version { hlc, origin: 7 };
         let meta = Metadata { idempotency_hash: Some(5), ..Metadata::default() };
         let rows = [
@@ -408,7 +413,8 @@ fn compactions_separate_old_values_only_once_a_new_large_value_is_stored() {
     world.run(&rt, async {
         let mut shard = open_with(&rt, large_options(), None).await;
         let mut model = shard.fill_with_values(20).await;
-        shard.shared.separate_values(Some(THRESHOLD));
+        shard.store.close().await;
+        let mut shard = open_with(&rt, large_options(), Some(THRESHOLD)).await;
         for (bytes, separated) in [(10, 0..1), (VALUE_BYTES, 20 * VALUE_BYTES..usize::MAX)] {
             let compactions = shard.store.stats().compactions;
             for n in [0, 19, 0, 19] {
@@ -429,8 +435,11 @@ fn compactions_separate_old_values_only_once_a_new_large_value_is_stored() {
 
 #[test]
 fn blobs_are_compressed_if_tables_are() {
-    with_shard(async |_, world, mut shard| {
-        shard.shared.compress_tables(Compression::Lz4);
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let config = SharedConfig { compression: Compression::Lz4, ..without_cache(Some(THRESHOLD)) };
+        let mut shard = open_configured(&rt, large_options(), config).await;
         let value = "large ".repeat(5000);
         shard.write(&[("a", Some(&value))]).await;
         shard.settle().await;
