@@ -101,13 +101,6 @@ impl Rows {
             self.extend_last_value(&(size as u32).to_le_bytes());
         }
     }
-
-    /// Converts rows with values to the form of [`Projection::Sizes`].
-    pub(crate) fn to_sizes(&self) -> Rows {
-        let mut sizes = Rows::default();
-        self.iter().for_each(|row| sizes.push_size(row, None));
-        sizes
-    }
 }
 
 /// The order of the rows of a scan.

@@ -45,7 +45,7 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(2);
 pub(crate) const FAILURES_MAX: u32 = 3;
 
 /// The minimum delay before a page is retried after a `Busy` reply. Only a few comparisons may wait for each core of a
-/// member, and none in older versions.
+/// member.
 const BUSY_RETRY_AFTER: Duration = Duration::from_millis(200);
 /// This many consecutive `Busy` replies count as one failure of a page.
 const BUSY_PER_FAILURE: u32 = 20;

@@ -53,22 +53,22 @@ pub(crate) enum Setting {
     Text(String),
 }
 
-/// The [`ReportFailure::why`] of a node that has replied, but runs a release without epochs.
-pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
-
-/// The [`ReportFailure::why`] of a node that has replied, but runs a release that cannot place replicas by zone.
-pub(crate) const NO_ZONE_REPLICAS: &str = "its version is too old for replicas per zone; upgrade it";
-
 /// The advice for a member whose data directory cannot be used. It destroys nothing even if every member gets it.
 pub(crate) const START_EMPTY: &str =
     "keep its directory and, only if the other members serve without it, start it with a new, empty -dir";
 
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReportFailure {
-    pub why: String,
-    /// True unless the node is known to run a release that supports epochs.
-    pub may_be_old: bool,
+pub(crate) enum ReportFailure {
+    /// The node runs, but its release is older than the previous one. The text says what to do.
+    TooOld(String),
+    Other(String),
+}
+
+impl ReportFailure {
+    pub(crate) fn other(why: impl ToString) -> ReportFailure {
+        ReportFailure::Other(why.to_string())
+    }
 }
 
 /// The reports of all members and of the nodes that the request adds, by name.
@@ -265,19 +265,6 @@ fn refused<T>(why: String) -> Result<T, ChangeError> {
     Err(ChangeError::Refused(why))
 }
 
-/// Returns the refusal for a member that is too old for a change, or may be. `why` is why it has sent no report.
-fn unsupported_member(name: &str, why: &str) -> String {
-    match why {
-        EARLIER_VERSION => {
-            format!("{name} must run kvstore 0.7.0 or later before members can change: {why}")
-        }
-        NO_ZONE_REPLICAS => format!("{name} cannot take part: {why}"),
-        _ => format!(
-            "{name} cannot be reached ({why}); start it, so that its version can be checked before members change"
-        ),
-    }
-}
-
 /// The inputs for planning one change.
 struct Planner<'a> {
     current: &'a Epoch,
@@ -386,21 +373,24 @@ impl Planner<'_> {
         })
     }
 
-    /// Checks the members' reports: no lost member answers, all voters support epochs, a quorum is reachable, no member
-    /// is bootstrapping (unless the request names lost members), and a smaller N still satisfies the W and R of every
-    /// member that stays.
+    /// Checks the members' reports: no lost member answers, none is too old, every voter has been met, a quorum is
+    /// reachable, no member is bootstrapping (unless the request names lost members), and a smaller N still satisfies
+    /// the W and R of every member that stays.
     fn check_members(&self, epoch: &Epoch) -> Result<(), ChangeError> {
         if let Some(name) = self.request.lost.iter().find(|name| self.member(name).is_some()) {
             return refused(format!("{name} answers with the data directory that it had, so it is not lost"));
         }
         let replies = epoch.voters().filter(|config| self.member(&config.name).is_some()).count();
-        for config in epoch.voters() {
-            if let Some(Err(ReportFailure { why, may_be_old: true })) = self.reports.get(&config.name) {
-                let why = unsupported_member(&config.name, why);
-                return refused(match self.typo_advice(&config.name) {
-                    Some(advice) => format!("{why}; {advice}"),
-                    None => why,
-                });
+        for failure in self.reports.values() {
+            if let Err(ReportFailure::TooOld(why)) = failure {
+                return refused(why.clone());
+            }
+        }
+        for MemberConfig { name, .. } in epoch.voters() {
+            if let Some(Err(ReportFailure::Other(why))) = self.reports.get(name)
+                && let Some(advice) = self.typo_advice(name)
+            {
+                return refused(format!("{name} cannot be reached ({why}); start it before members change; {advice}"));
             }
         }
         let all = epoch.list.seats.len();
@@ -464,7 +454,7 @@ impl Planner<'_> {
         for name in self.request.joining_nodes() {
             let report = match self.reports.get(name) {
                 Some(Ok(report)) => report,
-                Some(Err(ReportFailure { why, .. })) => {
+                Some(Err(ReportFailure::TooOld(why) | ReportFailure::Other(why))) => {
                     return refused(format!("{name} cannot be taken in: {why}"));
                 }
                 None => return refused(format!("{name} was not asked")),

@@ -54,18 +54,14 @@ pub(crate) struct NodeReport {
     /// The slices that the node no longer replicates, and whose rows still await cleanup.
     pub unclean: Slices,
     pub data_bytes: u64,
-    /// The size of the history. Like the other fields with a default, it is missing from the reports of 0.15.0.
-    #[serde(default)]
+    /// The size of the history.
     pub history_bytes: u64,
     pub free_bytes: Option<u64>,
     /// The part of the free space that rows cannot take, because puts are refused before it is used.
-    #[serde(default)]
     pub headroom_bytes: u64,
     /// The size of the disk, or 0 if it is unknown.
-    #[serde(default)]
     pub disk_bytes: u64,
     /// True if a shard refuses puts.
-    #[serde(default)]
     pub is_full: bool,
     /// The node's configured W and R.
     pub quorums: (u16, u16),

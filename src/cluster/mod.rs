@@ -57,7 +57,6 @@ pub(crate) mod quorum;
 pub(crate) mod quorum_tracker;
 pub(crate) mod read;
 pub(crate) mod rebalance;
-pub(crate) mod reverse_search;
 pub(crate) mod ring;
 pub(crate) mod scan_plan;
 pub(crate) mod transaction;

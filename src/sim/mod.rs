@@ -55,7 +55,6 @@ use self::prefix_client::Workload;
 use self::recorder::Recorder;
 use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
-use self::scenarios::upgrade::Upgrade;
 use self::scenarios::{backup, changed_settings, full_cluster, large_data, mirrors, overload, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
@@ -180,7 +179,6 @@ fn run_phases(
     added: Scenarios,
     recorder: &Rc<Recorder>,
 ) -> Result<(), Violation> {
-    let upgrade = added.old_version.map(|version| Upgrade::new(cluster, plan, version));
     until_all_serve(cluster)?;
     advance(cluster, CONNECT_WAIT)?;
     recorder.stable_members.replace((1..=plan.initial_members()).collect());
@@ -209,7 +207,7 @@ fn run_phases(
     let directories = added.has_prefix_client.then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));
     let made = added.has_backup.then(|| backup::start(cluster, plan, recorder));
     let rotation = added.rotates_secret.then(|| SecretRotation::new(plan));
-    let healed_ms = run_faults(cluster, plan, upgrade, rotation, recorder)?;
+    let healed_ms = run_faults(cluster, plan, rotation, recorder)?;
     recorder.stable_members.take();
     recorder.members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
@@ -245,7 +243,6 @@ fn run_phases(
 fn run_faults(
     cluster: &mut SimCluster,
     plan: &Rc<Plan>,
-    mut upgrade: Option<Upgrade>,
     mut rotation: Option<SecretRotation>,
     recorder: &Rc<Recorder>,
 ) -> Result<u64, Violation> {
@@ -262,12 +259,10 @@ fn run_faults(
             slips.tick(cluster);
         }
         rotation.iter_mut().for_each(|rotation| rotation.tick(cluster));
-        upgrade.iter_mut().for_each(|upgrade| upgrade.tick(cluster, recorder));
         slowness.iter_mut().for_each(|slowness| slowness.tick(cluster));
         operator.iter_mut().for_each(|operator| operator.tick(cluster));
     })?;
     slowness.iter().for_each(|slowness| slowness.end(cluster));
-    upgrade.iter_mut().for_each(|upgrade| upgrade.finish(cluster, recorder));
     cluster.heal();
     let healed_ms = wall_ms_at(cluster.world.now());
     if let Some(operator) = &mut operator {

@@ -49,7 +49,7 @@ pub(crate) struct Report {
     /// Rows of the past that lack a plain write which a round has skipped.
     #[serde(default)]
     pub excused_skipped_write: u64,
-    /// Reads of the past whose keys were checked one by one, because of wrong clocks or older members.
+    /// Reads of the past whose keys were checked one by one, because of wrong clocks.
     pub excused_unordered_keys: u64,
     /// Watches that continued from a token without the state.
     #[serde(default)]
@@ -87,8 +87,6 @@ pub(crate) struct Report {
     pub cancelled: u64,
     /// Nodes that were restarted in a rolling restart.
     pub rolled: u64,
-    /// Nodes that were upgraded from an older protocol version.
-    pub upgrades: u64,
     /// Attempts to back up a cluster that have failed.
     pub failed_backups: u64,
     /// Attempts during which most faults were suspended.
@@ -184,7 +182,6 @@ impl Report {
         self.changes += other.changes;
         self.cancelled += other.cancelled;
         self.rolled += other.rolled;
-        self.upgrades += other.upgrades;
         self.failed_backups += other.failed_backups;
         self.undisturbed_backups += other.undisturbed_backups;
         self.damaged_backups += other.damaged_backups;

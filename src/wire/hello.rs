@@ -15,7 +15,13 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 11      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 13      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//!
+//! X-KV-Call: yes    in a request, instead of X-KV-Dialler: the connection carries one membership RPC
+//! X-KV-Epoch: 5     in both, from epoch 1 on: the sender's epoch
+//! X-KV-Heard: 81..  in both, if there is one: the receiver's latest generation that the sender has seen, in decimal
+//! X-KV-Purged: 17.. in both, unless it is 0: the sender may have purged tombstones up to this time (Unix ms)
+//! X-KV-Groups: ::   in both heads of an RPC, if there is one: the percent-encoded group separator
 //! ```
 //!
 //! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
@@ -32,54 +38,24 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Write};
+use std::str::FromStr;
 
+use super::epochs::Generation;
+use super::key_groups;
 use super::proof::{HandshakeContext, Mac, Role, Secret};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 
 /// The HTTP path to which peers connect. It is not for clients.
 pub(crate) const PATH: &str = "/internal/peer";
 /// The protocol requested in the `Upgrade` field, with the version of its frames.
 pub(crate) const PROTOCOL: &str = "kvpeer/1";
-/// The first protocol version with row metadata and the messages of [`crate::wire::paxos`].
-pub(crate) const PROTOCOL_VERSION_PAXOS: u16 = 2;
-/// The first protocol version with the messages of [`crate::wire::watch`].
-pub(crate) const PROTOCOL_VERSION_WATCH: u16 = 3;
-/// The first protocol version with the messages of [`crate::wire::epochs`].
-pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
-/// The first protocol version with the messages of `protocol::scan`.
-pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
-/// The first protocol version whose members skip a slow proposer, and refuse a `Cas` that is meant for a successor.
-pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
-/// The first protocol version whose members decide the updates of `wire::protocol::cas`.
-pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
-/// The first protocol version whose members can place a chosen number of replicas in each zone.
-pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;
-/// The first protocol version whose members report a counter's expiry, and decide increments with `if=present`.
-pub(crate) const PROTOCOL_VERSION_COUNTER_EXPIRY: u16 = 7;
-/// The first protocol version whose members answer a scan with the sizes of values.
-pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
-/// The first protocol version with intents, records and the steps of transactions.
-pub(crate) const PROTOCOL_VERSION_TRANSACTIONS: u16 = 8;
-/// The first protocol version whose members report the timeline of a shard, and compare only its newer rows.
-pub(crate) const PROTOCOL_VERSION_TIMELINE: u16 = 9;
-/// The first protocol version whose members keep history.
-pub(crate) const PROTOCOL_VERSION_HISTORY: u16 = 9;
-/// The first protocol version whose members apply a commit version, make an expiry final, and measure a value.
-pub(crate) const PROTOCOL_VERSION_COMMIT_VERSIONS: u16 = 9;
-/// The first protocol version whose members report the sizes of prefixes.
-pub(crate) const PROTOCOL_VERSION_PREFIX_SIZES: u16 = 9;
-/// The first protocol version whose members expect further proofs of the secret on an open link.
-pub(crate) const PROTOCOL_VERSION_RENEWED_PROOFS: u16 = 9;
-/// The first protocol version whose members give watches durable positions.
-pub(crate) const PROTOCOL_VERSION_DURABLE_WATCH: u16 = 10;
-/// The first protocol version whose members serve reads with a ballot fence, and report their full shards.
-pub(crate) const PROTOCOL_VERSION_FULL_DISKS: u16 = 11;
-/// The first protocol version with the messages of `protocol::moving`.
-pub(crate) const PROTOCOL_VERSION_PULLS: u16 = 12;
-/// The first protocol version whose members read the past within a group of transactions.
-pub(crate) const PROTOCOL_VERSION_GROUP_COMMIT: u16 = 12;
-/// The protocol version of this release.
-pub(crate) const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_GROUP_COMMIT;
+/// The protocol version of this release. It differs from that of 0.17.0 in sending only the newest kinds of messages.
+pub(crate) const PROTOCOL_VERSION: u16 = 13;
+/// The oldest protocol version that a node accepts, which is that of the previous release.
+pub(crate) const PROTOCOL_VERSION_MIN: u16 = 12;
+/// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].
+const UPGRADE_ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub(crate) const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
@@ -107,61 +83,35 @@ pub(crate) struct Hello<'a> {
     pub nonce: u64,
     /// Whether the sender has a cluster secret.
     pub secret: bool,
+    /// The sender's protocol version. Releases before 0.5.0 send none, and count as 1.
+    pub protocol_version: u16,
+    /// The number of the sender's epoch.
+    pub epoch: u64,
+    /// The receiver's latest generation that the sender has seen.
+    pub seen_generation: Option<Generation>,
+    /// The sender may have purged tombstones up to this time.
+    pub purged_ms: u64,
+    /// The sender's partitioner in an RPC. On a link it is ungrouped, because the topology covers the separator.
+    pub partitioner: Partitioner,
 }
 
-/// Adds to a request the initiator's core that opens the connection.
-pub(crate) fn put_initiator_core(request_head: &mut Vec<u8>, core: u16) {
-    append_field(request_head, DIALLER, core);
+/// The request that opens a connection to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HelloRequest<'a> {
+    pub hello: Hello<'a>,
+    pub purpose: Purpose,
 }
 
-/// Returns the initiator's core that has opened the connection, or `None` for release 0.1.0, which does not send it.
-#[must_use]
-pub(crate) fn initiator_core<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
-    field(fields, DIALLER)
+/// What a connection is opened for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A link between members, which this core of the initiator opens.
+    Link { initiator_core: u16 },
+    /// One membership RPC. Neither node needs to be a member.
+    Rpc,
 }
 
-/// Adds to a response that the initiator's data directory was accepted in place of an earlier one.
-pub(crate) fn put_replaced(answer_head: &mut Vec<u8>) {
-    append_field(answer_head, REPLACED, "yes");
-}
-
-/// True if a response says that the initiator's data directory was accepted in place of an earlier one. Releases before
-/// 0.3.0 never say so.
-#[must_use]
-pub(crate) fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
-    let mut fields = fields.into_iter();
-    fields.any(|(name, value)| name.eq_ignore_ascii_case(REPLACED) && value.trim_ascii() == b"yes")
-}
-
-/// Adds the sender's protocol version to a request or response head.
-pub(crate) fn put_protocol_version(head: &mut Vec<u8>) {
-    append_field(head, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_CURRENT);
-}
-
-/// Returns the protocol version of a head's sender. Releases before 0.5.0 do not send one, and have version 1.
-#[must_use]
-pub(crate) fn protocol_version<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
-    field(fields, PROTOCOL_VERSION_FIELD).unwrap_or(1)
-}
-
-/// Parses the first header field with the given name. Returns `None` if it is missing or invalid.
-pub(super) fn field<'a, T: std::str::FromStr>(
-    fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    wanted_name: &str,
-) -> Option<T> {
-    let mut fields = fields.into_iter();
-    let (_, text) = fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted_name))?;
-    str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
-}
-
-/// Appends a field to a head that already ends with its blank line.
-pub(super) fn append_field(head: &mut Vec<u8>, name: &str, value: impl Display) {
-    let end = head.len() - 2;
-    let line = format!("{name}: {value}\r\n");
-    head.splice(end..end, line.bytes());
-}
-
-/// The response to a [`Hello`].
+/// The response to a [`HelloRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HelloResponse<'a> {
     pub hello: Hello<'a>,
@@ -169,8 +119,10 @@ pub(crate) struct HelloResponse<'a> {
     pub cores: u16,
     /// The responder's number of shards, which is at least one.
     pub shards: u16,
-    /// The responder's proof, which is not verified yet. It is present if and only if the responder has a secret.
+    /// The responder's proof. It is present if and only if the responder has a secret.
     pub proof: Option<Mac>,
+    /// True if the responder has accepted the initiator's data directory in place of an earlier one.
+    pub is_replacement: bool,
 }
 
 /// The error that a head is not a valid handshake. A responder replies 400, or 426 if `field` is `Upgrade`. An
@@ -225,41 +177,18 @@ pub(crate) fn is_ring_name(text: &str) -> bool {
     (1..=RING_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain)
 }
 
-impl<'a> Hello<'a> {
-    /// Returns the complete request head. `host` is the address that was connected to.
-    ///
-    /// # Panics
-    /// If a name is not a ring name, or `host` or `fields` contain characters that a header field cannot. All of these
-    /// are checked at startup.
-    #[must_use]
-    pub(crate) fn request_head(&self, host: &str) -> Vec<u8> {
-        assert!(is_text(host) && is_text(self.fields), "checked at start");
-        let mut head = format!("GET {PATH} HTTP/1.1\r\nHost: {host}\r\n");
-        self.put(&mut head);
-        put_field(&mut head, FIELDS, truncate_for_head(self.fields));
-        head.push_str("\r\n");
-        head.into_bytes()
-    }
+/// Says that the members `old` are too old for the node `new`, and what to do.
+pub(crate) fn describe_too_old(old: &str, new: &str) -> String {
+    format!("{new} cannot work with the older release of {old}: {UPGRADE_ADVICE}")
+}
 
-    /// Returns the complete 101 head for a request that [`check_compatible`] has accepted. It includes the proof
-    /// if there is a secret.
-    ///
-    /// # Panics
-    /// If a name is not a ring name, or if `self.secret` does not match the presence of `secret`.
-    #[must_use]
-    pub(crate) fn answer_head(&self, request: &Hello<'_>, cores: u16, shards: u16, secret: Option<&Secret>) -> Vec<u8> {
-        assert_eq!(self.secret, secret.is_some(), "the hello must match the secret");
-        let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
-        self.put(&mut head);
-        put_field(&mut head, CORES, cores);
-        put_field(&mut head, SHARDS, shards);
-        if let Some(secret) = secret {
-            let mac = secret.prove(Role::Answerer, &HandshakeContext::of(request, self));
-            let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
-            put_field(&mut head, PROOF, digits);
+impl Hello<'_> {
+    /// Refuses a sender that is older than the previous release. A later release decides for itself about this one.
+    pub(crate) fn check_version(&self) -> Result<(), String> {
+        if self.protocol_version < PROTOCOL_VERSION_MIN {
+            return Err(describe_too_old(self.from, self.to));
         }
-        head.push_str("\r\n");
-        head.into_bytes()
+        Ok(())
     }
 
     /// Appends the fields that requests and responses have in common.
@@ -274,17 +203,78 @@ impl<'a> Hello<'a> {
         put_field(head, TOPOLOGY, format_args!("{:016x}", self.topology));
         put_field(head, NONCE, format_args!("{:016x}", self.nonce));
         put_field(head, SECRET, if self.secret { "yes" } else { "no" });
+        put_field(head, SPEAKS, self.protocol_version);
+        if self.epoch > 0 {
+            put_field(head, EPOCH, self.epoch);
+        }
+        if let Some(generation) = self.seen_generation {
+            put_field(head, HEARD, generation.0);
+        }
+        if self.purged_ms > 0 {
+            put_field(head, PURGED, self.purged_ms);
+        }
+        if self.partitioner.has_groups() {
+            put_field(head, GROUPS, key_groups::encode(self.partitioner));
+        }
+    }
+}
+
+impl<'a> HelloRequest<'a> {
+    /// Returns the complete head. `host` is the address that was connected to.
+    ///
+    /// # Panics
+    /// If a name is not a ring name, or `host` or `fields` contain characters that a header field cannot. All of these
+    /// are checked at startup.
+    #[must_use]
+    pub(crate) fn head(&self, host: &str) -> Vec<u8> {
+        assert!(is_text(host) && is_text(self.hello.fields), "checked at start");
+        let mut head = format!("GET {PATH} HTTP/1.1\r\nHost: {host}\r\n");
+        self.hello.put(&mut head);
+        put_field(&mut head, FIELDS, truncate_for_head(self.hello.fields));
+        match self.purpose {
+            Purpose::Link { initiator_core } => put_field(&mut head, DIALLER, initiator_core),
+            Purpose::Rpc => put_field(&mut head, CALL, "yes"),
+        }
+        head.push_str("\r\n");
+        head.into_bytes()
     }
 
     /// Reads the header fields of a request to [`PATH`].
-    pub(crate) fn read_request(
+    pub(crate) fn read(
         fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<Hello<'a>, BadHandshake> {
-        HandshakeFields::collect(fields)?.hello()
+    ) -> Result<HelloRequest<'a>, BadHandshake> {
+        let fields = HandshakeFields::collect(fields)?;
+        let hello = fields.hello()?;
+        // Release 0.1.0 names no core. Its request must parse, so that it is told to upgrade.
+        let initiator_core = fields.number(DIALLER)?.unwrap_or(0);
+        let purpose = if fields.flag(CALL)? { Purpose::Rpc } else { Purpose::Link { initiator_core } };
+        Ok(HelloRequest { hello, purpose })
     }
 }
 
 impl<'a> HelloResponse<'a> {
+    /// Returns the complete 101 head.
+    ///
+    /// # Panics
+    /// If a name is not a ring name, or if `hello.secret` does not match the presence of a proof.
+    #[must_use]
+    pub(crate) fn head(&self) -> Vec<u8> {
+        assert_eq!(self.hello.secret, self.proof.is_some(), "a node with a secret proves it");
+        let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
+        self.hello.put(&mut head);
+        put_field(&mut head, CORES, self.cores);
+        put_field(&mut head, SHARDS, self.shards);
+        if let Some(mac) = self.proof {
+            let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+            put_field(&mut head, PROOF, digits);
+        }
+        if self.is_replacement {
+            put_field(&mut head, REPLACED, "yes");
+        }
+        head.push_str("\r\n");
+        head.into_bytes()
+    }
+
     /// Reads the header fields of a 101.
     pub(crate) fn read(
         fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
@@ -302,6 +292,7 @@ impl<'a> HelloResponse<'a> {
             cores: count_of(CORES, fields.require(CORES)?, u16::MAX)?,
             shards: count_of(SHARDS, fields.require(SHARDS)?, SHARDS_MAX)?,
             proof,
+            is_replacement: fields.flag(REPLACED)?,
         })
     }
 
@@ -411,11 +402,20 @@ const SHARDS: &str = "X-KV-Shards";
 /// Names the core that opened the connection.
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
-pub(crate) const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";
+/// Names the sender's protocol version. Release 0.17.0 discards its history if a member leaves this field out.
+const SPEAKS: &str = "X-KV-Speaks";
+const CALL: &str = "X-KV-Call";
+const EPOCH: &str = "X-KV-Epoch";
+const HEARD: &str = "X-KV-Heard";
+const PURGED: &str = "X-KV-Purged";
+const GROUPS: &str = "X-KV-Groups";
 const PROOF: &str = "X-KV-Proof";
 
 /// The fields that must not occur more than once.
-const SINGLE: [&str; 11] = [FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF];
+const SINGLE: [&str; 19] = [
+    FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF, DIALLER, REPLACED, SPEAKS, CALL,
+    EPOCH, HEARD, PURGED, GROUPS,
+];
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// The header fields that the handshake uses.
@@ -464,6 +464,16 @@ impl<'a> HandshakeFields<'a> {
         self.get(name).ok_or(bad(name, "missing"))
     }
 
+    /// Reads an optional decimal number.
+    fn number<T: FromStr>(&self, name: &'static str) -> Result<Option<T>, BadHandshake> {
+        self.get(name).map(|text| number_of(name, text)).transpose()
+    }
+
+    /// Reads an optional `yes` or `no`.
+    fn flag(&self, name: &'static str) -> Result<bool, BadHandshake> {
+        self.get(name).map_or(Ok(false), |text| flag_of(name, text))
+    }
+
     /// Reads the fields that requests and responses have in common.
     fn hello(&self) -> Result<Hello<'a>, BadHandshake> {
         if !self.connection {
@@ -484,10 +494,14 @@ impl<'a> HandshakeFields<'a> {
             topology: hex_of(TOPOLOGY, self.require(TOPOLOGY)?, 16)? as u64,
             fields,
             nonce: hex_of(NONCE, self.require(NONCE)?, 16)? as u64,
-            secret: match self.require(SECRET)? {
-                "yes" => true,
-                "no" => false,
-                _ => return Err(bad(SECRET, "neither yes nor no")),
+            secret: flag_of(SECRET, self.require(SECRET)?)?,
+            protocol_version: self.number(SPEAKS)?.unwrap_or(1),
+            epoch: self.number(EPOCH)?.unwrap_or(0),
+            seen_generation: self.number(HEARD)?.map(Generation),
+            purged_ms: self.number(PURGED)?.unwrap_or(0),
+            partitioner: match self.get(GROUPS) {
+                Some(text) => key_groups::decode(text).ok_or(bad(GROUPS, "not a group separator"))?,
+                None => Partitioner::UNGROUPED,
             },
         })
     }
@@ -525,8 +539,16 @@ fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, BadHan
     u128::from_str_radix(text, 16).map_err(|_| problem)
 }
 
-fn number_of(field: &'static str, text: &str) -> Result<u16, BadHandshake> {
-    let problem = bad(field, "not a number below 65536");
+fn flag_of(field: &'static str, text: &str) -> Result<bool, BadHandshake> {
+    match text {
+        "yes" => Ok(true),
+        "no" => Ok(false),
+        _ => Err(bad(field, "neither yes nor no")),
+    }
+}
+
+fn number_of<T: FromStr>(field: &'static str, text: &str) -> Result<T, BadHandshake> {
+    let problem = bad(field, "not a number in range");
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(problem);
     }

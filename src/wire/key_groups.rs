@@ -1,13 +1,10 @@
 //! Pure. The group separator in handshakes. A node without one sends nothing of this.
 //!
-//! For a link, the separator is part of the topology and its digest, so that every release refuses a node with another
-//! one. Membership RPCs ignore the topology, so both of their heads have `X-KV-Groups`, the percent-encoded separator.
+//! For a link, the separator is part of the topology and its digest, so that a node with another one is refused.
+//! Membership RPCs ignore the topology, so both of their heads have `X-KV-Groups`, the percent-encoded separator.
 
-use super::hello::{append_field, field};
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::Partitioner;
-
-const GROUPS: &str = "X-KV-Groups";
 
 /// Returns the topology digest for a hello.
 pub(crate) fn topology_digest(partitioner: Partitioner, cluster_id: u64) -> u64 {
@@ -19,21 +16,8 @@ pub(crate) fn topology_text(partitioner: Partitioner, fields: String) -> String 
     if partitioner.has_groups() { format!("group-separator={};{fields}", encode(partitioner)) } else { fields }
 }
 
-/// Adds the sender's separator to a head of a membership RPC.
-pub(crate) fn put_partitioner(head: &mut Vec<u8>, partitioner: Partitioner) {
-    if partitioner.has_groups() {
-        append_field(head, GROUPS, encode(partitioner));
-    }
-}
-
-/// Reads the sender's separator from a head of a membership RPC.
-pub(crate) fn partitioner<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Partitioner, String> {
-    field::<String>(fields, GROUPS).map_or(Ok(Partitioner::UNGROUPED), |text| {
-        decode(&text).ok_or_else(|| format!("{GROUPS}: not a group separator"))
-    })
-}
-
-fn encode(partitioner: Partitioner) -> String {
+/// Percent-encodes the separator, so that it fits into a header field and into the topology text.
+pub(super) fn encode(partitioner: Partitioner) -> String {
     let escape = |byte: &u8| {
         if byte.is_ascii_graphic() && !b"%,;".contains(byte) {
             char::from(*byte).to_string()
@@ -44,7 +28,7 @@ fn encode(partitioner: Partitioner) -> String {
     partitioner.separator().iter().map(escape).collect()
 }
 
-fn decode(text: &str) -> Option<Partitioner> {
+pub(super) fn decode(text: &str) -> Option<Partitioner> {
     let mut pieces = text.split('%');
     let mut bytes = pieces.next()?.as_bytes().to_vec();
     for piece in pieces {
@@ -61,13 +45,12 @@ mod tests {
 
     #[test]
     fn any_separator_fits_into_a_header_field() {
-        let read = |text: &str| partitioner([(GROUPS, text.as_bytes())]);
         for (separator, text) in [("::", "::"), (" a\n%;é", "%20a%0a%25%3b%c3%a9")] {
             let sent = separator.parse().unwrap();
-            assert_eq!((&*encode(sent), read(text)), (text, Ok(sent)));
+            assert_eq!((&*encode(sent), decode(text)), (text, Some(sent)));
         }
         for wrong in ["", "%", "%zz", "%ff", "123456789"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(decode(wrong).is_none(), "{wrong}");
         }
     }
 }

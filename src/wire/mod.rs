@@ -6,8 +6,8 @@
 //!
 //! ```text
 //!  initiator                                                   responder
-//!    | GET /internal/peer, Upgrade: kvpeer/1, identity ----------> |  `Hello::read_request`, `hello::check_compatible`
-//!    | <--------- 101, identity, proof (or 4xx and a reason)       |  `Hello::answer_head`
+//!    | GET /internal/peer, Upgrade: kvpeer/1, identity ----------> |  `HelloRequest`, `hello::check_compatible`
+//!    | <--------- 101, identity, proof (or 4xx and a reason)       |  `HelloResponse`
 //!    | [Proof] --------------------------------------------------> |  only with a cluster secret; `proof::Secret`
 //!    | Ping Write Read Scan Compare, each with an id ------------> |  `frame::next`
 //!    | <---- Pong Written Got Digest Page Same .., in any order    |  `frame::put`

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::compat::rolling::released;
-use crate::process::{Node, Run, command, command_of, scratch};
+use crate::process::{Node, Run, command, scratch};
 use crate::three_nodes::{get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 const KEYS: usize = 1000;
@@ -116,46 +115,4 @@ fn a_member_whose_name_was_mistyped_on_a_majority_returns_with_its_directory() {
     drop(nodes);
     let _nodes = start_all(dir, &[a, b, c]);
     assert_eq!(export(dir, &c.to_string()).len(), KEYS);
-}
-
-/// Version 0.13.0 forgets the hand-over if it is started with the corrected list. This follows docs/upgrading.md.
-#[test]
-#[ignore = "long run"]
-fn keys_that_0_13_has_failed_to_hand_over_are_found_and_restored() {
-    let program = match released("ced2c9d2") {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
-    for is_corrected_before_upgrade in [false, true] {
-        let scratch = scratch();
-        let dir = scratch.path();
-        let start_old = |port: u16, peers: &[u16]| {
-            let cwd = dir.join(port.to_string());
-            std::fs::create_dir_all(&cwd).expect("scratch is writable");
-            let flags = ["-cores", "1", "-peers", &peer_list(peers)];
-            Node::try_run(command_of(&program, &cwd), &cwd, port, &flags).expect("it starts")
-        };
-        let members = ports::<5>();
-        let first = members[0];
-        let alone = start_old(first, &[first]);
-        fill(dir, first);
-        assert!(alone.stop().success());
-        assert!(start_old(first, &[&[first][..], &ports::<4>()].concat()).stop().success());
-        if is_corrected_before_upgrade {
-            let nodes = start_each(&members, |port| start_old(port, &members));
-            wait_for_hand_over(&nodes);
-            nodes.into_iter().for_each(|node| assert!(node.stop().success()));
-        }
-
-        let _nodes = start_all(dir, &members);
-        command(dir).run(&format!("backup -to b {first}")).exits(0);
-        let served = export(dir, "-dir b");
-        let missing: String =
-            export(dir, "-dir b -keep-stale").difference(&served).map(|row| row.clone() + "\n").collect();
-        if is_corrected_before_upgrade && served.len() < KEYS {
-            command(dir).run("export -dir b").exits(0).says(&format!("left out {} keys", KEYS - served.len()));
-            command(dir).input(&missing).run(&format!("import -partial -consistency all {first}")).exits(0);
-        }
-        assert_eq!(export(dir, &first.to_string()).len(), KEYS);
-    }
 }

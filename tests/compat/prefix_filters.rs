@@ -1,10 +1,10 @@
-//! A node goes back to release 59b5133e, which knows no prefixes in filters, compacts there, and returns.
+//! A node goes back to the previous release, compacts there, and returns.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::compat::rolling::released;
+use crate::compat::rolling::previous_release;
 use crate::process::{Node, command, command_of, free_port, scratch};
 use crate::three_nodes::get;
 
@@ -61,10 +61,7 @@ fn blocks_for_absent_orders(node: &Node) -> u64 {
 
 #[test]
 fn tables_with_prefixes_survive_going_back_compacting_and_returning() {
-    let program = match released("59b5133e") {
-        Ok(program) => program,
-        Err(why) => return eprintln!("skipped: {why}"),
-    };
+    let Some(program) = previous_release() else { return };
     let dir = scratch();
     let mut model = Model::new();
     for (round, is_current) in [(1, true), (2, false), (3, true)] {
@@ -74,8 +71,7 @@ fn tables_with_prefixes_survive_going_back_compacting_and_returning() {
         write_orders(&node, &mut model, round);
         node.run("compact").exits(0);
         check_orders(&node, &model);
-        let skips_tables = blocks_for_absent_orders(&node) < CUSTOMERS as u64 / 10;
-        assert_eq!(skips_tables, is_current, "round {round}");
+        assert!(blocks_for_absent_orders(&node) < CUSTOMERS as u64 / 10, "round {round}");
         assert!(node.stop().success());
     }
 }

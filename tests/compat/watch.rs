@@ -1,4 +1,4 @@
-//! Watches in a cluster that mixes the current binary with release 83fb99f, whose shards do not report expiries.
+//! Watches in a cluster that mixes the current binary with the previous release.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::compat::rolling::released;
+use crate::compat::rolling::previous_release;
 use crate::process::{Node, WAIT_TIMEOUT, command, command_of, scratch};
 use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 
@@ -21,10 +21,7 @@ pub(super) fn watch(node: &Node, query: &str) -> impl Iterator<Item = Value> + u
 
 #[test]
 fn expiries_reach_watchers_from_replicas_of_both_versions() {
-    let program = match released("83fb99f") {
-        Ok(program) => program,
-        Err(why) => return eprintln!("skipped: {why}"),
-    };
+    let Some(program) = previous_release() else { return };
     let dir = scratch();
     let ports = ports::<2>();
     let old = command_of(program, dir.path());

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Builds the program of a released commit, once, and prints its path.
 #
-#   tests/scripts/released.sh [COMMIT]      7357970 if none is named
+#   tests/scripts/released.sh [COMMIT]      the previous release if none is named
 #
 # Where that commit cannot be had it says "skipped: why", with exit code 77.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-commit=${1:-7357970}
+commit=${1:-$(sed -n 's/^const PREVIOUS_RELEASE: .*"\(.*\)";$/\1/p' tests/compat/rolling.rs)}
 place=$PWD/target/released/$commit
 program=$place/kvstore
 name=kvstore-$commit

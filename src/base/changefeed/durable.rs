@@ -46,7 +46,7 @@ pub(crate) enum StateReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChangesRequest {
     pub feed: FeedRequest,
-    /// `None` for a long poll, and between members of which one is too old for durable positions.
+    /// `None` for a long poll.
     pub durable: Option<DurableRequest>,
 }
 

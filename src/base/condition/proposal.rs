@@ -192,11 +192,6 @@ impl<E> ConditionalWrite<E> {
     pub(crate) fn replace(condition: Condition, change: E) -> ConditionalWrite<E> {
         ConditionalWrite { condition, if_present: false, effect: Effect::Replace, wants_expiry: false, change }
     }
-
-    /// True if the write asks for more than [`ConditionalWrite::replace`], which members before 0.9.0 cannot decide.
-    pub(crate) fn is_update(&self) -> bool {
-        self.if_present || self.wants_expiry || self.effect != Effect::Replace
-    }
 }
 
 impl<E> TransactionStep<E> {

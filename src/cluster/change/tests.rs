@@ -42,10 +42,10 @@ fn with(name: &str, change: impl FnOnce(&mut NodeReport)) -> (Epoch, NodeReports
     (epoch, reports)
 }
 
-fn without(names: &[&str], may_be_old: bool) -> (Epoch, NodeReports) {
+fn without(names: &[&str]) -> (Epoch, NodeReports) {
     let (epoch, mut reports) = stable_cluster();
     for name in names {
-        reports.insert((*name).to_owned(), Err(ReportFailure { why: "it does not answer".to_owned(), may_be_old }));
+        reports.insert((*name).to_owned(), Err(ReportFailure::other("it does not answer")));
     }
     (epoch, reports)
 }
@@ -65,11 +65,10 @@ fn refusals_say_what_to_do() {
     let joint = (planned(&stable_cluster(), ADD).unwrap().epoch, stable_cluster().1);
     for (cluster, request, words) in [
         (joint, ADD, "epoch 1 is moving: add d:1; wait for it or cancel it"),
-        (without(&["b:1", "c:1"], false), ADD, "nothing was changed: 1 of 3 members answers, 2 are needed"),
-        (without(&["c:1"], false), ADD, "c:1 is down and may have writes that no other has. Start it"),
-        (without(&["c:1"], true), ADD, "c:1 cannot be reached (it does not answer); start it"),
-        (without(&["d:1"], true), ADD, "d:1 cannot be taken in: it does not answer"),
-        (without(&["b:1"], false), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
+        (without(&["b:1", "c:1"]), ADD, "nothing was changed: 1 of 3 members answers, 2 are needed"),
+        (without(&["c:1"]), ADD, "c:1 is down and may have writes that no other has. Start it"),
+        (without(&["d:1"]), ADD, "d:1 cannot be taken in: it does not answer"),
+        (without(&["b:1"]), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
         (with("c:1", |report| report.is_member = false), ADD, "c:1 runs on an old copy of its data directory: keep"),
         (with("c:1", |report| report.era = 8), ADD, "c:1 answers, but is not in epoch 0 of this cluster"),
         (
@@ -165,18 +164,23 @@ fn a_slice_is_regained_only_after_its_cleanup() {
 }
 
 #[test]
-fn a_node_that_is_too_old_for_replicas_per_zone_is_named_as_such() {
-    let request = r#"{"add":["d:1"],"set":{"zone:a:1":"e","zone:b:1":"e","zone:c:1":"e","replicas":"e:3,w:1"}}"#;
-    let cluster = with("d:1", |report| report.zone = "w".to_owned());
-    assert!(planned(&cluster, request).is_ok());
-    for name in ["c:1", "d:1"] {
-        let failure = ReportFailure { why: NO_ZONE_REPLICAS.to_owned(), may_be_old: true };
-        let mut cluster = cluster.clone();
-        cluster.1.insert(name.to_owned(), Err(failure));
-        let refusal = planned(&cluster, request);
-        let names_it = |why: &str| why.starts_with(name) && why.ends_with(NO_ZONE_REPLICAS);
-        assert!(matches!(&refusal, Err(ChangeError::Refused(why)) if names_it(why)), "{refusal:?}");
+fn a_member_that_is_too_old_prevents_every_change_and_is_not_lost() {
+    let mut cluster = stable_cluster();
+    cluster.1.insert("c:1".to_owned(), Err(ReportFailure::TooOld("upgrade it".to_owned())));
+    for request in [ADD, r#"{"remove":["c:1"],"lost":["c:1"]}"#] {
+        assert_eq!(planned(&cluster, request).err(), Some(ChangeError::Refused("upgrade it".to_owned())));
     }
+}
+
+#[test]
+fn a_member_that_was_never_met_prevents_a_change() {
+    let mut cluster = without(&["c:1"]);
+    cluster.0.list.seats[2].node.clear();
+    let refusal = planned(&cluster, ADD).unwrap_err().to_string();
+    assert!(
+        refusal.contains("c:1 cannot be reached (it does not answer)") && refusal.contains("mistyped"),
+        "{refusal}"
+    );
 }
 
 #[test]

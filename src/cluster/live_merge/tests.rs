@@ -19,8 +19,6 @@ struct Source<'a> {
     replica: &'a Replica,
     shard: u16,
     shards: u16,
-    /// An older member always sends its tombstones.
-    is_older: bool,
 }
 
 /// Returns the row with this version. Some versions are tombstones, and some have expired.
@@ -53,8 +51,7 @@ fn replicas(rng: &mut Rng, missed_percent: u8) -> Vec<Replica> {
 
 fn sources_of<'a>(rng: &mut Rng, replica: &'a Replica) -> Vec<Source<'a>> {
     let shards = rng.u16(1..4);
-    let is_older = rng.u8(..5) == 0;
-    let source = |shard| Source { replica, shard, shards, is_older };
+    let source = |shard| Source { replica, shard, shards };
     (0..shards).map(source).collect()
 }
 
@@ -77,7 +74,7 @@ impl Source<'_> {
         rows.sort_by(|one, other| direction.order(one.key, other.key));
         let resume = rows.get(examined - 1).map(|row| row.key.into());
         rows.truncate(examined);
-        let is_sent = |row: &&Row<'_>| wanted.with_tombstones || self.is_older || row.entry.is_live(NOW_MS);
+        let is_sent = |row: &&Row<'_>| wanted.with_tombstones || row.entry.is_live(NOW_MS);
         let sent: Rows = rows.iter().filter(is_sent).copied().collect();
         let omits = sent.len() < rows.len();
         (sent, resume, omits)

@@ -212,7 +212,7 @@ impl Placement {
     }
 
     /// Orders the leaving and the joining replicas by zone, so that a leaving replica streams to a successor in its own
-    /// zone. All members must pair the replicas alike, so this is done only where no older release can be a member.
+    /// zone. The condition must not change, because it decides who streams to whom, also in a stored move.
     pub(super) fn align_by_zone(&self, [_, leaving, joining]: &mut [Vec<NodeId>; 3]) {
         if self.zones.has_zone_replicas {
             leaving.sort_by_key(|node| self.zones.of(OLD, *node));

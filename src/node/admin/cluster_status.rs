@@ -69,9 +69,7 @@ impl ClusterStatusQuery {
             let message = Message::Watch(WatchMessage::StatusRequest);
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();
-            self.awaited.retain(|&node| {
-                peers.supports_watch(node) && peers.send(node, None, RequestKind::NodeStatus.tag(0), &message).is_ok()
-            });
+            self.awaited.retain(|&node| peers.send(node, None, RequestKind::NodeStatus.tag(0), &message).is_ok());
             core.shards.wake_after(QUERY_TIMEOUT, ReplyTo::ClusterStatus);
         }
         if self.awaited.is_empty() {
@@ -153,7 +151,7 @@ impl ClusterStatusQuery {
                 "zone": member.zone,
                 "latency_us": round_trip.map(|time| time.as_micros() as u64),
                 "copies": placement.slices_of(node).len(),
-                "knows_epochs": is_me(node) || members.peers.supports_epochs(node),
+                "knows_epochs": !members.peers.is_too_old(node),
             });
             Some(with_status_report(seen, report_of(node)))
         });

@@ -132,6 +132,7 @@ impl StatusCollector {
                 view: members.view(),
                 purge_report: cluster.repair.purging.report(members),
                 purge_warning: cluster.repair.purging.state().warning.clone(),
+                upgrade_warning: members.peers.upgrade_warning(),
                 names: table.others.iter().map(|node| (*node, table.name(*node).to_owned())).collect(),
             }
         });

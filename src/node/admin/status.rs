@@ -74,6 +74,8 @@ pub(crate) struct MembersStatus {
     pub restored: Option<RestoreReport>,
     pub purge_report: PurgeReport,
     pub purge_warning: Option<PurgeWarning>,
+    /// Names the members that are too old for this release.
+    pub upgrade_warning: Option<String>,
 }
 
 impl NodeStatus {

@@ -2,12 +2,10 @@
 
 use super::outcome::Denied;
 use super::replicas::Replicas;
-use crate::base::condition::proposal::Proposal;
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::majority;
 use crate::cluster::quorum::{Required, RequiredAcks};
 use crate::node::peer::membership::Membership;
-use crate::node::peer::membership::serving_state::NotServing;
 
 /// The checks that a request passes before it starts.
 #[derive(Clone, Copy)]
@@ -53,8 +51,6 @@ impl Admission<'_> {
     pub(crate) fn past_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
         let level = if level == ConsistencyLevel::LocalQuorum { ConsistencyLevel::Quorum } else { level };
         let asked = self.required_acks(level, self.default_quorum(false)?)?;
-        let may = self.replicas.members.map_or(Ok(()), Membership::may_read_past);
-        may.map_err(|why| Denied::NotServing { why, write: false })?;
         Ok(Required::Global(RequiredAcks { count: asked.count.max(majority(asked.of)), ..asked }))
     }
 
@@ -74,28 +70,12 @@ impl Admission<'_> {
         if needed.count < least && level != ConsistencyLevel::Default {
             return Err(Denied::Minority { least });
         }
-        self.may_use_row_meta()?;
         Ok(needed.count.max(least))
     }
 
     /// True if a write at this level can be made conditional without needing more replicas than it already does.
     pub(crate) fn can_deduplicate(self, level: ConsistencyLevel) -> bool {
-        self.write_quorum(level).is_ok_and(Required::is_majority) && self.may_use_row_meta().is_ok()
-    }
-
-    /// Fails if requests may not have a condition or a TTL at present. Both need rows with metadata.
-    pub(crate) fn may_use_row_meta(self) -> Result<(), Denied> {
-        self.may_write(Membership::may_write_row_meta)
-    }
-
-    /// Fails if a member that might become the proposer is too old to decide `proposal`.
-    pub(crate) fn may_request(self, proposal: &Proposal) -> Result<(), Denied> {
-        self.may_write(|members| members.may_request(proposal))
-    }
-
-    /// Fails if a member is too old for transactions.
-    pub(crate) fn may_transact(self) -> Result<(), Denied> {
-        self.may_write(Membership::may_transact)
+        self.write_quorum(level).is_ok_and(Required::is_majority)
     }
 
     /// True if `level` requires more replicas than the `reached` ones and than the configured W and R, or replicas in
@@ -110,11 +90,6 @@ impl Admission<'_> {
             Ok(Required::LocalQuorum) => !members.has_local_quorums(),
             Err(_) => false,
         }
-    }
-
-    fn may_write(self, check: impl FnOnce(&Membership) -> Result<(), NotServing>) -> Result<(), Denied> {
-        let may = self.replicas.members.map_or(Ok(()), check);
-        may.map_err(|why| Denied::NotServing { why, write: true })
     }
 
     /// Returns the configured W or R, or why this node refuses such requests.

@@ -18,10 +18,6 @@ pub enum Expiry {
 }
 
 impl Expiry {
-    pub(crate) fn needs_row_meta(self) -> bool {
-        self != Expiry::Never
-    }
-
     /// The metadata and the state to store for a write at `now_ms`. A value that has already expired becomes a
     /// deletion.
     pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (Metadata, State<'_>) {

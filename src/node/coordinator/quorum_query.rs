@@ -351,11 +351,6 @@ fn query_peer(
     hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
-    if core.replicas().is_legacy_peer(node) && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. })) {
-        // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
-        // alone.
-        return Some(Reply::VersionBound(Ok(VersionBound::default())));
-    }
     let failure = match core.send(node, Some(hash), RequestKind::QuorumQuery.tag(ticket), message).err()? {
         NotSent::Down => Failure::Closed,
         NotSent::Busy => Failure::Busy,

@@ -16,6 +16,7 @@ use super::context::{Purpose, RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
 use super::read_machine::ReadMachine;
 use super::replicas::Replicas;
+use super::replicas::write_message;
 use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
@@ -120,10 +121,8 @@ impl PendingRead {
         let digest_only = kind == RequestKind::Digest;
         let message = match self.row_check() {
             PromiseCheck::Fence(fence) => Message::Paxos(PaxosMessage::FencedRead { key, fence }),
-            PromiseCheck::Enforce if !core.replicas().is_legacy_peer(node) => {
-                Message::Paxos(PaxosMessage::Read { key, digest_only })
-            }
-            _ => Message::Read { key, digest_only },
+            PromiseCheck::Enforce => Message::Paxos(PaxosMessage::Read { key, digest_only }),
+            PromiseCheck::Ignore | PromiseCheck::OwnBallot(_) => Message::Read { key, digest_only },
         };
         let sent = core.send(node, Some(self.hash), kind.tag(ticket), &message);
         sent.is_err().then_some(read::Event::Failed(node))
@@ -144,7 +143,7 @@ impl PendingRead {
             self.saw_full_disk |= matches!(applied, Err(Failure::Full(_)));
             applied.is_ok()
         } else {
-            let message = core.replicas().write_message(node, SmallList::One(Row { key, entry }), self.promise_check);
+            let message = write_message(SmallList::One(Row { key, entry }), self.promise_check);
             let request = RequestKind::ReadRepair.tag(ticket);
             core.send(node, Some(self.hash), request, &message).is_ok()
         };

@@ -72,11 +72,6 @@ impl Replicas<'_> {
         self.members.is_none_or(Membership::may_propose)
     }
 
-    /// True unless a member is known to have a protocol version below `first`.
-    pub(super) fn all_have_protocol_version(self, first: u16) -> bool {
-        self.members.is_none_or(|members| !members.peers.any_predates(first))
-    }
-
     pub(super) fn me(self) -> Option<NodeId> {
         Some(self.members?.config.me)
     }
@@ -111,11 +106,6 @@ impl Replicas<'_> {
     /// heard from this node yet.
     pub(super) fn has_just_started(self) -> bool {
         self.members.is_some_and(|members| members.peers.has_just_started())
-    }
-
-    /// True if `node` runs a release before 0.5.0, which knows neither row metadata nor Paxos promises.
-    pub(super) fn is_legacy_peer(self, node: NodeId) -> bool {
-        self.members.is_some_and(|members| members.peers.predates_paxos(node))
     }
 
     /// The replicas of a key with their current states, this node first. Empty on a standalone node.
@@ -223,20 +213,15 @@ impl Replicas<'_> {
     pub(crate) fn is_version_deferred(self, needed: Required) -> bool {
         needed == Required::LocalQuorum || self.promise_check_for(needed) != PromiseCheck::Ignore
     }
+}
 
-    /// Builds the write message for a replica. Peers before 0.5.0 have no Paxos state, so they get a plain `Write`.
-    #[inline]
-    pub(super) fn write_message(
-        self,
-        node: NodeId,
-        rows: SmallList<Row<'_>>,
-        promise_check: PromiseCheck,
-    ) -> Message<'_> {
-        if promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
-            Message::Write { rows }
-        } else {
-            Message::Paxos(PaxosMessage::Accept { rows })
-        }
+/// Builds the write message for a replica.
+#[inline]
+pub(super) fn write_message(rows: SmallList<Row<'_>>, promise_check: PromiseCheck) -> Message<'_> {
+    if promise_check == PromiseCheck::Ignore {
+        Message::Write { rows }
+    } else {
+        Message::Paxos(PaxosMessage::Accept { rows })
     }
 }
 

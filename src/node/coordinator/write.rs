@@ -25,6 +25,7 @@
 use std::rc::Rc;
 
 use super::context::{Purpose, RequestContext, Timer};
+use super::replicas::write_message;
 use super::steps::Steps;
 use super::{Coordinator, Pending};
 use crate::base::bugs;
@@ -115,7 +116,7 @@ impl PendingWrite {
                 _ => write::Refusal::Busy,
             });
         }
-        let message = core.replicas().write_message(node, rows, promise_check);
+        let message = write_message(rows, promise_check);
         let hash = Some(self.request.hash);
         let tag = RequestKind::Write.tag(ticket);
         core.send(node, hash, tag, &message).map_err(|not_sent| match not_sent {

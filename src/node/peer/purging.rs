@@ -5,8 +5,7 @@
 //! watermark is neither reported nor used before it is on the disk.
 //!
 //! Tombstones are purged by age alone if each key has one replica, and while a member that is up cannot take part
-//! because it has no anti-entropy or runs an older version. None is purged while rows may be moving after a change of
-//! the settings.
+//! because it has no anti-entropy. None is purged while rows may be moving after a change of the settings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,8 +38,6 @@ use crate::wire::protocol::watch::WatchMessage;
 const POLLS_PER_INTERVAL: u32 = 4;
 /// The longest pause between two requests for a member's report.
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Stands in for the problem of a member whose status says nothing about its passes.
-const PROBLEM_UNKNOWN: &str = "an older version runs, whose passes may be slow or fail";
 
 /// One core's part in the purging of tombstones.
 #[derive(Default)]
@@ -80,8 +77,8 @@ struct MemberPoll {
     report: Option<Report>,
     /// The member's description of the problem of its passes.
     problem: Option<String>,
-    /// Why this member, while it is up, makes all members purge by age alone.
-    exemption: Option<Reason>,
+    /// True if this member is up and has no anti-entropy, which makes all members purge by age alone.
+    has_no_repair: bool,
 }
 
 impl ClusterSettings {
@@ -280,9 +277,7 @@ impl PurgeController {
             let poll = self.polls.entry(node).or_default();
             if peers.state(node) == PeerState::Down {
                 poll.sent_at = None;
-                poll.exemption = None;
-            } else if !peers.supports_watch(node) {
-                poll.exemption = Some(Reason::OlderVersion);
+                poll.has_no_repair = false;
             } else if poll.sent_at.is_none_or(|sent_at| now.since(sent_at) >= pause) {
                 let request = RequestKind::PurgeReport.tag(now.0);
                 let message = Message::Watch(WatchMessage::StatusRequest);
@@ -304,16 +299,11 @@ impl PurgeController {
             poll.sent_at = None;
             return;
         };
-        let report = serde_json::from_value::<PurgeReport>(status["purge"].take()).ok();
-        poll.exemption = match report {
-            None => Some(Reason::OlderVersion),
-            Some(report) => (!report.repairs).then_some(Reason::RepairDisabled),
+        let Ok(report) = serde_json::from_value::<PurgeReport>(status["purge"].take()) else {
+            return;
         };
-        poll.problem = match status.get("repair") {
-            Some(repair) => repair["routine_problem"].as_str().map(str::to_owned),
-            None => Some(PROBLEM_UNKNOWN.to_owned()),
-        };
-        let report = report.unwrap_or_default();
+        poll.has_no_repair = !report.repairs;
+        poll.problem = status["repair"]["routine_problem"].as_str().map(str::to_owned);
         // The age is counted back from when the request was sent, so the pass appears to have begun slightly earlier
         // than it did. That errs on the safe side.
         let pass = report.pass.map(|pass| Pass {
@@ -387,15 +377,10 @@ impl PurgeController {
 
     /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.
     fn age_rule_warning(&self, peers: &Peers) -> Option<PurgeWarning> {
-        let me = peers.config.me;
-        let has_no_repair = peers.config.anti_entropy.every.is_none();
-        let exemption = |node: NodeId| {
-            if node == me { has_no_repair.then_some(Reason::RepairDisabled) } else { self.polls.get(&node)?.exemption }
-        };
-        let members = || [me].into_iter().chain(peers.others());
-        let reason = members().find_map(exemption)?;
-        let names = names_of(peers, members().filter(|node| exemption(*node) == Some(reason)));
-        Some(PurgeWarning::new(reason, names, None))
+        let me = peers.config.anti_entropy.every.is_none().then_some(peers.config.me);
+        let others = peers.others().filter(|node| self.polls.get(node).is_some_and(|poll| poll.has_no_repair));
+        let names = names_of(peers, me.into_iter().chain(others));
+        (!names.is_empty()).then(|| PurgeWarning::new(Reason::RepairDisabled, names, None))
     }
 
     /// Writes the watermarks if they have changed, and puts them into effect once they are durable.
@@ -424,13 +409,19 @@ impl PurgeController {
 
 /// Returns the warning that purging is held up.
 fn blockage_warning(members: &Membership, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
-    let reason = if blockage.are_down { Reason::MemberDown } else { Reason::RepairIncomplete };
+    let reason = if !blockage.are_down {
+        Reason::RepairIncomplete
+    } else if blockage.members.iter().all(|node| members.peers.is_too_old(*node)) {
+        Reason::OlderVersion
+    } else {
+        Reason::MemberDown
+    };
     let names = names_of(&members.peers, blockage.members.iter().copied());
     let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
     warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(members.config.gc_grace);
     // Several members that are down together are more likely cut off than lost.
     if let [down] = blockage.members[..]
-        && blockage.are_down
+        && reason == Reason::MemberDown
         && warning.needs_attention
         && could_remove(members, down)
     {
@@ -443,9 +434,11 @@ fn blockage_warning(members: &Membership, blockage: &Blockage, wall_ms: u64) -> 
 fn could_remove(members: &Membership, down: NodeId) -> bool {
     let epoch = &members.peers.member_table.epoch;
     let remaining = members.peers.others().count();
+    // A name in `-peers` that has never answered may be mistyped.
+    let is_known = epoch.number > 0 || members.known_members.identities.has_met(members.peers.member_table.name(down));
     epoch.next.is_none()
         && !epoch.has_zone_replicas()
-        && members.peers.supports_epochs(down)
+        && is_known
         && remaining >= votes_needed(remaining + 1, false)
         && remaining >= usize::from(members.replicas_needed())
 }

@@ -90,10 +90,6 @@ pub(super) struct PeerSummary {
     pub identities: Identities,
     /// The names of the other members that are not down.
     pub up: Vec<String>,
-    /// The names of the other members whose protocol version supports epochs.
-    pub with_epoch_support: Vec<String>,
-    /// The names of the other members whose protocol version supports replicas per zone.
-    pub with_zone_replica_support: Vec<String>,
     /// See [`Membership::has_incomplete_replica`].
     pub has_incomplete_replica: bool,
     /// The reason why this node serves no clients, or `None` if it serves.

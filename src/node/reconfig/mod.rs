@@ -48,7 +48,6 @@ use super::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::ORIGIN_CORE_BITS;
@@ -422,20 +421,10 @@ fn set_clock_origin(shards: &mut Shards, members: &Membership) {
 /// Collects what the epoch state and its tasks need to know about the other members.
 fn peer_summary(members: &Membership) -> PeerSummary {
     let peers = &members.peers;
-    let named = |which: &dyn Fn(NodeId) -> bool| {
-        peers
-            .member_table
-            .others
-            .iter()
-            .filter(|node| which(**node))
-            .map(|node| peers.member_table.name(*node).to_owned())
-            .collect()
-    };
+    let up = peers.member_table.others.iter().filter(|node| peers.state(**node) != PeerState::Down);
     PeerSummary {
         identities: members.known_members.identities.clone(),
-        up: named(&|node| peers.state(node) != PeerState::Down),
-        with_epoch_support: named(&|node| peers.supports_epochs(node)),
-        with_zone_replica_support: named(&|node| peers.supports_zone_replicas(node)),
+        up: up.map(|node| peers.member_table.name(*node).to_owned()).collect(),
         has_incomplete_replica: members.has_incomplete_replica(),
         not_serving_reason: members.may_serve(false).err().map(|not| not.why),
         is_list_confirmed: members.serving.is_list_confirmed,

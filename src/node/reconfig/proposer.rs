@@ -16,11 +16,11 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::epoch_state::EpochState;
-use super::rpc::{Rpc, RpcError};
+use super::rpc::Rpc;
 use crate::base::limits::TIME_QUANTUM;
 use crate::cluster::change::{
-    ChangeError, ChangePlan, ChangeRequest, NO_ZONE_REPLICAS, NodeReports, ReportFailure, no_majority, plan_balanced,
-    plan_change, token_search,
+    ChangeError, ChangePlan, ChangeRequest, NodeReports, ReportFailure, no_majority, plan_balanced, plan_change,
+    token_search,
 };
 use crate::cluster::epoch::Epoch;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
@@ -53,17 +53,6 @@ impl EpochState {
         epoch: &Epoch,
         operation: EpochOp,
     ) -> NodeReports {
-        self.send_rpcs_for(names, epoch, operation, false).await
-    }
-
-    /// Like [`EpochState::send_rpcs`]. With `sets_zone_replicas`, each node must be known to support that setting.
-    async fn send_rpcs_for(
-        self: &Rc<Self>,
-        names: BTreeSet<&String>,
-        epoch: &Epoch,
-        operation: EpochOp,
-        sets_zone_replicas: bool,
-    ) -> NodeReports {
         let request = EpochRequest { epoch: epoch.clone(), wish: operation };
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
         let start_rpc = |name: &String| {
@@ -71,12 +60,7 @@ impl EpochState {
             let request = Rc::clone(&json);
             let response = Oneshot::new();
             (name != self.config.own_name()).then(|| {
-                let rpc = Rpc {
-                    name,
-                    request,
-                    needs_zone_replicas: sets_zone_replicas || epoch.has_zone_replicas(),
-                    response: response.clone(),
-                };
+                let rpc = Rpc { name, request, response: response.clone() };
                 self.calls.push(move |(reconfig, parts)| reconfig.begin_rpc(parts, rpc));
                 response
             })
@@ -86,24 +70,13 @@ impl EpochState {
         for (name, rpc) in rpcs {
             let parsed = |json: Vec<u8>| serde_json::from_slice::<NodeReport>(&json).map_err(|error| error.to_string());
             let report = match rpc {
-                Some(response) => response.await.and_then(|json| parsed(json).map_err(RpcError::Other)),
-                None => self.handle_request(request.clone()).await.map_err(RpcError::Other),
+                Some(response) => response.await.and_then(|json| parsed(json).map_err(ReportFailure::Other)),
+                None => self.handle_request(request.clone()).await.map_err(ReportFailure::Other),
             };
             if let Ok(NodeReport { later: Some(later), .. }) = &report {
                 // A failure to write has been logged, and the next RPC returns the epoch again.
                 self.learn(later).await.ok();
             }
-            let summary = self.peer_summary.borrow();
-            let supporting = if sets_zone_replicas && !epoch.has_zone_replicas() {
-                &summary.with_zone_replica_support
-            } else {
-                &summary.with_epoch_support
-            };
-            let is_known = name == self.config.own_name() || supporting.contains(name);
-            let report = report.map_err(|error| match error {
-                RpcError::NoZoneReplicas => ReportFailure { why: NO_ZONE_REPLICAS.to_owned(), may_be_old: true },
-                RpcError::Other(why) => ReportFailure { why, may_be_old: !is_known },
-            });
             reports.insert(name.clone(), report);
         }
         reports
@@ -140,8 +113,7 @@ impl EpochState {
                 .map(|member| &member.name)
                 .chain(change.joining_nodes())
                 .filter(|_| current.next.is_none());
-            let sets_zone_replicas = change.sets_zone_replicas();
-            let reports = self.send_rpcs_for(names.collect(), &current, EpochOp::Report, sets_zone_replicas).await;
+            let reports = self.send_rpcs(names.collect(), &current, EpochOp::Report).await;
             let planned = self.plan_change(&current, &change, &reports).await;
             // A report may have brought a later epoch, for which the plan is void.
             if self.epoch().number == current.number {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
-use crate::cluster::change::EARLIER_VERSION;
+use crate::cluster::change::ReportFailure;
 use crate::http::Method;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
@@ -21,11 +21,7 @@ use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::node::shared::task::Oneshot;
 use crate::rt::net::{Net, Token};
-use crate::wire::epochs::put_rpc;
-use crate::wire::hello::{
-    HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version, put_protocol_version,
-};
-use crate::wire::key_groups;
+use crate::wire::hello::{Hello, HelloRequest, HelloResponse, Purpose};
 use crate::wire::protocol::Message;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
@@ -39,23 +35,8 @@ pub(super) struct Rpc {
     pub name: String,
     /// The request, as JSON.
     pub request: Rc<[u8]>,
-    /// True if the node is of no use unless its version can place replicas by zone.
-    pub needs_zone_replicas: bool,
     /// Receives the response as JSON, or the reason why there is none.
-    pub response: Oneshot<Result<Vec<u8>, RpcError>>,
-}
-
-/// The reason why an RPC has no response.
-pub(super) enum RpcError {
-    /// The node's version cannot place replicas by zone.
-    NoZoneReplicas,
-    Other(String),
-}
-
-impl RpcError {
-    fn other(why: impl ToString) -> RpcError {
-        RpcError::Other(why.to_string())
-    }
+    pub response: Oneshot<Result<Vec<u8>, ReportFailure>>,
 }
 
 /// The open membership RPCs of a core.
@@ -77,7 +58,7 @@ struct OpenRpc {
 }
 
 /// The result of one step of an RPC: the response, an error, or `Ok(None)` if the RPC is still in progress.
-type Outcome = Result<Option<Vec<u8>>, RpcError>;
+type Outcome = Result<Option<Vec<u8>>, ReportFailure>;
 
 impl OpenRpcs {
     pub(super) fn is_idle(&self) -> bool {
@@ -104,9 +85,9 @@ impl OpenRpcs {
         self.0.retain_mut(|open| {
             let outcome = match (open.token, open.deadline <= now) {
                 (Some(_), false) => Ok(None),
-                (Some(_), true) => Err(RpcError::other("it does not answer")),
-                (None, false) => open.connect(net, peers).map(|()| None).map_err(RpcError::other),
-                (None, true) => Err(RpcError::other("its name has no address")),
+                (Some(_), true) => Err(ReportFailure::other("it does not answer")),
+                (None, false) => open.connect(net, peers).map(|()| None).map_err(ReportFailure::other),
+                (None, true) => Err(ReportFailure::other("its name has no address")),
             };
             open.keep_or_finish(net, outcome)
         });
@@ -147,10 +128,8 @@ impl OpenRpc {
         };
         let token = net.dial(address, name)?;
         let nonce = peers.rt.entropy();
-        let mut head = peers.hello(name, 0, nonce).request_head(&address.to_string());
-        put_protocol_version(&mut head);
-        put_rpc(&mut head);
-        key_groups::put_partitioner(&mut head, peers.partitioner());
+        let hello = Hello { partitioner: peers.partitioner(), ..peers.hello(name, 0, nonce) };
+        let head = HelloRequest { hello, purpose: Purpose::Rpc }.head(&address.to_string());
         self.token = Some(token);
         self.nonce = Some(nonce);
         self.out = SendBuffer::new(head);
@@ -165,19 +144,21 @@ impl OpenRpc {
         addresses.mark_stale(at);
         self.tried += 1;
         if self.nonce.is_none() || addresses.nth(at, self.tried) == addresses.nth(at, 0) {
-            return Err(RpcError::other(error));
+            return Err(ReportFailure::other(error));
         }
         self.token.take().into_iter().for_each(|token| net.close(token));
         self.input.clear();
-        self.connect(net, peers).map(|()| None).map_err(RpcError::other)
+        self.connect(net, peers).map(|()| None).map_err(ReportFailure::other)
     }
 
     /// Writes the pending output, and processes what has been received.
     fn exchange(&mut self, net: &mut Net, peers: &Peers, token: Token, buffer: &mut [u8]) -> io::Result<Outcome> {
         self.out.send(net, token)?;
         let outcome = match net.read(token, buffer) {
-            Ok(0) => Err(RpcError::other("it has closed the connection")),
-            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => Err(RpcError::other("it speaks something else")),
+            Ok(0) => Err(ReportFailure::other("it has closed the connection")),
+            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => {
+                Err(ReportFailure::other("it speaks something else"))
+            }
             Ok(count) => {
                 self.input.extend_from_slice(&buffer[..count]);
                 match self.nonce {
@@ -193,41 +174,39 @@ impl OpenRpc {
     }
 
     /// Processes the handshake response. Once that is complete and valid, queues the request.
-    fn on_handshake_response(&mut self, net: &Net, peers: &Peers, token: Token, nonce: u64) -> Result<(), RpcError> {
+    fn on_handshake_response(
+        &mut self,
+        net: &Net,
+        peers: &Peers,
+        token: Token,
+        nonce: u64,
+    ) -> Result<(), ReportFailure> {
         let mut answers = ResponseParser::new(HEAD_BYTES_MAX);
         let head = match answers.next(&self.input, Method::Get) {
             ParsedResponse::Answer { answer, .. } => answer,
             ParsedResponse::NeedMore { .. } => return Ok(()),
             ParsedResponse::Interim { .. } | ParsedResponse::Bad { .. } => {
-                return Err(RpcError::other("it speaks something else"));
+                return Err(ReportFailure::other("it speaks something else"));
             }
         };
         match head.status {
             101 => {}
             status if status == Status::NotFound.code() => {
-                return Err(RpcError::other("it runs alone: start it with -join"));
+                return Err(ReportFailure::other("it runs alone: start it with -join"));
             }
-            status => return Err(RpcError::Other(describe_refusal(status, head.body))),
+            status => return Err(ReportFailure::Other(describe_refusal(status, head.body))),
         }
-        let pairs = fields::pairs(head.fields());
-        let version = protocol_version(pairs.iter().copied());
-        if self.rpc.needs_zone_replicas && version < PROTOCOL_VERSION_ZONE_REPLICAS {
-            return Err(RpcError::NoZoneReplicas);
-        }
-        if version < PROTOCOL_VERSION_EPOCHS {
-            return Err(RpcError::other(EARLIER_VERSION));
-        }
-        let (own, theirs) =
-            (peers.partitioner(), key_groups::partitioner(pairs.iter().copied()).map_err(RpcError::other)?);
+        let answer = HelloResponse::read(fields::pairs(head.fields()))
+            .map_err(|bad| ReportFailure::Other(format!("bad answer to the handshake: {bad}")))?;
+        answer.hello.check_version().map_err(ReportFailure::TooOld)?;
+        let (own, theirs) = (peers.partitioner(), answer.hello.partitioner);
         // A waiting node only asks to be added. The separators are compared when the member calls back.
         if own != theirs && peers.member_table.role != Role::Waiting {
-            return Err(RpcError::Other(format!("it has {theirs}, and this cluster has {own}")));
+            return Err(ReportFailure::Other(format!("it has {theirs}, and this cluster has {own}")));
         }
-        let answer =
-            HelloResponse::read(pairs).map_err(|bad| RpcError::Other(format!("bad answer to the handshake: {bad}")))?;
         let secrets = peers.secrets_for(net.binding(token));
         let proofs = LinkProofs::of_response(&answer, &peers.hello(&self.rpc.name, 0, nonce), secrets.as_ref());
-        if let Some(proofs) = proofs.map_err(RpcError::other)? {
+        if let Some(proofs) = proofs.map_err(ReportFailure::other)? {
             frame::put(self.out.tail(), 0, &Message::Proof { mac: proofs.sent });
         }
         frame::put(self.out.tail(), 0, &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)));
@@ -241,8 +220,8 @@ impl OpenRpc {
         match frame::next(&self.input).map(|next| next.map(|(frame, _)| frame.message)) {
             Ok(None) => Ok(None),
             Ok(Some(Message::Epoch(EpochMessage::RpcResponse(json)))) => Ok(Some(json.to_vec())),
-            Ok(Some(_)) => Err(RpcError::other("it cannot answer now; its log says why")),
-            Err(broken) => Err(RpcError::Other(format!("it sent an invalid frame: {broken:?}"))),
+            Ok(Some(_)) => Err(ReportFailure::other("it cannot answer now; its log says why")),
+            Err(broken) => Err(ReportFailure::Other(format!("it sent an invalid frame: {broken:?}"))),
         }
     }
 }

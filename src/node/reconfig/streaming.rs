@@ -313,7 +313,7 @@ impl Streaming {
         let message = Message::History(message);
         let response = self.calls.call(move |(_, parts)| parts.members.peers.ask(node, None, &message)).await;
         match response.await {
-            // An older member keeps no history, and only a joining one takes a grace.
+            // Only a joining member takes a grace.
             PeerResponse::Refused(RefusalReason::Unsupported) => Ok(()),
             response => check_written(name, &response),
         }

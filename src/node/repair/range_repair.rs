@@ -31,7 +31,7 @@ use crate::node::shared::task::Oneshot;
 use crate::store::Store;
 use crate::store::format::edit::TableMeta;
 use crate::wire::protocol::Message;
-use crate::wire::protocol::scan::Scan;
+use crate::wire::protocol::scan::{Scan, ScanOptions};
 
 /// How often a core checks its shards for gaps. A check costs only an allocation or two.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ impl GapRepair {
                 after: after.as_deref(),
                 to: Some(&gap.largest),
                 slices: Some(Box::new(members.shared_slices(source.node))),
-                options: None,
+                options: ScanOptions::default(),
             };
             members.peers.ask(source.node, None, &Message::Scan(scan))
         });

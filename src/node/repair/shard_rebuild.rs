@@ -31,7 +31,7 @@ use crate::store::options::Options;
 use crate::store::recovery::reset::{ReopenError, reset_shard};
 use crate::store::shared::Shared;
 use crate::wire::protocol::Message;
-use crate::wire::protocol::scan::Scan;
+use crate::wire::protocol::scan::{Scan, ScanOptions};
 
 /// The pause between two attempts to open a shard.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -129,7 +129,7 @@ impl ClosedShard {
                     after: None,
                     to: None,
                     slices: Some(Box::new(members.shared_slices(source.node))),
-                    options: None,
+                    options: ScanOptions::default(),
                 };
                 members.peers.ask(source.node, None, &Message::Scan(scan))
             });
@@ -161,8 +161,7 @@ impl ClosedShard {
     }
 }
 
-/// True if the response confirms that the member's replica is intact. Versions before 0.4.0 do not know this check and
-/// send a row instead, which says nothing about their other rows.
+/// True if the response confirms that the member's replica is intact.
 fn confirms_intact(response: &PeerResponse) -> bool {
     matches!(response, PeerResponse::Page(page) if page.rows.is_empty() && page.resume.is_none())
 }

@@ -20,7 +20,7 @@ use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
 use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
-use crate::wire::hello::{PROTOCOL_VERSION_FULL_DISKS, PROTOCOL_VERSION_RENEWED_PROOFS};
+use crate::wire::hello::Purpose;
 use crate::wire::proof::Mac;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
@@ -140,16 +140,13 @@ pub(super) struct ReplyWriter<'a> {
     /// The name of the requesting member.
     pub name: &'a str,
     out: &'a mut Vec<u8>,
-    protocol_version: u16,
 }
 
 impl ReplyWriter<'_> {
-    /// Appends the reply. A peer that would misread it gets a refusal instead.
+    /// Appends the reply.
     #[inline]
     pub(super) fn send(&mut self, message: &Message<'_>) {
-        const REFUSED: &Message<'_> = &Message::Refused { why: RefusalReason::Unreadable };
-        let is_misread = message.is_too_new_for(self.protocol_version);
-        frame::put(self.out, self.request_id.id, if is_misread { REFUSED } else { message });
+        frame::put(self.out, self.request_id.id, message);
     }
 }
 
@@ -198,14 +195,16 @@ impl InboundLink {
 
     /// True for a member's link, and false for a connection that carries a membership RPC.
     pub(crate) fn is_link(&self) -> bool {
-        !self.peer.is_rpc
+        self.peer.purpose != Purpose::Rpc
     }
 
     /// Returns the peer's core for this link once the peer has received enough pongs to regard this node as up. This
-    /// node cannot know how often the peer has seen it go down, so it assumes the worst case. The inner `None` means
-    /// that the peer does not name its core.
-    pub(crate) fn established_peer_core(&self) -> Option<Option<u16>> {
-        (self.pongs >= PONGS_TO_RETURN_FLAPPING).then_some(self.peer.core)
+    /// node cannot know how often the peer has seen it go down, so it assumes the worst case.
+    pub(crate) fn established_peer_core(&self) -> Option<u16> {
+        match self.peer.purpose {
+            Purpose::Link { initiator_core } if self.pongs >= PONGS_TO_RETURN_FLAPPING => Some(initiator_core),
+            _ => None,
+        }
     }
 
     /// Processes the bytes that arrived with the upgrade request, and sends the output that is ready.
@@ -266,7 +265,6 @@ impl InboundLink {
             request_id: PeerRequestId { token: self.token, id },
             name: &self.peer.name,
             out: self.peer.unsent.tail(),
-            protocol_version: self.peer.protocol_version,
         }
     }
 
@@ -331,7 +329,7 @@ impl InboundLink {
     /// Fails unless the peer has proven an accepted secret, now or earlier. Proves the first secret if it has changed.
     #[cold]
     fn check_proofs(&mut self, context: &mut LinkContext<'_>, received: Option<Mac>) -> Result<(), LinkClosed> {
-        let expects_proofs = self.is_link() && self.peer.protocol_version >= PROTOCOL_VERSION_RENEWED_PROOFS;
+        let expects_proofs = self.is_link();
         let secrets = context.members.peers.secrets_for(context.net.binding(self.token));
         let (proofs, secrets) = self.peer.proofs.as_mut().zip(secrets).ok_or_else(LinkClosed::unproven)?;
         proofs.received = received.or(proofs.received);
@@ -368,7 +366,7 @@ impl InboundLink {
     fn report_full_shards(&mut self, shards: &Shards) {
         let own = shards.owners.shards_of(shards.rt.core());
         let full: Vec<u16> = own.filter(|shard| shards.local(*shard).is_some_and(|store| store.lacks_room())).collect();
-        if full != self.full_shards && self.peer.protocol_version >= PROTOCOL_VERSION_FULL_DISKS {
+        if full != self.full_shards {
             self.reply(frame::UNSOLICITED_ID, &Message::FullShards(full.clone()));
             self.full_shards = full;
         }
@@ -390,12 +388,12 @@ impl InboundLink {
                 self.watermark = Watermark { oldest, newest };
                 return Ok(());
             }
-            Message::Epoch(EpochMessage::RpcRequest(rpc)) if self.peer.is_rpc => {
+            Message::Epoch(EpochMessage::RpcRequest(rpc)) if !self.is_link() => {
                 let request_id = self.reply_writer(id).request_id;
                 context.epoch_rpcs.push((request_id, self.peer.partitioner, rpc.into()));
                 return Ok(());
             }
-            _ if self.peer.is_rpc => return Err(RefusalReason::Unsupported),
+            _ if !self.is_link() => return Err(RefusalReason::Unsupported),
             // These pass the epoch fence. In particular, this node routes a forwarded compare-and-set by its own epoch.
             Message::Ping
             | Message::Watch(WatchMessage::StatusRequest | WatchMessage::TopRequest)

@@ -154,7 +154,7 @@ impl LinkContext<'_> {
         if self.members.is_incomplete_in_any(slices) && !(skips_gaps && self.members.may_serve_gap_repair(slices)) {
             return Err(RefusalReason::Partial);
         }
-        let options = scan.options.unwrap_or_default();
+        let options = scan.options;
         let strips_tombstones = bugs::is_active(Bug::TombstonesOmitted);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {

@@ -46,9 +46,8 @@ pub(crate) struct ClusterView {
     pub no_clock_bound: bool,
     /// How far this node's clock is ahead of most members', in tenths of a second.
     pub ahead_tenths: i64,
-    /// The cores of other members that have an established link to this core. `None` stands for a core that does not
-    /// say which one it is. Reported only after a start.
-    pub linked_cores: Vec<(NodeId, Option<u16>)>,
+    /// The cores of other members that have an established link to this core. Reported only after a start.
+    pub linked_cores: Vec<(NodeId, u16)>,
     /// True if a member that is up does not yet regard this node as up, because this node has just started.
     pub unlinked: bool,
     /// By [`NodeId`], whether this core's shards have dirty slices to send to that member. Empty if the core has no

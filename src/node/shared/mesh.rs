@@ -48,6 +48,7 @@ use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
+use crate::wire::hello::Purpose;
 use crate::wire::protocol::moving::{MoveRequest, PullStatus};
 use crate::wire::secrets::LinkProofs;
 
@@ -450,11 +451,7 @@ pub(crate) struct MovedClient {
 /// The peer that opened an inbound connection, and the state of that connection.
 pub(crate) struct InboundPeer {
     pub name: String,
-    /// The peer's core that opened the connection, or `None` if its release does not send that.
-    pub core: Option<u16>,
-    pub protocol_version: u16,
-    /// True if the connection carries a single membership RPC. The caller need not be a member.
-    pub is_rpc: bool,
+    pub purpose: Purpose,
     /// The partitioner of the caller, if the connection carries an RPC.
     pub partitioner: Partitioner,
     /// `None` if the cluster has no secret.

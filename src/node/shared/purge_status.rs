@@ -59,11 +59,12 @@ pub(crate) enum Reason {
     RepairIncomplete,
     /// Tombstones are purged by age, because members have `REPAIR_INTERVAL=0s`.
     RepairDisabled,
-    /// Tombstones are purged by age, because members do not report their passes.
+    /// Purging is blocked by members that are too old for this release.
     OlderVersion,
 }
 
-/// What a member reports to the others, as the field `purge` of its status.
+/// What a member reports to the others, as the field `purge` of its status. The names of the fields must not change:
+/// release 0.17.0 purges tombstones by age alone if it cannot parse them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PurgeReport {
     /// False with `REPAIR_INTERVAL=0s`.
@@ -113,7 +114,7 @@ impl PurgeWarning {
             }
             Reason::RepairIncomplete => format!("{blocked} and waits for anti-entropy on {names}"),
             Reason::RepairDisabled => format!("{by_age}; REPAIR_INTERVAL is 0s on {names}"),
-            Reason::OlderVersion => format!("{by_age}; upgrade {names} to 0.9.0 or later"),
+            Reason::OlderVersion => format!("{blocked} and waits for the upgrade of {names}"),
         };
         PurgeWarning { reason, members, since_ms, needs_attention: true, message }
     }

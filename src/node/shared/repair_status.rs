@@ -16,8 +16,7 @@ pub(crate) struct RepairStatus {
     pub routine_ended_ms: Option<u64>,
     /// How long the current routine pass has taken so far, or `None` between passes.
     pub routine_running_ms: Option<u64>,
-    /// An estimate of the bytes that the routine pass has yet to compare. Older nodes do not report it.
-    #[serde(default)]
+    /// An estimate of the bytes that the routine pass has yet to compare.
     pub routine_remaining_bytes: u64,
     /// The description of a [`PassProblem`].
     pub routine_problem: Option<String>,

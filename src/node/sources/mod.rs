@@ -53,9 +53,8 @@ pub(super) fn sources_of_plan(
     plan.iter().flat_map(of_part).collect()
 }
 
-/// The message that asks a peer for one page of its shard. Without `with_options`, every release understands it, but
-/// the peer scans forward and returns all rows with their values.
-pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize, with_options: bool) -> Message<'_> {
+/// The message that asks a peer for one page of its shard.
+pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
     Message::Scan(Scan {
         shard,
         rows_max: rows_max as u32,
@@ -63,11 +62,11 @@ pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize, with_
         after: range.after.as_deref(),
         to: range.to.as_deref(),
         slices: range.slices.clone(),
-        options: with_options.then_some(ScanOptions {
+        options: ScanOptions {
             direction: range.direction,
             live_at_ms: range.live_at_ms,
             projection: range.projection,
             past: range.past,
-        }),
+        },
     })
 }

@@ -1,5 +1,5 @@
 //! Pure. The expiries that a watch tracks itself, because their shard does not report them. That happens if the shard
-//! is on a member before 0.9.0 or lacks the memory, or if the watch serves a blocking read and has not subscribed.
+//! lacks the memory, or if the watch serves a blocking read and has not subscribed.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -44,7 +44,6 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
-use crate::wire::hello::PROTOCOL_VERSION_DURABLE_WATCH;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -80,11 +79,6 @@ impl WatchContext<'_> {
     fn may_serve_reads(&self) -> bool {
         let members = self.members.as_ref();
         members.is_none_or(|members| members.may_serve(false).is_ok())
-    }
-
-    fn has_durable_positions(&self, node: NodeId) -> bool {
-        let members = self.members.as_ref();
-        members.is_some_and(|members| members.peers.has_protocol_version(node, PROTOCOL_VERSION_DURABLE_WATCH))
     }
 
     fn send(
@@ -301,13 +295,10 @@ impl Watches {
             }
             (Some(node), CursorStep::Page) => {
                 let range = state.range(at);
-                core.send(node, hash, ticket, &page_request(shard, &range, SCAN_PAGE_ROWS, false))
+                core.send(node, hash, ticket, &page_request(shard, &range, SCAN_PAGE_ROWS))
             }
             (Some(node), _) => {
-                let mut request = state.changes_request(at);
-                if !core.has_durable_positions(node) {
-                    request.durable = None;
-                }
+                let request = state.changes_request(at);
                 core.send(node, hash, ticket, &Message::Watch(WatchMessage::FeedRequest(request)))
             }
         };

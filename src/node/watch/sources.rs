@@ -143,8 +143,7 @@ impl SourceChooser {
 
     fn is_usable(&self, members: &Membership, node: NodeId) -> bool {
         let me = members.config.me;
-        (node == me || members.peers.supports_watch(node))
-            && !members.placement.lost.contains(&node)
+        !members.placement.lost.contains(&node)
             && !self.avoided.contains(&node)
             && self.excluded.iter().all(|source| source.0.unwrap_or(me) != node)
     }

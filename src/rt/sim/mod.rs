@@ -361,13 +361,10 @@ impl World {
         self.shared.net.borrow_mut().resetting.insert(node);
     }
 
-    /// Sets or removes a replacement in everything that the node sends or is sent.
-    pub(crate) fn set_rewrite(&self, node: u16, rewrite: Option<net::Rewrite>) {
-        let rewrites = &mut self.shared.net.borrow_mut().rewrites;
-        match rewrite {
-            Some(rewrite) => rewrites.insert(node, rewrite),
-            None => rewrites.remove(&node),
-        };
+    /// Sets the replacement in everything that the node sends.
+    #[cfg(test)]
+    pub(crate) fn set_rewrite(&self, node: u16, rewrite: net::Rewrite) {
+        self.shared.net.borrow_mut().rewrites.insert(node, rewrite);
     }
 
     /// Ends the random stalls of the network and the disks, so that latencies can be compared.

@@ -78,7 +78,7 @@ pub(super) struct Network {
     pub(super) delays: BTreeMap<(u16, u16), Duration>,
     /// Queues of limited bandwidth, each with the links that share it.
     pub(super) throttles: Vec<(Vec<(u16, u16)>, Throttle)>,
-    /// By the node whose connections they apply to.
+    /// By the node whose output they apply to.
     pub(super) rewrites: BTreeMap<u16, Rewrite>,
     /// The nodes that reset a connection when they close it.
     pub(super) resetting: BTreeSet<u16>,
@@ -243,8 +243,7 @@ impl Network {
     /// Applies a [`Rewrite`] to bytes for the endpoint `to`. Returns the number of bytes up to the end of the first
     /// match, and what is sent in their place.
     pub(super) fn rewrite(&self, to: u64, bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
-        let is_end = |node| self.pipes.get(&to).is_some_and(|pipe| pipe.from == node || pipe.to == node);
-        let (_, rewrite) = self.rewrites.iter().find(|(node, _)| is_end(**node))?;
+        let rewrite = self.rewrites.get(&self.pipes.get(&to)?.from)?;
         let at = memchr::memmem::find(bytes, &rewrite.from)?;
         Some((at + rewrite.from.len(), [&bytes[..at], &rewrite.to].concat()))
     }

@@ -68,7 +68,7 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Plan, recorder: &Rc<Recorder>) 
 
 pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
     let calls = recorder.past_calls.borrow();
-    let orders_keys = clocks(plan).is_some() && recorder.counts().upgrades == 0;
+    let orders_keys = clocks(plan).is_some();
     let excused = calls.check(orders_keys).map_err(|text| Anomaly { key: KEYS.start, text })?;
     recorder.count(|counts| {
         counts.excused_preempted_attempt += excused.preempted_attempts;

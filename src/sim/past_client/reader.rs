@@ -72,12 +72,12 @@ impl Reader {
         self.client.finish();
     }
 
-    /// History must have lasted, unless a disk fault, a wrong clock or an older member may have shortened it.
+    /// History must have lasted, unless a disk fault or a wrong clock may have shortened it.
     pub(super) async fn audit(mut self) {
         let faults = self.client.plan.faults;
         let is_readable = clocks(&self.client.plan).is_some() && !faults.flip;
         let has_disk_faults = faults.full_disks || faults.failing_disks || faults.rot;
-        let has_lasted = is_readable && !has_disk_faults && self.client.recorder.counts().upgrades == 0;
+        let has_lasted = is_readable && !has_disk_faults;
         self.are_hints_delivered = weak_writes::are_hints_delivered(&mut self.client).await;
         for _ in 0..AUDIT_READS {
             let time = self.draw_earlier_time();

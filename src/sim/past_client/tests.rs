@@ -122,7 +122,7 @@ fn with_delays(seed: u64) -> Result<Report, Violation> {
     run.check()
 }
 
-/// Seed 9007333: a member that was cut off took an upgraded one for old, and a read then blamed a clock.
+/// The records of 0.10.0 have no commit version. A read of such a time must not blame a clock.
 #[test]
 fn a_time_within_a_transaction_without_a_commit_version_has_no_history() {
     let mut run = Run::new(1, 3);

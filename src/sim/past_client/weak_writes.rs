@@ -40,7 +40,7 @@ pub(super) async fn write_pairs(mut client: ConditionalClient) {
 pub(super) async fn are_hints_delivered(client: &mut ConditionalClient) -> bool {
     let plan = Rc::clone(&client.plan);
     // A restart can lose hints, and resets the count of those that were dropped.
-    if !suits(&plan) || !plan.keeps_all_hints() || client.recorder.counts().upgrades > 0 {
+    if !suits(&plan) || !plan.keeps_all_hints() {
         return false;
     }
     for node in 1..=plan.nodes {

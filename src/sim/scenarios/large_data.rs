@@ -80,7 +80,7 @@ fn run_phases(cluster: &mut SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>
         (workload, prefix_client::start(cluster, plan, recorder, workload))
     };
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-    run_faults(cluster, plan, None, None, recorder)?;
+    run_faults(cluster, plan, None, recorder)?;
     advance(cluster, CONVERGENCE_WAIT)?;
     until_all_serve(cluster)?;
     for (workload, directories) in clients {

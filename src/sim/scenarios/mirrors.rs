@@ -81,7 +81,7 @@ fn run_phases(cluster: &mut SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>
     let rt = cluster.world.boot(client_host(0), 1).remove(0);
     recorder.busy.set(1);
     rt.spawn(write(rt.clone(), Rc::clone(plan), Rc::clone(recorder)));
-    run_faults(cluster, plan, None, None, recorder)?;
+    run_faults(cluster, plan, None, recorder)?;
     advance(cluster, Duration::from_secs(TTL_SECONDS_MAX))?;
     // No feed survives this, so each mirror depends on its durable positions.
     cluster.restart_all()?;

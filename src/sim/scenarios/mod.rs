@@ -1,4 +1,4 @@
-//! Simulator scenarios beyond the main run: a backup and its restore, an upgrade, exhausted memory and disks, a rolling
+//! Simulator scenarios beyond the main run: a backup and its restore, exhausted memory and disks, a rolling
 //! restart, changed settings, large data, mirrors, retried and invalid requests, and many cores or members.
 
 pub(super) mod backup;
@@ -15,4 +15,3 @@ pub(super) mod rolling_restart;
 pub mod scale;
 pub(super) mod secret_rotation;
 pub(super) mod selection;
-pub(super) mod upgrade;

@@ -3,10 +3,6 @@
 use std::time::Duration;
 
 use crate::sim::plan::Plan;
-use crate::wire::hello::{
-    PROTOCOL_VERSION_DURABLE_WATCH, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_HISTORY, PROTOCOL_VERSION_TRANSACTIONS,
-    PROTOCOL_VERSION_ZONE_REPLICAS,
-};
 
 /// The additions to a plan. The default has none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,8 +15,6 @@ pub(in crate::sim) struct Scenarios {
     pub rotates_secret: bool,
     /// True if a backup is made amid the faults, and restored at the end.
     pub has_backup: bool,
-    /// The protocol version with which some members begin.
-    pub old_version: Option<u16>,
 }
 
 /// Returns the number of transaction clients for a seed. Half of the seeds have any.
@@ -47,30 +41,14 @@ impl Scenarios {
         }
         // A member on a new disk may not know yet that it is empty.
         let may_back_up = !faults.are_none() && !faults.new_disk;
-        // An upgrade ends processes, and with them their hints.
-        let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
-        let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);
-        // These are the versions of 0.16.0, 0.11.0, 0.10.0, 0.9.0 and 0.7.2.
-        let old_version = if is_drawn(plan, 0x7369_7874, 4) {
-            PROTOCOL_VERSION_DURABLE_WATCH
-        } else if is_drawn(plan, 0x656c_6576, 3) {
-            PROTOCOL_VERSION_HISTORY
-        } else if is_drawn(plan, 0x7465_6e74, 3) {
-            PROTOCOL_VERSION_TRANSACTIONS
-        } else if plan.zones || is_drawn(plan, 0x7665_7273, 3) {
-            PROTOCOL_VERSION_ZONE_REPLICAS
-        } else {
-            PROTOCOL_VERSION_EPOCHS
-        };
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),
             has_crowd: has_crowd(plan),
-            has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
-            has_retries: !faults.are_none() && !has_upgrade && is_drawn(plan, 0x6964_656d, 5),
+            has_prefix_client: is_drawn(plan, 0x6c69_7374, 6),
+            has_retries: !faults.are_none() && is_drawn(plan, 0x6964_656d, 5),
             has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),
-            rotates_secret: plan.secret && plan.nodes > 1 && !has_upgrade && is_drawn(plan, 0x7365_6372, 3),
+            rotates_secret: plan.secret && plan.nodes > 1 && is_drawn(plan, 0x7365_6372, 3),
             has_backup: may_back_up && is_drawn(plan, 0x7265_7374, 5),
-            old_version: has_upgrade.then_some(old_version),
         }
     }
 }

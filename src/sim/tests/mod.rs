@@ -308,9 +308,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
             assert!(count > 30, "{sum:?}");
         }
-        for count in
-            [sum.upgrades, sum.failed_backups, sum.restores, sum.faulty_purges, sum.deduplicated, sum.watches_resumed]
-        {
+        for count in [sum.failed_backups, sum.restores, sum.faulty_purges, sum.deduplicated, sum.watches_resumed] {
             assert!(count > 2, "{sum:?}");
         }
         assert_excuses_stay_under_their_ceilings(&sum);

@@ -175,18 +175,6 @@ impl History {
         self.warn(&format!("the past up to {until} is lost ({}), because {cause}", show_bytes(bytes)));
     }
 
-    /// Gives up all history, which begins again with the next [`History::advance`].
-    pub(crate) fn restart(&self, store: &Store, cause: &str) {
-        let now_ms = self.rt.wall_ms();
-        if self.coverage().kept_since().min() != NEVER && store.newest_version().hlc > 0 {
-            self.log_loss(now_ms, self.bytes(store), cause);
-        }
-        if self.can_free_space() {
-            self.update_coverage(|coverage| coverage.on_discarded(now_ms));
-        }
-        self.update_coverage(|coverage| coverage.restrict_to(&Windows::default()));
-    }
-
     fn has_runs_before(&self, time_ms: u64) -> bool {
         self.runs.borrow().iter().any(|run| run.times.until_ms < time_ms)
     }

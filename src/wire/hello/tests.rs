@@ -19,6 +19,11 @@ fn initiator() -> Hello<'static> {
         fields: "n=3;vnodes=10;members=a:8081,b:8081,c:8081",
         nonce: 0x51ee_0000_dead_beef,
         secret: true,
+        protocol_version: PROTOCOL_VERSION,
+        epoch: 5,
+        seen_generation: Some(Generation::first(1).next()),
+        purged_ms: 1_700_000_000_000,
+        partitioner: Partitioner::UNGROUPED,
     }
 }
 
@@ -32,8 +37,19 @@ fn responder() -> Hello<'static> {
     }
 }
 
+fn link_request(hello: Hello<'_>) -> HelloRequest<'_> {
+    HelloRequest { hello, purpose: Purpose::Link { initiator_core: 1 } }
+}
+
+/// Returns the response to `request` of a responder with this secret.
+fn response(request: &Hello<'_>, secret: Option<&Secret>) -> HelloResponse<'static> {
+    let hello = Hello { secret: secret.is_some(), fields: "", ..responder() };
+    let proof = secret.map(|secret| secret.prove(Role::Answerer, &HandshakeContext::of(request, &hello)));
+    HelloResponse { hello, cores: 8, shards: 16, proof, is_replacement: true }
+}
+
 fn answer_head() -> Vec<u8> {
-    responder().answer_head(&initiator(), 8, 16, Some(&secret()))
+    response(&initiator(), Some(&secret())).head()
 }
 
 /// Returns the blocks of the golden file, with HTTP line endings.
@@ -63,15 +79,13 @@ fn fields(head: &[u8]) -> Vec<(&str, &[u8])> {
 #[test]
 fn golden_handshake_both_ways() {
     let golden = golden();
-    let request = initiator().request_head("10.0.0.2:8081");
+    let request = link_request(initiator()).head("10.0.0.2:8081");
     assert_eq!(String::from_utf8(request.clone()).unwrap(), golden[0]);
-    assert_eq!(Hello::read_request(fields(&request)), Ok(initiator()));
+    assert_eq!(HelloRequest::read(fields(&request)), Ok(link_request(initiator())));
     let head = answer_head();
     assert_eq!(String::from_utf8(head.clone()).unwrap(), golden[1]);
     let answer = HelloResponse::read(fields(&head)).unwrap();
-    let without_fields = Hello { fields: "", ..responder() };
-    assert_eq!(answer.hello, without_fields);
-    assert_eq!((answer.cores, answer.shards), (8, 16));
+    assert_eq!(answer, response(&initiator(), Some(&secret())));
     let mac = answer.accept(&initiator(), Some(&secret())).unwrap().unwrap();
     let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(format!("{digits}\r\n"), golden[2]);
@@ -80,19 +94,33 @@ fn golden_handshake_both_ways() {
 }
 
 #[test]
-fn a_response_may_report_a_replaced_directory() {
-    let mut head = answer_head();
-    let says_replaced = |head: &[u8]| is_replaced(fields(head));
-    assert!(!says_replaced(&head));
-    put_replaced(&mut head);
-    assert!(says_replaced(&head));
-    assert_eq!(HelloResponse::read(fields(&head)), HelloResponse::read(fields(&answer_head())));
+fn an_rpc_names_its_separator_and_omits_the_fields_that_have_their_defaults() {
+    let partitioner = ";".parse().unwrap();
+    let hello = Hello { epoch: 0, seen_generation: None, purged_ms: 0, partitioner, ..initiator() };
+    let request = HelloRequest { hello, purpose: Purpose::Rpc };
+    let head = String::from_utf8(request.head("b:8081")).unwrap();
+    let end = format!("X-KV-Speaks: 13\r\nX-KV-Groups: %3b\r\nX-KV-Fields: {}\r\nX-KV-Call: yes\r\n\r\n", hello.fields);
+    assert!(head.ends_with(&end), "{head}");
+    assert_eq!(HelloRequest::read(fields(head.as_bytes())), Ok(request));
+}
+
+#[test]
+fn only_versions_before_the_previous_release_are_refused() {
+    let check = |protocol_version| Hello { protocol_version, ..initiator() }.check_version();
+    assert_eq!([12, 13, 14].map(check), [Ok(()), Ok(()), Ok(())]);
+    let refusal = "b:8081 cannot work with the older release of a:8081: upgrade all members to 0.17.0 first, or stop all \
+                   nodes and upgrade them together";
+    assert_eq!(check(11), Err(refusal.to_owned()));
+    // Release 0.1.0 sends neither of these fields.
+    let head = link_request(initiator()).head("b:8081");
+    let oldest = fields(&head).into_iter().filter(|(name, _)| ![SPEAKS, DIALLER].contains(name));
+    assert_eq!(HelloRequest::read(oldest).unwrap().hello.check_version(), Err(refusal.to_owned()));
 }
 
 #[test]
 fn without_a_secret_no_proof_is_sent() {
     let open = |hello: Hello<'static>| Hello { secret: false, ..hello };
-    let head = open(responder()).answer_head(&open(initiator()), 1, 1, None);
+    let head = response(&open(initiator()), None).head();
     assert!(!String::from_utf8(head.clone()).unwrap().contains(PROOF));
     let answer = HelloResponse::read(fields(&head)).unwrap();
     assert_eq!(answer.accept(&open(initiator()), None), Ok(None));
@@ -113,13 +141,13 @@ fn the_initiator_sends_no_proof_to_an_unauthenticated_responder() {
     let accept = |head: &[u8]| HelloResponse::read(fields(head)).unwrap().accept(&initiator(), Some(&secret()));
     assert!(accept(&answer_head()).is_ok());
     let other = Secret::new(b"incorrect horse battery").unwrap();
-    let refusal = accept(&responder().answer_head(&initiator(), 8, 16, Some(&other)));
+    let refusal = accept(&response(&initiator(), Some(&other)).head());
     let unproven = Refusal::Unproven { from: "b:8081".to_string() };
     assert_eq!(refusal, Err(unproven.clone()));
     assert_eq!(unproven.to_string(), "b:8081 does not know our cluster secret");
     // Replay a proof from an earlier connection.
     let earlier = Hello { nonce: 1, ..initiator() };
-    let replayed = responder().answer_head(&earlier, 8, 16, Some(&secret()));
+    let replayed = response(&earlier, Some(&secret())).head();
     assert_eq!(accept(&replayed), Err(unproven));
 }
 
@@ -194,10 +222,7 @@ fn bad_fields_are_named() {
         let read = HelloResponse::read(fields);
         read.map(|_| ()).map_err(|bad| bad.to_string())
     };
-    for name in SINGLE {
-        if name == FIELDS {
-            continue;
-        }
+    for name in [FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, CORES, SHARDS, PROOF] {
         let missing = match name {
             PROOF => "missing, although X-KV-Secret is yes",
             _ => "missing",
@@ -217,9 +242,12 @@ fn bad_fields_are_named() {
         (NODE, "9f86", "wrong number of hex digits"),
         (TOPOLOGY, "+0c0ffee00000001", "not lower-case hex digits"),
         (NONCE, "00C0FFEE00000001", "not lower-case hex digits"),
-        (CORE, "+3", "not a number below 65536"),
-        (CORE, "", "not a number below 65536"),
-        (CORE, "65536", "not a number below 65536"),
+        (CORE, "+3", "not a number in range"),
+        (CORE, "", "not a number in range"),
+        (CORE, "65536", "not a number in range"),
+        (SPEAKS, "12.0", "not a number in range"),
+        (EPOCH, "-1", "not a number in range"),
+        (GROUPS, "%zz", "not a group separator"),
         (CORES, "0", "out of range"),
         (SHARDS, "1025", "out of range"),
         (SECRET, "YES", "neither yes nor no"),
@@ -247,15 +275,15 @@ fn a_truncated_topology_still_causes_a_mismatch() {
     let (here, there) = (with(3), with(5));
     let mine = Hello { fields: &here, ..responder() };
     let theirs = Hello { fields: &there, topology: 5, ..initiator() };
-    let head = theirs.request_head("b:8081");
+    let head = link_request(theirs).head("b:8081");
     assert!(head.len() < HEAD_BYTES_MAX, "{}", head.len());
-    let read = Hello::read_request(fields(&head)).unwrap();
+    let read = HelloRequest::read(fields(&head)).unwrap().hello;
     let refused = check_compatible(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("n".to_string()));
     // The topologies differ only in the truncated part.
     let same_start = Hello { fields: &here, ..theirs };
-    let head = same_start.request_head("b:8081");
-    let read = Hello::read_request(fields(&head)).unwrap();
+    let head = link_request(same_start).head("b:8081");
+    let read = HelloRequest::read(fields(&head)).unwrap().hello;
     let refused = check_compatible(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("digest".to_string()));
 }
@@ -294,7 +322,7 @@ fn ring_names_must_fit_into_lists_and_header_fields() {
 fn corrupt_heads_are_parsed_without_a_panic() {
     let seed = 5;
     let mut rng = fastrand::Rng::with_seed(seed);
-    let heads = [initiator().request_head("b:8081"), answer_head()];
+    let heads = [link_request(initiator()).head("b:8081"), answer_head()];
     let (mut good, mut bad) = (0, 0);
     for round in 0..20_000 {
         let mut head = heads[round % 2].clone();
@@ -308,7 +336,7 @@ fn corrupt_heads_are_parsed_without_a_panic() {
             }
         }
         let hello = match round % 2 {
-            0 => Hello::read_request(fields(&head)),
+            0 => HelloRequest::read(fields(&head)).map(|request| request.hello),
             _ => HelloResponse::read(fields(&head)).map(|answer| answer.hello),
         };
         match hello {

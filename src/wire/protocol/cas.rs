@@ -1,5 +1,5 @@
-//! Pure. The encoding of a proposal that is forwarded to the proposer of its key, and of the verdict. Each uses the
-//! oldest kind of message that can express it. [`Upgrade`] says what older members cannot decide.
+//! Pure. The encoding of a proposal that is forwarded to the proposer of its key, and of the verdict. A read has the
+//! kind 14, and every other proposal 2c. Release 0.17.0 also uses 14 for a write with the flags 0 and REPLACE.
 //!
 //! ```text
 //! 14 Cas  condition, needed u16, entry, key      92 CasResult  written u8, version; or Got
@@ -8,10 +8,10 @@
 //!                                                ae CasResult  ends_ms u64, kind u8, the body of 92, ac or ad
 //!
 //! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
-//! update    = flags u8, effect       flags = 1 IF_PRESENT, 2 WANTS_EXPIRY (since protocol version 7; allows kind ae)
+//! update    = flags u8, effect       flags = 1 IF_PRESENT, 2 WANTS_EXPIRY (allows kind ae)
 //! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
-//!           | 4 PEEK | 5 STEP step, transaction id                                     (both since protocol version 8)
-//!           | 6 MEASURE | 7 EXPIRE version                                             (both since protocol version 9)
+//!           | 4 PEEK | 5 STEP step, transaction id
+//!           | 6 MEASURE | 7 EXPIRE version
 //! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
@@ -30,10 +30,6 @@ use crate::base::record::{Entry, State};
 use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
-use crate::wire::hello::{
-    PROTOCOL_VERSION_COMMIT_VERSIONS, PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS,
-    PROTOCOL_VERSION_UPDATES,
-};
 
 pub(super) const REPLACE: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
@@ -53,49 +49,9 @@ const EXPIRE: u8 = 7;
 /// The entry of a command that has none.
 pub(crate) const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
-/// What a member must run to decide a proposal.
-pub(crate) struct Upgrade {
-    pub protocol_version: u16,
-    /// The same in words, for the client's error message.
-    pub requirement: &'static str,
-}
-
-impl Upgrade {
-    pub(crate) const TRANSACTIONS: Upgrade = Upgrade {
-        protocol_version: PROTOCOL_VERSION_TRANSACTIONS,
-        requirement: "transactions need a kvstore later than 0.9.0",
-    };
-
-    /// Returns `None` if every member that knows compare-and-set can decide `proposal`.
-    pub(crate) fn needed_for<E>(proposal: &Proposal<E>) -> Option<Upgrade> {
-        let write = match &proposal.command {
-            Command::Read => return None,
-            Command::Peek | Command::Step(..) => return Some(Upgrade::TRANSACTIONS),
-            Command::Measure | Command::Expire(_) => {
-                let requirement = "this step of a transaction needs kvstore 0.11.0";
-                return Some(Upgrade { protocol_version: PROTOCOL_VERSION_COMMIT_VERSIONS, requirement });
-            }
-            Command::Write(write) => write,
-        };
-        match write.effect {
-            Effect::Replace if !write.if_present => None,
-            // 0.9.0 would ignore the condition if the increment shared a row with others.
-            Effect::Increment(_) if write.if_present => Some(Upgrade {
-                protocol_version: PROTOCOL_VERSION_COUNTER_EXPIRY,
-                requirement: "/incr with if=present needs a kvstore later than 0.9.0",
-            }),
-            Effect::Replace | Effect::KeepExpiry | Effect::KeepValue | Effect::Increment(_) => Some(Upgrade {
-                protocol_version: PROTOCOL_VERSION_UPDATES,
-                requirement: "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
-            }),
-        }
-    }
-}
-
 pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
     match &proposal.command {
         Command::Read => REPLACE,
-        Command::Write(write) if !write.is_update() => REPLACE,
         Command::Write(_) | Command::Peek | Command::Measure | Command::Expire(_) | Command::Step(..) => UPDATE,
     }
 }
@@ -117,11 +73,9 @@ pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
             (Condition::Any, NO_ENTRY)
         }
         Command::Write(write) => {
-            if write.is_update() {
-                let flag = |is_set, bit| if is_set { bit } else { 0 };
-                out.push(flag(write.if_present, IF_PRESENT) | flag(write.wants_expiry, WANTS_EXPIRY));
-                put_effect(out, write.effect);
-            }
+            let flag = |is_set, bit| if is_set { bit } else { 0 };
+            out.push(flag(write.if_present, IF_PRESENT) | flag(write.wants_expiry, WANTS_EXPIRY));
+            put_effect(out, write.effect);
             (write.condition, write.change)
         }
         Command::Step(step, id) => {
@@ -346,9 +300,16 @@ mod tests {
         };
         let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
-        let plain = cas(Effect::Replace, false);
-        let written = result(Ok(Output::None));
-        let unmet = rejected(Rejection::ConditionFalse);
+        let body_of = |message: Message<'_>| {
+            let mut body = Vec::new();
+            message.put_body(&mut body);
+            body
+        };
+        // The condition ANY, 2 replicas, a tombstone and the key.
+        let plain = b"\0\x02\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\x01k".to_vec();
+        assert_eq!(Message::read(0x14, &plain), Ok(cas(Effect::Replace, false)));
+        let written = body_of(result(Ok(Output::None)));
+        let unmet = body_of(rejected(Rejection::ConditionFalse));
         let by = -1;
         let min = 2;
         let max = 3;
@@ -357,7 +318,8 @@ mod tests {
         let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
                         \x04\0\0\0\0\0\0\0";
         for (base, message, kind, fields) in [
-            (&plain, cas(Effect::Replace, true), 0x2c, &b"\x01\0"[..]),
+            (&plain, cas(Effect::Replace, false), 0x2c, &b"\0\0"[..]),
+            (&plain, cas(Effect::Replace, true), 0x2c, b"\x01\0"),
             (&plain, cas(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),
             (&plain, cas(Effect::KeepValue, true), 0x2c, b"\x01\x02"),
             (&plain, cas(increment, false), 0x2c, numbers),
@@ -367,9 +329,7 @@ mod tests {
             (&unmet, rejected(Rejection::Overflow), 0xad, b"\x02"),
             (&unmet, rejected(Rejection::OutOfBounds), 0xad, b"\x03"),
         ] {
-            let mut body = fields.to_vec();
-            base.put_body(&mut body);
-            assert_encoding(&message, kind, &body);
+            assert_encoding(&message, kind, &[fields, base].concat());
         }
     }
 

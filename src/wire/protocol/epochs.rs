@@ -1,4 +1,4 @@
-//! Pure. The messages for membership changes and rollback detection. Releases before 0.7.0 support none of them.
+//! Pure. The messages for membership changes and rollback detection.
 //!
 //! ```text
 //! 20 Watermark   oldest u64, newest u64           has no reply

@@ -83,8 +83,8 @@ pub(crate) const UNAUTHENTICATED_BODY_BYTES_MAX: usize = size_of::<Mac>();
 /// the frame ignores it.
 pub(crate) const UNSOLICITED_ID: u64 = u64::MAX;
 
-/// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Cas`
-/// request that is still unanswered was started.
+/// The last frame of a responder that shuts down gracefully. It guarantees that no `Cas` request that
+/// is still unanswered was started.
 pub(crate) const GOAWAY: Frame<'static> =
     Frame { id: UNSOLICITED_ID, message: Message::Refused { why: RefusalReason::Closed } };
 
@@ -333,7 +333,10 @@ mod tests {
         let golden = golden::blocks(GOLDEN);
         assert_eq!(golden.len(), samples::all().len());
         for (at, ((title, bytes), message)) in golden.iter().zip(samples::all()).enumerate() {
-            assert_eq!(&framed(at, &message), bytes, "{title}");
+            // The file has scans and conditional writes in the older kinds that 0.17.0 sends, which are only received.
+            if !matches!(message, Message::Scan(_) | Message::Paxos(PaxosMessage::Cas { .. })) {
+                assert_eq!(&framed(at, &message), bytes, "{title}");
+            }
             let id = id_at(at);
             let frame = Frame { id, message };
             assert_eq!(next(bytes), Ok(Some((frame, bytes.len()))), "{title}");

@@ -29,8 +29,8 @@
 //!
 //! Integers are little-endian. The decoder validates everything, so that a decoded message can be carried out: keys and
 //! values must be within the store's limits, and unknown flags and trailing bytes are errors. A new meaning therefore
-//! needs a new kind of message, which older nodes answer with `Refused`. Bit 7 lets them recognise replies of unknown
-//! kinds, which must not be answered.
+//! needs a new kind of message, which the previous release answers with `Refused`. Bit 7 lets it recognise replies of
+//! unknown kinds, which must not be answered.
 
 pub(crate) mod cas;
 pub(crate) mod epochs;
@@ -60,8 +60,6 @@ use crate::wire::codec::{
     ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key, read_rows,
     read_slices, read_version,
 };
-use crate::wire::hello::{PROTOCOL_VERSION_FULL_DISKS, PROTOCOL_VERSION_HISTORY};
-use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
 use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::small_list::SmallList;
@@ -226,49 +224,6 @@ impl<'a> Message<'a> {
         self.kind() & REPLY_BIT != 0
     }
 
-    /// True if the message is of a kind that releases before 0.5.0 know, but contains a row with metadata, which they
-    /// would misread.
-    #[must_use]
-    #[cold]
-    pub(crate) fn has_row_meta(&self) -> bool {
-        match self {
-            Message::Write { rows } | Message::Page { rows, .. } => rows.iter().any(|row| row.entry.version.has_meta()),
-            Message::Got { entry } => entry.is_some_and(|entry| entry.version.has_meta()),
-            _ => false,
-        }
-    }
-
-    /// True if the message has fields that a member with this protocol version would misread or could not decide.
-    #[inline]
-    pub(crate) fn is_too_new_for(&self, version: u16) -> bool {
-        match self {
-            Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
-                cas::Upgrade::needed_for(proposal).is_some_and(|upgrade| version < upgrade.protocol_version)
-            }
-            Message::Paxos(PaxosMessage::FencedRead { .. }) => version < PROTOCOL_VERSION_FULL_DISKS,
-            _ if version >= PROTOCOL_VERSION_HISTORY => false,
-            Message::Scan(scan) => scan.options.is_some_and(|options| options.past.is_some()),
-            _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,
-            _ => self.has_transaction_rows() || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
-        }
-    }
-
-    /// True if the message contains an intent or a record. Those can exist although a member is too old for them, if it
-    /// has been down since the others started, or has joined later.
-    #[cold]
-    fn has_transaction_rows(&self) -> bool {
-        match self {
-            Message::Write { rows } | Message::Page { rows, .. } | Message::Paxos(PaxosMessage::Accept { rows }) => {
-                rows.iter().any(Row::is_transactional)
-            }
-            Message::Watch(WatchMessage::FeedResponse(changes)) => {
-                changes.feed.rows.iter().any(|row| row.is_transactional())
-            }
-            Message::Got { entry } => entry.is_some_and(|entry| entry.intent().is_some()),
-            _ => false,
-        }
-    }
-
     /// Returns the reply to a `Read` that requests only the digest.
     #[must_use]
     pub(crate) fn digest_of(entry: Option<&Entry<'_>>) -> Message<'static> {
@@ -281,7 +236,7 @@ impl<'a> Message<'a> {
             Message::Ping => PING,
             Message::Write { .. } => WRITE,
             Message::Read { .. } => READ,
-            Message::Scan(scan) => scan.kind(),
+            Message::Scan(_) => SCAN_WITH_OPTIONS,
             Message::Proof { .. } => PROOF,
             Message::Pong { .. } => PONG,
             Message::Written => WRITTEN,

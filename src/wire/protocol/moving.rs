@@ -1,4 +1,4 @@
-//! Pure. The messages with which a member that joins empty pulls its rows. They need protocol version 12.
+//! Pure. The messages with which a member that joins empty pulls its rows.
 //!
 //! ```text
 //! 0d Progress  epoch u64, shard                                        8e Status  state u8, key

@@ -1,5 +1,5 @@
 //! Pure. The messages that order the writes of a key: the Paxos messages of compare-and-set, and the version query of
-//! majority writes. Releases before 0.5.0 support none of them.
+//! majority writes.
 //!
 //! ```text
 //! 10 VersionQuery  horizon version, count varint, key*    90 VersionBound  flags u8, version

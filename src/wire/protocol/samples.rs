@@ -64,7 +64,15 @@ pub(super) fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
 }
 
 fn requests() -> Vec<Message<'static>> {
-    let scan = Scan { shard: 258, rows_max: 256, from: None, after: None, to: None, slices: None, options: None };
+    let scan = Scan {
+        shard: 258,
+        rows_max: 256,
+        from: None,
+        after: None,
+        to: None,
+        slices: None,
+        options: ScanOptions::default(),
+    };
     vec![
         Message::Ping,
         Message::Write { rows: rows()[..1].to_vec().into() },
@@ -215,8 +223,8 @@ pub(crate) fn all() -> Vec<Message<'static>> {
     .concat()
 }
 
-/// One sample of each kind that was added in protocol version 5 or later. The golden file has none of them.
-pub(crate) fn since_version_5() -> Vec<Message<'static>> {
+/// One sample of each kind that the golden file lacks.
+pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
     let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version(5), result)));
     let [catch_up, catch_up_page, _] = catch_up_messages();
     let shard = ShardOf { shard: 1, shards: 2 };
@@ -224,15 +232,6 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
     vec![
         catch_up,
         catch_up_page,
-        Message::Scan(Scan {
-            shard: 2,
-            rows_max: 3,
-            from: None,
-            after: None,
-            to: None,
-            slices: None,
-            options: Some(ScanOptions::default()),
-        }),
         Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
         Message::Compare { compare: compare(None), since: 258 },
         Message::History(HistoryMessage::Request(Box::new(DisplacedRequest {
@@ -256,6 +255,10 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
                 }),
                 needed: Needed::AtLeast(2),
             },
+        }),
+        Message::Paxos(PaxosMessage::Cas {
+            key: b"k",
+            proposal: Proposal { command: Command::Read, needed: Needed::Majority },
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::FullShards(vec![3, 258]),

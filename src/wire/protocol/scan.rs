@@ -1,7 +1,7 @@
 //! Pure. The request for one page of a scan.
 //!
 //! ```text
-//! 04 Scan  range
+//! 04 Scan  range             only received: 0.17.0 sends it for the default options
 //! 07 Scan  options, range
 //!
 //! range   = flags u8, shard u16, rows_max u32, [from], [after], [to], [slices 512]
@@ -34,18 +34,15 @@ pub(crate) struct Scan<'a> {
     pub to: Option<&'a [u8]>,
     /// Restricts the page to the keys of these slices. `None` selects all keys that the responder has.
     pub slices: Option<Box<Slices>>,
-    /// `None` selects the encoding that members before protocol version 5 understand.
-    pub options: Option<ScanOptions>,
+    pub options: ScanOptions,
 }
 
-/// The fields of a [`ScanRange`](crate::base::scan::ScanRange) that were added to the message in protocol version 5.
+/// The direction of a scan, and what it shows of the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScanOptions {
     pub direction: Direction,
     pub live_at_ms: Option<u64>,
-    /// [`Projection::Sizes`] needs protocol version 8.
     pub projection: Projection,
-    /// Needs protocol version 9.
     pub past: Option<PastView>,
 }
 
@@ -67,27 +64,22 @@ impl<'a> Scan<'a> {
     /// A value of `rows_max` that requests no rows. The scan only checks that the entire shard is readable.
     pub(crate) const CHECK_ONLY: u32 = 0;
     /// A value of `rows_max` that requests the replica's remaining rows, even if other rows of the range are known to
-    /// be lost. Older releases refuse such a range as unreadable.
+    /// be lost.
     pub(crate) const SKIP_GAPS: u32 = u32::MAX;
-
-    pub(super) fn kind(&self) -> u8 {
-        self.options.map_or(SCAN, |_| SCAN_WITH_OPTIONS)
-    }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         let flag = |bit: u8, set: bool| if set { bit } else { 0 };
-        if let Some(options) = self.options {
-            out.push(
-                flag(REVERSE, options.direction == Direction::Reverse)
-                    | flag(KEYS_ONLY, options.projection != Projection::Values)
-                    | flag(WITH_SIZES, options.projection == Projection::Sizes)
-                    | flag(PAST, options.past.is_some())
-                    | flag(LIVE_ONLY, options.live_at_ms.is_some()),
-            );
-            out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
-            if let Some(past) = options.past {
-                put_past(out, past);
-            }
+        let options = self.options;
+        out.push(
+            flag(REVERSE, options.direction == Direction::Reverse)
+                | flag(KEYS_ONLY, options.projection != Projection::Values)
+                | flag(WITH_SIZES, options.projection == Projection::Sizes)
+                | flag(PAST, options.past.is_some())
+                | flag(LIVE_ONLY, options.live_at_ms.is_some()),
+        );
+        out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
+        if let Some(past) = options.past {
+            put_past(out, past);
         }
         out.push(
             flag(FROM, self.from.is_some())
@@ -106,7 +98,7 @@ impl<'a> Scan<'a> {
     }
 
     pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Scan<'a>, Malformed> {
-        let options = (kind == SCAN_WITH_OPTIONS).then(|| read_options(cursor)).transpose()?;
+        let options = if kind == SCAN { ScanOptions::default() } else { read_options(cursor)? };
         let flags = read_flags(cursor, FROM | AFTER | TO | SLICES)?;
         Ok(Scan {
             shard: cursor.u16()?,
@@ -168,15 +160,7 @@ mod tests {
     use crate::wire::protocol::tests::assert_encoding;
 
     fn scan(options: ScanOptions) -> Message<'static> {
-        Message::Scan(Scan {
-            shard: 2,
-            rows_max: 3,
-            from: Some(b"a"),
-            after: None,
-            to: None,
-            slices: None,
-            options: Some(options),
-        })
+        Message::Scan(Scan { shard: 2, rows_max: 3, from: Some(b"a"), after: None, to: None, slices: None, options })
     }
 
     #[test]

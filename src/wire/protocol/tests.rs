@@ -4,7 +4,6 @@ use super::*;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
 use crate::base::record::State;
-use crate::base::row_meta::Metadata;
 use crate::base::version::WALL_MS_MAX;
 use crate::wire::codec::{DELETED, LIVE, read_count};
 
@@ -33,9 +32,10 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     let Ok(message) = Message::read(kind, bytes) else {
         return false;
     };
-    assert_eq!(message.kind(), kind, "{context}");
+    let is_sent_as_newer_kind = [SCAN, cas::REPLACE].contains(&kind);
+    assert!(message.kind() == kind || is_sent_as_newer_kind, "{context}");
     let again = body(&message);
-    assert_eq!(Message::read(kind, &again), Ok(message.clone()), "{context}");
+    assert_eq!(Message::read(message.kind(), &again), Ok(message.clone()), "{context}");
     if let Message::Write { rows, .. } | Message::Page { rows, .. } = message {
         let rows = rows.into_vec();
         let memory = rows.capacity() * size_of::<Row<'_>>();
@@ -50,7 +50,9 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
 #[test]
 fn every_kind_round_trips_and_every_kind_has_a_sample() {
     let mut sampled = [false; 256];
-    for message in samples::all().into_iter().chain(samples::since_version_5()) {
+    // This kind is only received, and the golden file has samples of it.
+    sampled[usize::from(SCAN)] = true;
+    for message in samples::all().into_iter().chain(samples::without_golden_bytes()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
         let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2c | 0x7f);
@@ -77,7 +79,6 @@ fn the_messages_of_routine_passes_have_stable_bytes() {
 fn the_messages_for_full_disks_have_stable_bytes() {
     let read = Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: Version { hlc: 5, origin: 7 } });
     assert_encoding(&read, 0x15, &[&5u64.to_le_bytes()[..], &[7, 0, 0, 0, 1, b'k']].concat());
-    assert!(read.is_too_new_for(PROTOCOL_VERSION_FULL_DISKS - 1));
     assert_encoding(&Message::FullShards(vec![3, 258]), 0x8d, &[2, 3, 0, 2, 1]);
 }
 
@@ -190,7 +191,7 @@ fn keys_values_and_bounds_keep_their_limits() {
 
 #[test]
 fn unknown_flags_and_states_are_rejected() {
-    for (kind, known) in [(READ, 1), (SCAN, 15), (PAGE, 1)] {
+    for (kind, known) in [(READ, 1), (SCAN_WITH_OPTIONS, 31), (PAGE, 1)] {
         let sample = samples::all().into_iter().find(|message| message.kind() == kind);
         let mut bytes = body(&sample.unwrap());
         bytes[0] |= known + 1;
@@ -256,20 +257,4 @@ fn the_longest_row_fits_a_frame() {
         omits_dead_rows: false,
     };
     assert!(body(&page).len() <= FRAME_BODY_BYTES_MAX);
-}
-
-#[test]
-fn an_older_member_is_sent_no_intent_and_no_record() {
-    let version = Version::at_ms(1);
-    let [plain, locked] =
-        [Metadata::default(), Metadata::locked(version)].map(|metadata| metadata.wrap(version, State::text("v")));
-    for (key, entry, is_new) in [(&b"k"[..], &plain, false), (b"k", &locked, true), (&[0xff; 9], &plain, true)] {
-        let rows = || vec![Row { key, entry: entry.as_entry() }];
-        for message in
-            [Message::Write { rows: rows().into() }, Message::Paxos(PaxosMessage::Accept { rows: rows().into() })]
-        {
-            assert_eq!([7, 8].map(|protocol| message.is_too_new_for(protocol)), [is_new, false]);
-        }
-    }
-    assert!(Message::Got { entry: Some(locked.as_entry()) }.is_too_new_for(7));
 }

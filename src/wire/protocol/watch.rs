@@ -1,4 +1,4 @@
-//! Pure. The messages for cluster status and for watches. Releases before 0.6.0 support none of them.
+//! Pure. The messages for cluster status and for watches.
 //!
 //! ```text
 //! 18 StatusRequest                                                       98 Status        varint length, a JSON object
@@ -38,7 +38,7 @@ pub(crate) enum WatchMessage<'a> {
     FeedRequest(Box<ChangesRequest>),
     /// The reply to a change feed request.
     FeedResponse(Cow<'a, ChangesResponse>),
-    /// Requests the responder's busiest keys and clients. Releases up to 0.9.0 refuse it as unknown.
+    /// Requests the responder's busiest keys and clients.
     TopRequest,
     /// The reply to `TopRequest`: the responder's `GET /top`.
     Top { json: &'a [u8] },

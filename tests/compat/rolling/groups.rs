@@ -1,11 +1,10 @@
-//! Going back to 0.16.0, or to a backup, with a group of transactions that has committed and is not applied yet.
+//! Going back to the previous release, or to a backup, with a group of transactions that is committed but not applied.
 
 use std::path::Path;
 
-use super::{MixedCluster, RELEASED, metric, released};
-use crate::nodes::Nodes;
+use super::{MixedCluster, metric, previous_release};
 use crate::process::{command, command_of, output, scratch};
-use crate::three_nodes::{get, peer_list, ports, wait_until};
+use crate::three_nodes::{get, peer_list, wait_until};
 
 const BUYERS: usize = 16;
 /// About one kill in four leaves such a group.
@@ -68,11 +67,8 @@ fn finish_and_check(mixed: &mut MixedCluster, program: Option<&Path>, acknowledg
 #[test]
 #[ignore = "long run"]
 fn a_committed_group_is_applied_whole_after_a_downgrade_and_after_a_restore() {
-    let old = match released(RELEASED[9]) {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
-    let mut mixed = MixedCluster { nodes: Nodes::new(&ports::<3>()), may_compress: true };
+    let Some(old) = previous_release() else { return };
+    let mut mixed = MixedCluster::new();
     let mut acknowledged = Vec::new();
     for round in 0..KILLS_MAX {
         start_without_finishers(&mut mixed);

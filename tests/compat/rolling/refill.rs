@@ -1,15 +1,12 @@
-//! Refilling a member while one of its senders runs 0.16.0, from which it cannot pull.
+//! Refilling a member while one of its senders runs the previous release.
 
-use super::{MixedCluster, PRELOADED_KEYS, RELEASED, metric, released, value};
+use super::{MixedCluster, PRELOADED_KEYS, metric, previous_release, value};
 use crate::three_nodes::{get, put, wait_until};
 
 #[test]
 #[ignore = "long run"]
 fn a_lost_member_is_refilled_beside_a_released_one() {
-    let old = match released(RELEASED[9]) {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
+    let Some(old) = previous_release() else { return };
     let mut mixed = MixedCluster::start(&old);
     for at in 0..PRELOADED_KEYS {
         put(mixed.node(0), "/put?w=3", &format!("lasting:{at}"), &value(at));
@@ -24,7 +21,7 @@ fn a_lost_member_is_refilled_beside_a_released_one() {
     });
     let receiver = mixed.node(2);
     wait_until("refilled", || (metric(receiver, &["epoch"]) == 2).then_some(()).ok_or(get(receiver, "/cluster").1));
-    assert_eq!(metric(receiver, &["pulled_bytes"]), 0);
+    assert!(metric(receiver, &["pulled_bytes"]) > 0);
     mixed.wait_until_healthy();
     (0..2).for_each(|at| mixed.kill(at));
     for at in 0..PRELOADED_KEYS {

@@ -1,11 +1,8 @@
 //! Transactions in a cluster that is being upgraded.
 
-use super::{MixedCluster, RELEASED, released};
+use super::{MixedCluster, previous_release};
 use crate::process::Node;
 use crate::three_nodes::{get, wait_until};
-
-const WRITES: &str = r#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"2"}]}"#;
-const READS: &str = r#"{"items":[{"key":"a"},{"key":"b"}]}"#;
 
 fn transact(node: &Node, body: &str) -> (u16, String) {
     let answer = node.connect().post("/txn", body.as_bytes());
@@ -13,52 +10,10 @@ fn transact(node: &Node, body: &str) -> (u16, String) {
     (answer.status, answer.text())
 }
 
-fn transact_once_upgraded(node: &Node, body: &str) {
-    wait_until("upgraded", || {
-        let (status, text) = transact(node, body);
-        (status == 200).then_some(()).ok_or(text)
-    });
-}
-
-#[test]
-fn transactions_need_all_nodes_upgraded_and_those_that_write_prevent_a_downgrade() {
-    let program = match released(RELEASED[2]) {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
-    let mut mixed = MixedCluster::start(&program);
-    let assert_upgrading = |mixed: &MixedCluster| {
-        for body in [WRITES, READS] {
-            let (status, text) = transact(mixed.node(2), body);
-            let old = format!("localhost:{}", mixed.ports[0]);
-            assert!(status == 503 && text.contains(&old), "{status} {text}");
-        }
-    };
-    (1..3).for_each(|at| mixed.restart(at, None));
-    assert_upgrading(&mixed);
-    mixed.restart(0, None);
-    transact_once_upgraded(mixed.node(0), READS);
-    mixed.restart(0, Some(&program));
-    assert_upgrading(&mixed);
-
-    mixed.restart(0, None);
-    transact_once_upgraded(mixed.node(0), WRITES);
-    mixed.stop(0);
-    let refusal = mixed.try_start_node(0, Some(&program)).err();
-    let refusal = refusal.expect("it does not start");
-    assert!(refusal.contains("format 4 is unknown"), "{refusal}");
-    mixed.start_node(0, None);
-    mixed.wait_until_healthy();
-    assert_eq!(get(mixed.node(0), "/kv/b?r=3"), (200, "2".to_owned()));
-}
-
 /// With this many keys, each version almost certainly forwards to the other, and proposes to it.
 #[test]
-fn members_decide_transactions_increments_and_conditions_together_with_0_10() {
-    let program = match released(RELEASED[3]) {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
+fn members_decide_transactions_increments_and_conditions_together_with_the_previous_release() {
+    let Some(program) = previous_release() else { return };
     let mut mixed = MixedCluster::start(&program);
     mixed.restart(2, None);
     for key in 0..12 {
@@ -78,11 +33,8 @@ fn members_decide_transactions_increments_and_conditions_together_with_0_10() {
 }
 
 #[test]
-fn a_transaction_that_0_10_has_half_applied_is_finished_after_the_upgrade() {
-    let program = match released(RELEASED[3]) {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
+fn a_transaction_that_the_previous_release_has_half_applied_is_finished_after_the_upgrade() {
+    let Some(program) = previous_release() else { return };
     let mut mixed = MixedCluster::start(&program);
     let items: Vec<String> = (0..128).map(|key| format!(r#"{{"key":"half/{key}","value":"v"}}"#)).collect();
     let body = format!(r#"{{"items":[{}]}}"#, items.join(","));

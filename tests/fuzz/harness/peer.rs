@@ -4,12 +4,13 @@ use std::hint::black_box;
 use std::slice::Chunks;
 
 use super::{Case, assert_split_independent, prepend};
+use crate::base::hash::partitioner::Partitioner;
 use crate::http::fields;
-use crate::wire::hello::{self, Hello, HelloResponse};
-use crate::wire::proof::Secret;
+use crate::wire::epochs::Generation;
+use crate::wire::hello::{self, Hello, HelloRequest, HelloResponse, PROTOCOL_VERSION, Purpose};
+use crate::wire::proof::{HandshakeContext, Role, Secret};
 use crate::wire::protocol::frame::{self, FRAME_HEAD_BYTES, Frame, FrameError};
 use crate::wire::protocol::{Message, samples};
-use crate::wire::{epochs, key_groups};
 
 pub(super) const FRAMES: Case = Case::new(frame_seeds, frames);
 /// The kind and the body of one message, without a frame.
@@ -26,6 +27,11 @@ const MINE: Hello<'_> = Hello {
     fields: "members=a:1,b:1;zones=,;n=2;vnodes=10",
     nonce: 3,
     secret: true,
+    protocol_version: PROTOCOL_VERSION,
+    epoch: 5,
+    seen_generation: None,
+    purged_ms: 9,
+    partitioner: Partitioner::UNGROUPED,
 };
 
 fn secret() -> Secret {
@@ -84,15 +90,18 @@ fn message_seeds() -> Vec<Vec<u8>> {
         message.put_body(&mut body);
         prepend(message.kind(), body)
     };
-    samples::all().into_iter().chain(samples::since_version_5()).map(encode).collect()
+    samples::all().into_iter().chain(samples::without_golden_bytes()).map(encode).collect()
 }
 
 fn message(input: &[u8]) {
     if let [kind, body @ ..] = input
         && let Ok(message) = Message::read(*kind, body)
     {
-        // This decodes the metadata of the rows.
-        black_box(message.is_too_new_for(1));
+        if let Message::Write { rows } | Message::Page { rows, .. } = &message {
+            for row in rows.iter() {
+                black_box(row.entry.metadata());
+            }
+        }
         let mut out = Vec::new();
         frame::put(&mut out, 1, &message);
         assert_eq!(frame::next(&out), Ok(Some((Frame { id: 1, message }, out.len()))));
@@ -104,39 +113,25 @@ fn without_first_line(head: &[u8]) -> &[u8] {
 }
 
 fn handshake_seeds() -> Vec<Vec<u8>> {
-    let theirs = Hello { from: MINE.to, to: MINE.from, node: 2, ..MINE };
-    let heads = [theirs.request_head("a:1"), theirs.answer_head(&MINE, 2, 2, Some(&secret()))];
-    let complete = |mut head: Vec<u8>| {
-        hello::put_protocol_version(&mut head);
-        hello::put_initiator_core(&mut head, 1);
-        hello::put_replaced(&mut head);
-        epochs::put_epoch(&mut head, 5);
-        epochs::put_seen_generation(&mut head, Some(epochs::Generation::first(1)));
-        epochs::put_purged(&mut head, 9);
-        epochs::put_rpc(&mut head);
-        key_groups::put_partitioner(&mut head, ";".parse().expect("it is a separator"));
-        without_first_line(&head).to_vec()
-    };
-    heads.map(complete).to_vec()
+    let seen_generation = Some(Generation::first(1));
+    let partitioner = ";".parse().expect("it is a separator");
+    let hello = Hello { from: MINE.to, to: MINE.from, node: 2, seen_generation, partitioner, ..MINE };
+    let proof = Some(secret().prove(Role::Answerer, &HandshakeContext::of(&MINE, &hello)));
+    let heads = [
+        HelloRequest { hello, purpose: Purpose::Link { initiator_core: 1 } }.head("a:1"),
+        HelloRequest { hello, purpose: Purpose::Rpc }.head("a:1"),
+        HelloResponse { hello, cores: 2, shards: 2, proof, is_replacement: true }.head(),
+    ];
+    heads.iter().map(|head| without_first_line(head).to_vec()).collect()
 }
 
 fn handshake(input: &[u8]) {
     let pairs = fields::pairs(input);
     let pairs = || pairs.iter().copied();
-    black_box((
-        hello::protocol_version(pairs()),
-        hello::initiator_core(pairs()),
-        hello::is_replaced(pairs()),
-        epochs::epoch(pairs()),
-        epochs::seen_generation(pairs()),
-        epochs::purged(pairs()),
-        epochs::is_rpc(pairs()),
-        key_groups::partitioner(pairs()).ok(),
-    ));
-    if let Ok(theirs) = Hello::read_request(pairs()) {
-        black_box(hello::check_compatible(&MINE, &theirs).err().map(|error| error.to_string()));
-        let head = theirs.request_head("a:1");
-        assert_eq!(Hello::read_request(fields::pairs(without_first_line(&head))), Ok(theirs));
+    if let Ok(request) = HelloRequest::read(pairs()) {
+        black_box(hello::check_compatible(&MINE, &request.hello).err().map(|error| error.to_string()));
+        let head = request.head("a:1");
+        assert_eq!(HelloRequest::read(fields::pairs(without_first_line(&head))), Ok(request));
     }
     if let Ok(response) = HelloResponse::read(pairs())
         && response.accept(&MINE, Some(&secret())).is_ok()

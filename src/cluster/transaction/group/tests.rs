@@ -70,7 +70,6 @@ fn each_transaction_sees_the_accepted_ones_before_it() {
     assert_eq!([30, 31, 32, 33].map(stock_at), [None, Some(&b"1"[..]), Some(b"1"), Some(b"0")]);
 }
 
-/// 0.16.0 takes every entry for a lock, and applies each whose key has the intent.
 #[test]
 fn no_key_has_two_entries_in_the_encoded_record() {
     let mut group = shop("9");

@@ -20,7 +20,6 @@ use crate::node::shards::Shards;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
 use crate::node::shared::prefix_usage::{PrefixUsage, SizeMessage};
-use crate::wire::hello::PROTOCOL_VERSION_PREFIX_SIZES;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
 
@@ -140,7 +139,6 @@ impl SizeLimits {
 
 fn can_report(members: &Membership, node: NodeId) -> bool {
     members.peers.state(node) != PeerState::Down
-        && members.peers.has_protocol_version(node, PROTOCOL_VERSION_PREFIX_SIZES)
 }
 
 /// Chooses a replica for each slice. It prefers one that answers, then one that has all rows, and then this node.

@@ -32,7 +32,6 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::coordinator::expiry::Expiry;
 use crate::node::coordinator::outcome::{Denied, Outcome};
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::coordinator::readers::Readers;
@@ -303,9 +302,6 @@ fn write_batch(
     for item in items {
         coordinator.replicas().check_zone_has(item.key.as_bytes(), needed)?;
     }
-    if items.iter().any(|item| item.expiry.is_some_and(Expiry::needs_row_meta)) {
-        coordinator.admission().may_use_row_meta()?;
-    }
     context.encoder.counters.count(Metric::Batches);
     context.encoder.counters.add(Metric::BatchKeys, items.len() as u64);
     if items.is_empty() {
@@ -378,9 +374,6 @@ fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrit
     if let Some(condition) = options.condition {
         return propose(context, request_id, request, condition);
     }
-    if options.expiry.is_some_and(Expiry::needs_row_meta) {
-        admission.may_use_row_meta()?;
-    }
     let needed = admission.write_quorum(options.level)?;
     let written = count_write(&encoder.counters, &request.content);
     let key = &request.key[..];
@@ -414,9 +407,8 @@ fn propose(
         wants_expiry: request.effect.increment().is_some(),
         change: options.entry(request.content.state(), request.effect, encoder.now_ms),
     };
-    let mut proposal = Proposal { command: Command::Write(write), needed: Needed::Majority };
-    coordinator.admission().may_request(&proposal)?;
-    proposal.needed = Needed::AtLeast(coordinator.admission().cas_quorum(options.level)?);
+    let needed = Needed::AtLeast(coordinator.admission().cas_quorum(options.level)?);
+    let proposal = Proposal { command: Command::Write(write), needed };
     if let Some(limit) = limit_of(coordinator.exceeded_limits(), key).filter(|_| may_shrink(request)).cloned() {
         return ShrinkingWrite::start(context, request_id, key, proposal, limit).map(Box::new).map(State::Shrinking);
     }

@@ -41,7 +41,6 @@ impl PendingTransaction {
         }
         let writes = request.writes();
         let needed = coordinator.admission().majority_quorum(request.level, writes)?;
-        coordinator.admission().may_transact()?;
         // The size of the values to be read is not known, and after a commit it is too late to refuse them.
         if context.is_memory_full && request.items.iter().any(|item| item.write.is_none()) {
             return Err(Failure::Busy.into());

@@ -299,7 +299,7 @@ fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u6
     if !has_condition {
         Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint()))
     } else if is_valid(key) || is_valid(unquoted) {
-        // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
+        // The quotes are part of the hash, which stored rows contain.
         Ok(Some(KeyHash::of(key).fingerprint()))
     } else {
         Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"))

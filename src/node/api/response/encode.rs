@@ -375,6 +375,10 @@ impl Encoder {
                 body.extend_from_slice(format!(",\"state\":\"{state}\"}}").as_bytes());
             }
             body.push(b']');
+            if let Some(warning) = &members.upgrade_warning {
+                body.extend_from_slice(b",\"upgrade_warning\":");
+                json::put_text(&mut body, warning.as_bytes());
+            }
         }
         if let Some(note) = node.tombstone_note() {
             let note = serde_json::Value::from(note);

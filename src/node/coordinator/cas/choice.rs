@@ -2,7 +2,6 @@
 //! peer has taken over from this node.
 
 use super::Cas;
-use crate::base::condition::proposal::Command;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::latency::proposer::{Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded};
@@ -11,7 +10,6 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mesh::CasRequest;
-use crate::wire::hello::PROTOCOL_VERSION_COUNTER_EXPIRY;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -44,13 +42,12 @@ impl Cas {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
             successors.remove(order, sender);
         }
-        let uses_latency = peers.all_choose_proposers_by_latency();
-        let successor = successors.get(order, now).filter(|_| uses_latency);
+        let successor = successors.get(order, now);
         let candidate = |node| Candidate {
             node,
             is_up: peers.state(node) == PeerState::Up,
-            is_slow: uses_latency && peers.latencies.is_persistently_slow(node),
-            is_distant: uses_latency && peers.latencies.is_distant(node),
+            is_slow: peers.latencies.is_persistently_slow(node),
+            is_distant: peers.latencies.is_distant(node),
             is_successor: successor == Some(node),
         };
         let mut replicas = [candidate(me); REPLICAS_MAX];
@@ -66,7 +63,7 @@ impl Cas {
         };
         // This node would propose, were it not for a successor.
         let is_next = !matches!(proposer, Proposer::Peer(_));
-        if uses_latency && is_next && successors.take_search(order, now) {
+        if is_next && successors.take_search(order, now) {
             search_successor(core, &cas.key, replicas, order);
         }
         let (position, successor_for) = match proposer {
@@ -115,12 +112,6 @@ pub(super) fn send_cas(
     kind: RequestKind,
     cas: &CasRequest,
 ) -> Result<(), NotSent> {
-    let peers = &core.cluster.as_ref().ok_or(NotSent::Down)?.members.peers;
-    let mut proposal = cas.proposal.as_borrowed();
-    if let Command::Write(write) = &mut proposal.command {
-        // An older proposer decides the request without reporting the expiry.
-        write.wants_expiry &= !peers.predates(node, PROTOCOL_VERSION_COUNTER_EXPIRY);
-    }
-    let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal });
+    let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal: cas.proposal.as_borrowed() });
     core.send(node, Some(core.shards.partitioner().hash(&cas.key)), kind.tag(ticket), &message)
 }

@@ -150,8 +150,8 @@ impl PastReader<'_> {
                 if ballot.is_marked_ahead() || selection != Selection::State {
                     return Err(Failure::FutureVersion);
                 }
-                // The coordinator had not yet heard that the last older member was upgraded. No history is complete
-                // before such a transaction has ended.
+                // The record has no commit version, like those that 0.10.0 has stored. No history is complete before
+                // such a transaction has ended.
                 Err(Failure::NoHistory { since_ms: ballot.wall_ms() + 1 })
             }
             // The transaction has only read the key, or has committed later.

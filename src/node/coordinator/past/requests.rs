@@ -78,7 +78,7 @@ impl Coordinator {
             if node == members.config.me {
                 responses.push((node, request_local_row(&mut self.shards, range, hash)));
             } else {
-                let request = page_request(hash.shard(members.peers.shards(node)), range, 1, true);
+                let request = page_request(hash.shard(members.peers.shards(node)), range, 1);
                 let response = members.peers.ask(node, Some(hash), &request);
                 responses.push((node, Response::Peer { response, rt: self.shards.rt.clone(), deadline }));
             }

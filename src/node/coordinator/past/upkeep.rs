@@ -10,7 +10,6 @@ use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::store::Store;
 use crate::store::history::coverage::Coverage;
-use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -25,8 +24,6 @@ pub(in crate::node::coordinator) struct Upkeep {
 /// The state of a member, as far as history depends on it. The default is that of a standalone node.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Facts {
-    /// The transactions of an older member have no commit version, so no history can be kept.
-    has_older_member: bool,
     is_clock_doubtful: bool,
     is_bootstrapping: bool,
     /// This node joins in the current epoch, so streaming brings it the past of all its keys.
@@ -42,7 +39,6 @@ impl Upkeep {
 impl Facts {
     fn of(members: &Membership) -> Facts {
         Facts {
-            has_older_member: members.peers.any_predates(PROTOCOL_VERSION_HISTORY),
             is_clock_doubtful: !members.peers.clocks.is_confirmed(),
             is_bootstrapping: members.bootstrap.incomplete_slices().is_some(),
             is_joining: members.peers.member_table.is_joining(),
@@ -51,9 +47,6 @@ impl Facts {
 
     fn apply_to(self, store: &Store, shards: &Shards) {
         let has_current_rows = !self.is_bootstrapping && !store.has_gaps();
-        if self.has_older_member {
-            store.history.restart(store, "a member has version 0.10.0 or an earlier one");
-        }
         if store.has_gaps() {
             store.history.update_coverage(Coverage::on_current_rows_lost);
         } else if self.is_bootstrapping {
@@ -62,7 +55,7 @@ impl Facts {
         if self.is_joining {
             store.history.update_coverage(Coverage::on_past_streamed);
         }
-        if !self.has_older_member && !self.is_clock_doubtful {
+        if !self.is_clock_doubtful {
             // History begins after the newest row, even one from the future, because what it has replaced is gone.
             let mut newest_ms = store.newest_version().wall_ms();
             if newest_ms > shards.wall_ms + millis(HISTORY_START_DELAY_MAX) {
@@ -88,9 +81,6 @@ impl Coordinator {
         let upkeep = &mut self.past.upkeep;
         if facts == upkeep.facts && upkeep.due > Some(now) {
             return;
-        }
-        if facts.has_older_member && !upkeep.facts.has_older_member && self.shards.rt.core() == 0 {
-            self.shards.logger.warn("no history is kept while a member has version 0.10.0 or an earlier one");
         }
         upkeep.facts = facts;
         upkeep.due = self.shards.shared.has_history().then(|| now + INTERVAL);

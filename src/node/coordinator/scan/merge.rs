@@ -25,9 +25,7 @@ use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
-use crate::cluster::reverse_search::{PROBE_ROWS_MIN, ReverseSearch};
 use crate::node::sources::{ScanSource, standalone_sources};
-use crate::wire::hello::{PROTOCOL_VERSION_SCAN_OPTIONS, PROTOCOL_VERSION_SCAN_SIZES};
 
 /// The encoder for the rows of a response.
 pub(crate) struct RowWriter {
@@ -75,8 +73,6 @@ pub(crate) struct PageRequest {
     pub id: usize,
     pub source: ScanSource,
     pub range: ScanRange,
-    /// False if the range has no options, because the member does not support them.
-    pub with_options: bool,
     pub rows_max: usize,
 }
 
@@ -86,10 +82,6 @@ struct Stream {
     is_abandoned: bool,
     /// The most rows that the next page is asked for.
     rows_max: usize,
-    /// Present if the source is an older member that is read in reverse.
-    search: Option<Box<ReverseSearch>>,
-    /// What the latest page was asked for. An older member is asked for values instead of sizes.
-    projection: Projection,
 }
 
 /// The merge of one scan.
@@ -103,8 +95,6 @@ pub(crate) struct ScanMerge {
     first_id: usize,
     replicas_per_key: u16,
     merge: LiveMerge,
-    /// The streams whose search needs another probe.
-    probes_due: Vec<usize>,
     rows_left: u64,
     rows_written: u64,
     /// The number of rows written whose values are not UTF-8.
@@ -181,7 +171,6 @@ impl ScanMerge {
             first_id: 0,
             replicas_per_key: sources.replicas_per_key,
             merge: LiveMerge::new(partitioner, query.direction, now_ms),
-            probes_due: Vec::new(),
             rows_left: query.rows_max.unwrap_or(u64::MAX),
             rows_written: 0,
             binary_values: 0,
@@ -223,56 +212,33 @@ impl ScanMerge {
         self.query.rows_max.is_some()
     }
 
-    /// Returns the next page to request. `has_version` says whether a peer has at least the given protocol version.
-    pub(crate) fn next_page_request(&mut self, has_version: impl Fn(NodeId, u16) -> bool) -> Option<PageRequest> {
+    /// Returns the next page to request.
+    pub(crate) fn next_page_request(&mut self) -> Option<PageRequest> {
         if self.is_done {
             return None;
         }
-        let (at, mut after, with_tombstones) = match self.probes_due.pop() {
-            Some(at) => (at, None, true),
-            None => {
-                let wanted = self.merge.next_page_request()?;
-                (wanted.stream, wanted.after, wanted.with_tombstones)
-            }
-        };
-        let rows_max = self.page_rows(&self.streams[at]);
-        let past = self.at().map(|at| PastView { at, selection: Selection::State });
-        let stream = &mut self.streams[at];
+        let wanted = self.merge.next_page_request()?;
+        let stream = &self.streams[wanted.stream];
         let query = &self.query;
-        let source = stream.source.clone();
-        if let Some(target) = query.seek_from(after.as_deref()) {
-            after = Some(target);
-            stream.search = None;
-        }
+        let past = self.at().map(|at| PastView { at, selection: Selection::State });
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
-        let predates = |first| source.node.is_some_and(|node| !has_version(node, first));
-        let is_older = past.is_none() && predates(PROTOCOL_VERSION_SCAN_OPTIONS);
-        if is_older && query.direction == Direction::Reverse && stream.search.is_none() {
-            let bounds = [query.from.as_deref(), query.to.as_deref()];
-            stream.search = Some(Box::new(ReverseSearch::new(bounds, after.as_deref())));
-        }
-        let ([from, to], after, rows_max) = match &stream.search {
-            Some(search) => {
-                let bounds = search.probe().map(|key| (!key.is_empty()).then(|| key.into()));
-                (bounds, None, rows_max.clamp(PROBE_ROWS_MIN, SCAN_PAGE_ROWS))
-            }
-            None => ([query.from.clone(), query.to.clone()], after, rows_max),
-        };
-        let mut range =
-            ScanRange { from, after, to, with_tombstones: true, slices: source.slices.clone(), ..ScanRange::default() };
-        let with_options = !is_older && stream.search.is_none();
-        if with_options {
-            range.direction = query.direction;
-            range.past = past;
-            range.live_at_ms = (!with_tombstones && past.is_none()).then_some(self.now_ms);
-            range.projection = match query.writer.projection {
+        let range = ScanRange {
+            from: query.from.clone(),
+            after: query.seek_from(wanted.after.as_deref()).or(wanted.after),
+            to: query.to.clone(),
+            with_tombstones: true,
+            slices: stream.source.slices.clone(),
+            direction: query.direction,
+            past,
+            live_at_ms: (!wanted.with_tombstones && past.is_none()).then_some(self.now_ms),
+            projection: match query.writer.projection {
                 Projection::Values if ignores_rows => Projection::Keys,
-                Projection::Sizes if predates(PROTOCOL_VERSION_SCAN_SIZES) => Projection::Values,
                 projection => projection,
-            };
-        }
-        stream.projection = range.projection;
-        Some(PageRequest { id: self.first_id + at, range, with_options, source, rows_max })
+            },
+            ..ScanRange::default()
+        };
+        let id = self.first_id + wanted.stream;
+        Some(PageRequest { id, range, source: stream.source.clone(), rows_max: self.page_rows(stream) })
     }
 
     /// The slices that are read from a node, where `None` is this node.
@@ -311,7 +277,6 @@ impl ScanMerge {
         let positions = unfinished.map(|at| pages.examined(*at));
         let slowest = positions.min_by(|one, other| direction.order_positions(*one, *other))?;
         let slowest = slowest.map(Box::from);
-        self.probes_due.retain(|at| !selected.contains(at));
         for at in selected {
             self.streams[at].is_abandoned = true;
             self.merge.abandon(at);
@@ -331,7 +296,6 @@ impl ScanMerge {
     pub(crate) fn resolve_dispute(&mut self, sources: ScanSources) {
         self.first_id += self.streams.len();
         self.streams.clear();
-        self.probes_due.clear();
         self.merge = self.merge.after_dispute();
         self.replicas_per_key = sources.replicas_per_key;
         self.add_sources(sources.sources, None);
@@ -344,13 +308,7 @@ impl ScanMerge {
             Some(_) => LISTING_ROWS_PER_ENTRY,
             None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
         };
-        self.streams.extend(sources.into_iter().map(|source| Stream {
-            source,
-            is_abandoned: false,
-            rows_max,
-            search: None,
-            projection: Projection::Values,
-        }));
+        self.streams.extend(sources.into_iter().map(|source| Stream { source, is_abandoned: false, rows_max }));
     }
 
     /// The number of rows to request for one page. With a limit, a row of the response is in a given one of S sources
@@ -375,18 +333,8 @@ impl ScanMerge {
     /// Adds a page that was requested. Fails if its rows are out of order or out of range, so that its source cannot be
     /// trusted.
     pub(crate) fn add(&mut self, id: usize, page: Page) -> Result<(), InvalidPage> {
-        let at = id.checked_sub(self.first_id).ok_or(InvalidPage)?;
-        let Page { rows, resume, .. } = page;
-        let (rows, resume) = match &mut self.streams.get_mut(at).ok_or(InvalidPage)?.search {
-            Some(search) => {
-                let Some(page) = search.on_probe(&rows, resume.as_deref())? else {
-                    self.probes_due.push(at);
-                    return Ok(());
-                };
-                page
-            }
-            None => (rows, resume),
-        };
+        let at = id.checked_sub(self.first_id).filter(|at| *at < self.streams.len()).ok_or(InvalidPage)?;
+        let Page { rows, resume, omits_dead_rows } = page;
         let within = |row: Row<'_>| {
             self.query.from.as_deref().is_none_or(|from| row.key >= from)
                 && self.query.to.as_deref().is_none_or(|to| row.key <= to)
@@ -399,12 +347,10 @@ impl ScanMerge {
             self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
         }
         let lacks_size = |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
-        let rows = match (self.query.writer.projection, self.streams[at].projection) {
-            (Projection::Sizes, Projection::Values) => rows.to_sizes(),
-            (Projection::Sizes, _) if rows.iter().any(lacks_size) => return Err(InvalidPage),
-            _ => rows,
-        };
-        self.merge.add(at, rows, resume, page.omits_dead_rows)
+        if self.query.writer.projection == Projection::Sizes && rows.iter().any(lacks_size) {
+            return Err(InvalidPage);
+        }
+        self.merge.add(at, rows, resume, omits_dead_rows)
     }
 
     /// Appends the rows that are available, until `out` holds `bytes_max` bytes. A scan with a limit then ends.

@@ -22,7 +22,6 @@ use crate::base::limits::{
     RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX,
     SCANS_WITH_JOINED_PAGES_MAX,
 };
-use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
@@ -54,11 +53,6 @@ impl ScanContext<'_> {
 
     fn has_just_started(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.members.peers.has_just_started())
-    }
-
-    fn has_protocol_version(&self, node: NodeId, first: u16) -> bool {
-        let cluster = self.cluster.as_ref();
-        cluster.is_some_and(|cluster| cluster.members.peers.has_protocol_version(node, first))
     }
 }
 

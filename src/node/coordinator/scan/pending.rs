@@ -124,7 +124,7 @@ impl PendingScan {
         self.merge.wanted_bytes = self.wanted_bytes(&core.shards.memory);
         // A page request that fails replaces its source, which can make further pages necessary.
         while self.failure.is_none()
-            && let Some(request) = self.merge.next_page_request(|node, first| core.has_protocol_version(node, first))
+            && let Some(request) = self.merge.next_page_request()
         {
             self.request_page(core, request);
         }
@@ -144,7 +144,7 @@ impl PendingScan {
     }
 
     fn request_page(&mut self, core: &mut ScanContext<'_>, request: PageRequest) {
-        let PageRequest { id, source, range, with_options, rows_max } = request;
+        let PageRequest { id, source, range, rows_max } = request;
         let (Some(node), Some(cluster)) = (source.node, &mut core.cluster) else {
             let reply_to = ReplyTo::ScanPage { scan: self.ticket, source: id };
             return core.shards.scan(source.shard, range, rows_max, reply_to);
@@ -155,7 +155,7 @@ impl PendingScan {
             return self.replan(core);
         }
         let deadline = core.shards.rt.now() + cluster.members.config.timeout;
-        let message = page_request(source.shard, &range, rows_max, with_options);
+        let message = page_request(source.shard, &range, rows_max);
         let tag = RequestKind::Page(id).tag(self.ticket);
         let sent = peers.send(node, self.replicas.group, tag, &message);
         if sent.is_err() {

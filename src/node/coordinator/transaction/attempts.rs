@@ -298,7 +298,8 @@ impl<'a> Attempt<'a> {
     /// Gives the writes their version, and decides the transaction.
     async fn commit(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
         let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
-        if let Some(version) = self.registers.commit_versions(self.id.started_ms, seen, 1).await {
+        if !bugs::is_active(Bug::LockBallotAsVersion) {
+            let version = self.registers.commit_versions(self.id.started_ms, seen, 1).await;
             evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
         }
         let record = Record::new(self.id, RecordState::Committed, self.transaction.locks(&self.locks, evaluated));

@@ -24,12 +24,12 @@ pub(super) struct Intents<'a, 's> {
 }
 
 impl Sizes {
-    /// Asks the proposers of the keys, unless there are few keys or a member is too old. Returns the lengths that they
-    /// have told, and the failure of any other.
+    /// Asks the proposers of the keys, unless there are few keys. Returns the lengths that they have told, and the
+    /// failure of any other.
     pub(super) async fn measure(registers: &Registers, locks: &[Lock<'_>]) -> (Sizes, Result<(), Failure>) {
         let mut sizes = Sizes::default();
         let mut result = Ok(());
-        if locks.len() <= TRANSACTION_UNMEASURED_KEYS_MAX || !registers.are_members_upgraded().await {
+        if locks.len() <= TRANSACTION_UNMEASURED_KEYS_MAX {
             return (sizes, result);
         }
         for wave in registers.waves(locks, |lock| registers.propose(lock.key, Command::Measure, Needed::Majority)) {

@@ -53,7 +53,6 @@ use crate::node::shards::Shards;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure, MsgKind, Reply, TransactionRequest, broadcast};
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
-use crate::wire::hello::PROTOCOL_VERSION_GROUP_COMMIT;
 
 /// The transactions of one core.
 pub(super) struct Transactions {
@@ -162,7 +161,7 @@ impl Coordinator {
         }
         self.transactions.quota.acquire(tenant);
         let items = &request.items;
-        let merges = may_merge(items) && self.replicas().all_have_protocol_version(PROTOCOL_VERSION_GROUP_COMMIT);
+        let merges = may_merge(items);
         let written = items.iter().filter(|item| merges && item.write.is_some()).map(|item| &item.key);
         let keys: Vec<u64> = written.clone().map(|key| KeyHash::of(key).fingerprint()).collect();
         let lead = self.transactions.registers.tunables.popular_key_lead;

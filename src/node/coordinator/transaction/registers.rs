@@ -29,7 +29,6 @@ use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply, Transac
 use crate::node::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
-use crate::wire::hello::PROTOCOL_VERSION_COMMIT_VERSIONS;
 
 /// The pause before a failed operation is repeated, and between two checks of a backup's hold.
 pub(in crate::node::coordinator) const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -150,24 +149,13 @@ impl Registers {
         self.change_record(TransactionStep::Release, id)
     }
 
-    /// True if all members know commit versions, [`Command::Measure`] and [`Command::Expire`].
-    pub(super) async fn are_members_upgraded(&self) -> bool {
-        self.call(|coordinator| coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS))
-            .await
-    }
-
     /// Assigns `count` consecutive versions above `started_ms`, and above those of `seen` that a correct clock can have
-    /// given. Returns the highest, or `None` while a member could apply it under a lower ballot.
-    pub(super) async fn commit_versions(&self, started_ms: u64, seen: Vec<Version>, count: u64) -> Option<Version> {
+    /// given. Returns the highest.
+    pub(super) async fn commit_versions(&self, started_ms: u64, seen: Vec<Version>, count: u64) -> Version {
         let assign = move |coordinator: &mut Coordinator| {
             if bugs::is_active(Bug::CommitVersionFromClock) {
-                return Some(
-                    Version {
-                        origin: coordinator.shards.clock.current().origin,
-                        ..Version::at_ms(coordinator.shards.wall_ms)
-                    }
-                    .with_meta(true),
-                );
+                let origin = coordinator.shards.clock.current().origin;
+                return Version { origin, ..Version::at_ms(coordinator.shards.wall_ms) }.with_meta(true);
             }
             if coordinator.cluster.is_none() {
                 // All versions come from this node's own cores, so none is too far ahead to be followed.
@@ -177,9 +165,7 @@ impl Registers {
             let horizon = coordinator.shards.horizon().max(fastest_clock);
             let within_horizon = seen.into_iter().filter(|version| *version <= horizon);
             let highest = within_horizon.fold(Version::at_ms(started_ms), Version::max);
-            let is_upgraded = coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS);
-            (is_upgraded && !bugs::is_active(Bug::LockBallotAsVersion))
-                .then(|| coordinator.shards.reserve_versions_above(highest, count).with_meta(true))
+            coordinator.shards.reserve_versions_above(highest, count).with_meta(true)
         };
         self.call(assign).await
     }

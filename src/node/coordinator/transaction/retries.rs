@@ -215,8 +215,8 @@ impl Transaction {
     /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits for them to expire
     /// on every clock. Returns the number of steps that this counts as, which is at least one.
     async fn make_final(&self, registers: &Registers, expiries: &[(usize, RecentExpiry)], mut steps_max: u32) -> u32 {
-        let may_store = self.may_lock_reads && registers.are_members_upgraded().await;
-        let is_stored = |(_, expiry): &(usize, RecentExpiry)| may_store && (self.is_standalone || !expiry.is_plain);
+        let is_stored =
+            |(_, expiry): &(usize, RecentExpiry)| self.may_lock_reads && (self.is_standalone || !expiry.is_plain);
         let (stored, mut awaited): (Vec<_>, Vec<_>) = expiries.iter().copied().partition(is_stored);
         let store = |(at, expiry): &(usize, RecentExpiry)| {
             registers.propose(&self.items[*at].key, Command::Expire(expiry.version), Needed::Majority)

@@ -25,7 +25,7 @@ pub(crate) struct LocalIdentity {
 /// The reason why an inbound handshake is rejected. Each variant holds the text for the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HandshakeRejection {
-    /// The connecting node does not belong to this cluster, or has different settings.
+    /// The connecting node does not belong to this cluster, has different settings, or is too old.
     Mismatch(String),
     /// The connecting node has another data directory than the known one, or is not a member in the current epoch. The
     /// text says what to do.

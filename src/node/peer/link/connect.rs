@@ -2,8 +2,8 @@
 //!
 //! The handshake is an HTTP upgrade, and has three possible results:
 //!
-//! - Status 101, with matching settings and a valid proof of the secret: the link opens, unless `Membership` rejects
-//!   the peer's identity or detects a rollback.
+//! - Status 101, with a recent version, matching settings and a valid proof of the secret: the link opens, unless
+//!   `Membership` rejects the peer's identity or detects a rollback.
 //! - Status 503: the failure is transient, and the link reconnects soon.
 //! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
 
@@ -26,10 +26,8 @@ use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;
 use crate::rt::tls::is_tls_failure;
-use crate::wire::epochs::{epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation};
 use crate::wire::hello::{
-    Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced, protocol_version,
-    put_initiator_core, put_protocol_version,
+    Hello, HelloRequest, HelloResponse, MAJORITY_LIST_SUFFIX, PROTOCOL_VERSION, Purpose, TOPOLOGY_MISMATCH_PREFIX,
 };
 use crate::wire::key_groups;
 use crate::wire::protocol::Message;
@@ -43,7 +41,8 @@ const UNRESOLVED_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MISMATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Peers {
-    /// Builds this node's handshake message for core `core` of the node named `to`.
+    /// Builds this node's handshake message for core `core` of the node named `to`. The caller adds the purge
+    /// watermark for a link, and the partitioner for an RPC.
     pub(crate) fn hello<'a>(&'a self, to: &'a str, core: u16, nonce: u64) -> Hello<'a> {
         Hello {
             from: self.config.own_name(),
@@ -54,6 +53,11 @@ impl Peers {
             fields: &self.identity.fields,
             nonce,
             secret: self.secrets.is_some(),
+            protocol_version: PROTOCOL_VERSION,
+            epoch: self.member_table.epoch.number,
+            seen_generation: self.generation_of(to),
+            purged_ms: 0,
+            partitioner: Partitioner::UNGROUPED,
         }
     }
 
@@ -92,13 +96,9 @@ impl Peers {
         }
         let nonce = self.rt.entropy();
         let core = if self.peers[link_id.node.index()].shards == 0 { self.rt.core() as u16 } else { link_id.core };
-        let hello = self.hello(name, core, nonce);
-        let mut head = hello.request_head(&address.to_string());
-        put_initiator_core(&mut head, self.rt.core() as u16);
-        put_protocol_version(&mut head);
-        put_epoch(&mut head, self.member_table.epoch.number);
-        put_seen_generation(&mut head, self.generation_of(name));
-        put_purged(&mut head, purged_ms);
+        let hello = Hello { purged_ms, ..self.hello(name, core, nonce) };
+        let purpose = Purpose::Link { initiator_core: self.rt.core() as u16 };
+        let head = HelloRequest { hello, purpose }.head(&address.to_string());
         let link = self.link(link_id);
         link.state = LinkState::Handshaking { token, since: now, nonce };
         link.out = SendBuffer::new(head);
@@ -143,6 +143,7 @@ impl Peers {
                 return None;
             }
         };
+        self.peers[link_id.node.index()].is_too_old = false;
         if head.status != 101 {
             self.on_handshake_rejected(net, link_id, head.status, head.body);
             return None;
@@ -157,11 +158,6 @@ impl Peers {
         let name = self.member_table.name(link_id.node).to_owned();
         let mine = self.hello(&name, answer.hello.core, nonce);
         let accepted = LinkProofs::of_response(&answer, &mine, self.secrets_for(net.binding(token)).as_ref());
-        let peer_epoch = epoch(fields::pairs(head.fields()));
-        if accepted.is_ok() && peer_epoch != self.member_table.epoch.number {
-            self.newest_epoch_seen = self.newest_epoch_seen.max(peer_epoch);
-            self.epoch_mismatch.push(name);
-        }
         let proofs = match accepted {
             Ok(proofs) => proofs.map(Box::new),
             Err(refusal) => {
@@ -169,19 +165,27 @@ impl Peers {
                 return None;
             }
         };
-        let pairs = || fields::pairs(head.fields());
+        // Nothing that an old member says is recorded, so it counts as one that is down.
+        if let Err(why) = answer.hello.check_version() {
+            self.peers[link_id.node.index()].is_too_old = true;
+            self.on_mismatch(net, link_id, &why);
+            return None;
+        }
+        if answer.hello.epoch != self.member_table.epoch.number {
+            self.newest_epoch_seen = self.newest_epoch_seen.max(answer.hello.epoch);
+            self.epoch_mismatch.push(name);
+        }
         self.events.push_back(LinkEvent::Handshake(Handshake {
             link_id,
             token,
             node_uuid: answer.hello.node,
-            epoch: peer_epoch,
+            epoch: answer.hello.epoch,
             core: answer.hello.core,
             cores: answer.cores,
             shards: answer.shards,
-            protocol_version: protocol_version(pairs()),
-            seen_generation: seen_generation(pairs()),
-            purged_ms: purged(pairs()),
-            is_replacement: is_replaced(pairs()),
+            seen_generation: answer.hello.seen_generation,
+            purged_ms: answer.hello.purged_ms,
+            is_replacement: answer.is_replacement,
             proofs,
         }));
         Some(consumed)

@@ -13,7 +13,6 @@ use crate::cluster::PeerState;
 use crate::cluster::epoch::Epoch;
 use crate::node::peer::membership::member_table::Role;
 use crate::rt::net::Net;
-use crate::wire::hello::PROTOCOL_VERSION_EPOCHS;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
@@ -40,12 +39,6 @@ impl Peers {
             let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
             if self.member_table.others.contains(&node) && (!others.contains(&node) || since(&before) != since(epoch)) {
                 joiners.push(node);
-            }
-            if epoch.number > 0
-                && let Some(version) = &mut self.peers[node.index()].protocol_version
-            {
-                // Every member of such an epoch supports epochs, so an older version on record is out of date.
-                *version = PROTOCOL_VERSION_EPOCHS.max(*version);
             }
         }
         self.clocks.set_members(&self.member_table.others, self.peers.len());
@@ -74,16 +67,15 @@ impl Peers {
         self.announce_watermark(self.oldest_epoch);
     }
 
-    /// Closes all links to a node and resets its state, except for its address and protocol version.
+    /// Closes all links to a node and resets its state, except for its address.
     fn disconnect(&mut self, net: &mut Net, node: NodeId) {
         let now = self.rt.now();
         let peer = &self.peers[node.index()];
         let address = peer.address;
-        let protocol_version = peer.protocol_version;
         for token in peer.links.iter().filter_map(|link| link.state.token()).collect::<Vec<_>>() {
             self.close_connection(net, node, token);
         }
-        self.peers[node.index()] = Peer { protocol_version, ..Peer::new(address, now) };
+        self.peers[node.index()] = Peer::new(address, now);
         self.detector.add_member(node, now);
     }
 

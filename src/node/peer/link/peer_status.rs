@@ -1,4 +1,4 @@
-//! What a core has learned about each peer over its links: whether the peer is up, its version, shards and generation,
+//! What a core has learned about each peer over its links: whether the peer is up, its shards and generation,
 //! and whether scans should use it.
 
 use std::time::Duration;
@@ -12,10 +12,7 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::{
-    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_WATCH,
-    PROTOCOL_VERSION_ZONE_REPLICAS,
-};
+use crate::wire::hello::describe_too_old;
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -67,9 +64,16 @@ impl Peers {
         self.peers[node.index()].mismatch
     }
 
-    /// True if the member runs a version that supports neither row metadata nor Paxos promises.
-    pub(crate) fn predates_paxos(&self, node: NodeId) -> bool {
-        self.predates(node, PROTOCOL_VERSION_PAXOS)
+    /// True if the member is refused because its release is older than the previous one.
+    pub(crate) fn is_too_old(&self, node: NodeId) -> bool {
+        self.peers[node.index()].is_too_old
+    }
+
+    /// Names the members that are too old, if there are any, and says what to do.
+    pub(crate) fn upgrade_warning(&self) -> Option<String> {
+        let old = self.others().filter(|node| self.is_too_old(*node));
+        let names: Vec<&str> = old.map(|node| self.member_table.name(node)).collect();
+        (!names.is_empty()).then(|| describe_too_old(&names.join(", "), self.config.own_name()))
     }
 
     /// Returns the number of cores of a peer, or 1 before the first handshake.
@@ -90,50 +94,6 @@ impl Peers {
         !peer.full_shards.is_empty() && hashes.any(is_full)
     }
 
-    /// Returns the protocol version that the member is known to have at least. A member that has not reported a version
-    /// supports epochs if the membership has ever changed.
-    fn protocol_version_min(&self, node: NodeId) -> Option<u16> {
-        let implied = (self.member_table.epoch.number > 0).then_some(PROTOCOL_VERSION_EPOCHS);
-        self.peers[node.index()].protocol_version.or(implied)
-    }
-
-    /// True if the member is known to support status and watch messages.
-    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
-        self.protocol_version_min(node) >= Some(PROTOCOL_VERSION_WATCH)
-    }
-
-    /// True if the member is known to support membership changes.
-    pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
-        self.protocol_version_min(node) >= Some(PROTOCOL_VERSION_EPOCHS)
-    }
-
-    /// True if the protocol version that the member last reported supports replicas per zone.
-    pub(crate) fn supports_zone_replicas(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_ZONE_REPLICAS)
-    }
-
-    /// True if the protocol version that the member last reported is at least `first`.
-    pub(crate) fn has_protocol_version(&self, node: NodeId, first: u16) -> bool {
-        self.peers[node.index()].protocol_version >= Some(first)
-    }
-
-    /// True if the member is known to have a protocol version below `first`.
-    pub(crate) fn predates(&self, node: NodeId, first: u16) -> bool {
-        self.peers[node.index()].protocol_version.is_some_and(|version| version < first)
-    }
-
-    pub(crate) fn any_predates(&self, first: u16) -> bool {
-        self.others().any(|node| self.predates(node, first))
-    }
-
-    /// True unless a member that is not down runs a version that chooses proposers by ring order alone.
-    pub(crate) fn all_choose_proposers_by_latency(&self) -> bool {
-        self.member_table.others.iter().all(|node| {
-            self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SUCCESSORS)
-                || self.state(*node) == PeerState::Down
-        })
-    }
-
     /// Returns the last error of a link to the member. It is empty once a link is open.
     pub(crate) fn last_error(&self, node: NodeId) -> &str {
         &self.peers[node.index()].last_error
@@ -150,11 +110,6 @@ impl Peers {
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
         snapshot.add(Metric::CrossZoneBytes, self.cross_zone_bytes);
         snapshot.peers = self.latencies.reports();
-    }
-
-    /// Records the protocol version that a member has reported. Returns true if it has changed.
-    pub(in crate::node::peer) fn record_protocol_version(&mut self, node: NodeId, version: u16) -> bool {
-        self.peers[node.index()].protocol_version.replace(version) != Some(version)
     }
 
     /// True if any link to the member is open.

@@ -142,7 +142,7 @@ pub(crate) struct ReceivedResponse {
 /// The reason why a request was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotSent {
-    /// No link is open, or the peer's version is too old for the message.
+    /// No link is open.
     Down,
     /// The limit on outstanding requests or their bytes has been reached.
     Busy,
@@ -252,11 +252,7 @@ impl Peers {
         request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
-        let peer = &mut self.peers[node.index()];
-        if peer.protocol_version.is_some_and(|version| message.is_too_new_for(version)) {
-            return Err(NotSent::Down);
-        }
-        let core = peer.core_for(hash).ok_or(NotSent::Down)? as u16;
+        let core = self.peers[node.index()].core_for(hash).ok_or(NotSent::Down)? as u16;
         self.send_on(now, LinkId { node, core }, request, message)
     }
 

@@ -4,7 +4,6 @@ use super::peers::Peers;
 use super::state::LinkId;
 use crate::rt::net::Net;
 use crate::rt::tls::Binding;
-use crate::wire::hello::PROTOCOL_VERSION_RENEWED_PROOFS;
 use crate::wire::protocol::{Message, frame};
 use crate::wire::secrets::Secrets;
 
@@ -25,13 +24,12 @@ impl Peers {
     }
 
     fn check_proofs(&mut self, net: &mut Net, link_id: LinkId, secrets: &Secrets) {
-        let expects_proofs = self.has_protocol_version(link_id.node, PROTOCOL_VERSION_RENEWED_PROOFS);
         let link = self.link(link_id);
         let (Some(token), Some(proofs)) = (link.state.token(), &mut link.proofs) else { return };
         let secrets = secrets.bound_to(net.binding(token));
         if !proofs.verify(&secrets) {
             self.drop_link(net, link_id, "its cluster secret has been removed here");
-        } else if expects_proofs && let Some(mac) = proofs.renew(&secrets) {
+        } else if let Some(mac) = proofs.renew(&secrets) {
             frame::put(link.out.tail(), 0, &Message::Proof { mac });
             self.to_flush.push(token);
         }

@@ -46,8 +46,8 @@ pub(in crate::node::peer) struct Peer {
     pub address: usize,
     /// The peer's number of shards, or 0 before the first handshake.
     pub shards: u16,
-    /// The protocol version that the peer last reported (`wire::hello::protocol_version`), or `None` if it is unknown.
-    pub protocol_version: Option<u16>,
+    /// True if the peer's last handshake response had a protocol version that this release no longer accepts.
+    pub is_too_old: bool,
     /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
     pub last_error: String,
     /// True if this node and the peer reject each other's handshakes, in either direction, because their settings
@@ -134,7 +134,6 @@ pub(in crate::node::peer) struct Handshake {
     pub core: u16,
     pub cores: u16,
     pub shards: u16,
-    pub protocol_version: u16,
     /// The latest generation that the peer has seen of this node.
     pub seen_generation: Option<Generation>,
     /// The time up to which the peer has purged tombstones.
@@ -250,7 +249,7 @@ impl Peer {
             links: vec![Link::new(Some(connect_at))],
             address,
             shards: 0,
-            protocol_version: None,
+            is_too_old: false,
             last_error: String::new(),
             mismatch: false,
             has_other_member_list: false,

@@ -11,10 +11,10 @@ use crate::node::shared::mesh::InboundPeer;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;
 use crate::rt::tls::Binding;
-use crate::wire::hello::{Field, Hello};
+use crate::wire::hello::{Field, Hello, HelloRequest, HelloResponse, Purpose};
 use crate::wire::proof::HandshakeContext;
-use crate::wire::secrets::{LinkProofs, Secrets};
-use crate::wire::{epochs, hello, key_groups, proof};
+use crate::wire::secrets::LinkProofs;
+use crate::wire::{hello, proof};
 
 impl Membership {
     /// Validates the header fields of another node's upgrade request. Returns the core that is to serve the connection,
@@ -24,62 +24,51 @@ impl Membership {
         request_fields: &[u8],
         binding: Option<Binding>,
     ) -> Result<(usize, InboundPeer), HandshakeRejection> {
-        let pairs = fields::pairs(request_fields);
-        let remote_core = hello::initiator_core(pairs.iter().copied());
-        let protocol_version = hello::protocol_version(pairs.iter().copied());
-        let is_rpc = epochs::is_rpc(pairs.iter().copied());
-        let epoch = epochs::epoch(pairs.iter().copied());
-        let seen_generation = epochs::seen_generation(pairs.iter().copied());
-        let purged_ms = epochs::purged(pairs.iter().copied());
-        let partitioner = key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
-        let theirs = Hello::read_request(pairs).map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
+        let request = HelloRequest::read(fields::pairs(request_fields));
+        let HelloRequest { hello: theirs, purpose } =
+            request.map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
+        // This check comes first, because a refusal of its identity or its topology could stop an old node serving.
+        theirs.check_version().map_err(|why| self.reject_handshake(theirs.from, why))?;
         let identity = &*self.peers.identity;
-        let core = if is_rpc { 0 } else { theirs.core % identity.cores };
+        let core = if purpose == Purpose::Rpc { 0 } else { theirs.core % identity.cores };
         let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
-        if is_rpc {
+        mine.purged_ms = self.rollback_guard.tombstones.purged_ms;
+        if purpose == Purpose::Rpc {
             mine.topology = theirs.topology;
+            mine.partitioner = self.partitioner_for(theirs.partitioner);
             hello::check_compatible(&mine, &theirs)
                 .map_err(|mismatch| self.reject_handshake(theirs.from, mismatch.to_string()))?;
         } else {
-            self.check_link_allowed(&mine, &theirs, epoch)?;
+            self.check_link_allowed(&mine, &theirs)?;
             // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
             // node from serving.
             let guard = &self.rollback_guard;
-            if guard.is_behind(&self.peers, seen_generation) || guard.may_lack_purged_tombstones(&self.peers, purged_ms)
+            if guard.is_behind(&self.peers, theirs.seen_generation)
+                || guard.may_lack_purged_tombstones(&self.peers, theirs.purged_ms)
             {
                 let why = "it may run on an old copy of its data directory";
                 return Err(HandshakeRejection::TryLater(why.to_owned()));
             }
         }
-        let secrets = self.peers.secrets_for(binding);
         let context = HandshakeContext::of(&theirs, &mine);
-        let mut head = mine.answer_head(&theirs, identity.cores, identity.shards, secrets.as_ref().map(Secrets::first));
-        self.put_state(&mut head, theirs.from);
-        if is_rpc {
-            key_groups::put_partitioner(&mut head, self.partitioner_for(partitioner));
-        }
+        let secrets = self.peers.secrets_for(binding);
+        let proofs = secrets.map(|secrets| Box::new(LinkProofs::new(proof::Role::Answerer, context, &secrets)));
+        let response = HelloResponse {
+            hello: mine,
+            cores: identity.cores,
+            shards: identity.shards,
+            proof: proofs.as_ref().map(|proofs| proofs.sent),
+            is_replacement: self.known_members.replaced.contains(theirs.from),
+        };
         let inbound = InboundPeer {
             name: theirs.from.to_owned(),
-            core: remote_core,
-            protocol_version,
-            is_rpc,
-            partitioner,
-            proofs: secrets.map(|secrets| Box::new(LinkProofs::new(proof::Role::Answerer, context, &secrets))),
-            unsent: SendBuffer::new(head),
+            purpose,
+            partitioner: theirs.partitioner,
+            proofs,
+            unsent: SendBuffer::new(response.head()),
             input: Vec::new(),
         };
         Ok((usize::from(core), inbound))
-    }
-
-    /// Adds the state of this node to its response to the node called `name`.
-    fn put_state(&self, head: &mut Vec<u8>, name: &str) {
-        hello::put_protocol_version(head);
-        epochs::put_epoch(head, self.peers.member_table.epoch.number);
-        epochs::put_seen_generation(head, self.peers.generation_of(name));
-        epochs::put_purged(head, self.rollback_guard.tombstones.purged_ms);
-        if self.known_members.replaced.contains(name) {
-            hello::put_replaced(head);
-        }
     }
 
     /// Returns the partitioner to report to the sender of an RPC. A node that waits to join without a group separator
@@ -89,8 +78,9 @@ impl Membership {
         if self.peers.member_table.role == Role::Waiting && !own.has_groups() { theirs } else { own }
     }
 
-    /// Checks whether the connecting node, which is in `epoch`, may open a link.
-    fn check_link_allowed(&self, mine: &Hello<'_>, theirs: &Hello<'_>, epoch: u64) -> Result<(), HandshakeRejection> {
+    /// Checks whether the connecting node may open a link.
+    fn check_link_allowed(&self, mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), HandshakeRejection> {
+        let epoch = theirs.epoch;
         let member_table = &self.peers.member_table;
         let identity_check = self.known_members.validate(&self.peers, theirs.from, theirs.node, epoch);
         let settings_check = hello::check_compatible(mine, theirs);
@@ -152,7 +142,6 @@ impl Membership {
         if handshake.is_replacement {
             self.on_accepted_as_replacement(node);
         }
-        self.members_file_changed |= self.peers.record_protocol_version(node, handshake.protocol_version);
         self.peers.open(net, handshake);
         self.update_serving_state();
     }

@@ -124,8 +124,6 @@ pub(crate) struct KnownMembers {
     pub identities: Identities,
     /// The names of the members whose data directories were accepted as replacements for earlier ones.
     pub replaced: BTreeSet<String>,
-    /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
-    pub(super) unlisted_protocol_versions: BTreeMap<String, u16>,
     /// The names and identities of newly met members. [`Membership::publish_identities`] drains this list.
     newly_met: Vec<(String, u128)>,
 }

@@ -5,13 +5,16 @@
 //! {"format":1,"members":{"a:8081":"9f86d081884c7d659a2feaa0c55ad015","b:8081":"18c7.."},
 //!  "me":"c:8081","topology":"members=a:8081,b:8081,c:8081;zones=,,;n=3;vnodes=10",
 //!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"],
-//!  "speaks":{"a:8081":2}}\n                                       on one line; the last four only if not empty
+//!  "speaks":{"a:8081":12,"b:8081":12}}\n                          on one line; the last four only if not empty
 //! crc32:1a2b3c4d\n                                                see base/checksummed.rs
 //! ```
 //!
 //! The members and the missing slices are in one file because they must change together. A member that is listed, and
 //! has nothing to send, is never waited for again (`cluster::bootstrap`). A member is therefore left out until it has
 //! reported whether it has rows to send.
+//!
+//! `speaks` gives every member the oldest accepted protocol version, because only a handshake shows a member's present
+//! one. Release 0.17.0 discards its history if it finds a lower number or none.
 //!
 //! `topology` is the member list of the last start. A different list moves slices to other replicas
 //! (`cluster::rebalance`). The slices to send are durably marked as dirty before this file gets the new list, so an
@@ -31,6 +34,7 @@ use crate::cluster::ring::Topology;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
 use crate::rt::Rt;
+use crate::wire::hello::PROTOCOL_VERSION_MIN;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "MEMBERS";
@@ -63,9 +67,8 @@ pub(crate) struct MembersFile {
     pub decided: bool,
     /// The names of the members whose data directories were accepted as replacements for earlier ones.
     pub replaced: BTreeSet<String>,
-    /// The protocol version that each member last reported. A member that was met, has not been removed and is not
-    /// listed here had version 1.
-    pub protocol_versions: BTreeMap<String, u16>,
+    /// True if the file was read with a lower protocol version for some member than it would be written with.
+    pub has_old_versions: bool,
     pub leftovers: Leftovers,
     /// The last confirmed list, while that of the last start is unconfirmed.
     pub confirmed: Option<ConfirmedList>,
@@ -181,7 +184,11 @@ impl MembersFile {
             unconfirmed: self.unconfirmed,
             decided: self.decided,
             fresh: self.fresh,
-            protocol_versions: self.protocol_versions.clone(),
+            protocol_versions: self
+                .identities
+                .iter()
+                .map(|(name, _)| (name.to_owned(), PROTOCOL_VERSION_MIN))
+                .collect(),
             replaced: self.replaced.clone(),
             leftovers: self.leftovers.clone(),
             confirmed: self.confirmed.clone(),
@@ -193,6 +200,8 @@ impl MembersFile {
 
     fn decode(bytes: &[u8]) -> Result<MembersFile, InvalidFile> {
         let json: MembersJson = checksummed::decode(bytes, FORMAT)?;
+        let is_old = |name| json.protocol_versions.get(name).is_none_or(|version| *version < PROTOCOL_VERSION_MIN);
+        let has_old_versions = json.members.keys().any(is_old);
         let mut identities = Identities::default();
         for (name, node) in json.members {
             let node = u128::from_str_radix(&node, 16).map_err(InvalidFile::damaged)?;
@@ -220,7 +229,7 @@ impl MembersFile {
             settled: json.settled,
             provisional: json.provisional,
             ran_alone: json.ran_alone,
-            protocol_versions: json.protocol_versions,
+            has_old_versions,
         })
     }
 
@@ -244,9 +253,12 @@ mod tests {
         assert_eq!(
             String::from_utf8_lossy(&bytes),
             "{\"format\":1,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
-             \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"}}\ncrc32:8485237a\n"
+             \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"},\"speaks\":{\"a:8081\":12,\"b:8081\":12}}\ncrc32:061fcbea\n"
         );
         assert_eq!(MembersFile::decode(&bytes), Ok(stored.clone()));
+        let without_versions = b"{\"format\":1,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
+                                 \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"}}\ncrc32:8485237a\n";
+        assert_eq!(MembersFile::decode(without_versions), Ok(MembersFile { has_old_versions: true, ..stored.clone() }));
         assert!(MembersFile::decode(&bytes[1..]).is_err());
         stored.fresh = true;
         stored.replaced.insert("c:8081".to_owned());

@@ -91,8 +91,7 @@ pub(crate) struct Membership {
     /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
     /// missing.
     members_file: SmallFile,
-    /// True if `MEMBERS` must be rewritten, because the bootstrap state, a peer's protocol version or the member list
-    /// has changed.
+    /// True if `MEMBERS` must be rewritten, because the bootstrap state or the member list has changed.
     members_file_changed: bool,
 }
 

@@ -81,13 +81,7 @@ impl Membership {
                 (true, false) => PendingRows::Clear,
             };
             self.bootstrap.restore(node, pending);
-            let version = stored.protocol_versions.remove(name);
-            // A removed member can return only with a new directory, so its protocol version is unknown.
-            self.peers.peers[node.index()].protocol_version = version
-                .or(stored.identities.has_met(name).then_some(1))
-                .filter(|_| !stored.identities.is_retired(name));
         }
-        self.known_members.unlisted_protocol_versions = std::mem::take(&mut stored.protocol_versions);
         self.bootstrap.mark_incomplete(&stored.missing_slices);
         let was_met = stored.identities != Identities::default();
         if was_met && !stored.fresh {
@@ -97,7 +91,7 @@ impl Membership {
         let now = (self.config.topology.clone(), self.own_name());
         self.members_file_changed = stored.last_start.as_ref() != Some(&now);
         self.serving.is_list_confirmed = !self.members_file_changed && !stored.unconfirmed;
-        self.members_file_changed |= stored.ran_alone;
+        self.members_file_changed |= stored.ran_alone || stored.has_old_versions;
         let fingerprint = |fields: &str| KeyHash::of(fields.as_bytes()).fingerprint();
         self.list_change.list = fingerprint(&config.topology.fields());
         self.list_change.confirmed_list = self.confirmed.as_ref().map(|list| fingerprint(&list.topology));
@@ -206,14 +200,6 @@ impl Membership {
         };
         let mut identities = known.identities.clone();
         identities.forget(with(PendingRows::Unheard));
-        let versions = peers
-            .member_table
-            .names()
-            .iter()
-            .zip(&peers.peers)
-            .filter_map(|(name, peer)| Some((name.clone(), peer.protocol_version?)));
-        let mut unlisted = known.unlisted_protocol_versions.clone();
-        unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
         MembersFile {
             identities,
             last_start: Some((peers.config.topology.clone(), peers.config.own_name().to_owned())),
@@ -222,7 +208,7 @@ impl Membership {
             fresh: bootstrap.is_fresh(),
             unconfirmed: !serving.is_list_confirmed,
             decided: false,
-            protocol_versions: unlisted.into_iter().chain(versions).collect(),
+            has_old_versions: false,
             replaced: known.replaced.clone(),
             leftovers: hand_over.leftovers().clone(),
             confirmed: confirmed.clone().filter(|_| !serving.is_list_confirmed),

@@ -14,7 +14,8 @@
 //!
 //! A node also does not serve if most of the members that it reaches have another member list: either the keys are
 //! placed elsewhere, or the node was removed and has missed deletions. On a tie, the list that a majority has had
-//! before wins.
+//! before wins. Nor does it serve if most of them are too old for it: they still form the cluster, and this node sees
+//! none of their writes.
 //!
 //! Each core has its own serving state, because it is derived from the core's own links.
 //!
@@ -23,7 +24,6 @@
 //! ahead. Once enough members for W and R have responded, a request waits only if it needs more than have done so.
 
 use super::Membership;
-use crate::base::condition::proposal::Proposal;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
@@ -33,9 +33,6 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::epoch_msg::DrainStep;
-use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
-use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
-use crate::wire::protocol::cas::Upgrade;
 
 /// Whether this node may serve clients, as one core sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +46,8 @@ pub(crate) enum ServingState {
     IdentityRejected(NodeId),
     /// This member has another member list, and the members with other lists outvote those that share this node's.
     Outvoted(NodeId),
+    /// The members that are too old for this release outnumber this node and those that it has links to.
+    Upgrading,
 }
 
 /// Decides for one core whether client requests may be served.
@@ -86,10 +85,12 @@ impl ServingGate {
         self.is_list_confirmed |= is_newly_confirmed;
         let has_confirmed_list = |node: &NodeId| peers.peers[node.index()].has_confirmed_list;
         let loses_ties = !self.is_list_confirmed && differing.iter().any(has_confirmed_list);
+        let too_old = peers.others().filter(|node| peers.is_too_old(*node)).count();
         self.state = match peers.others().find(refusing) {
             Some(node) => ServingState::IdentityRejected(node),
             None if differing.len() + usize::from(loses_ties) > agreeing => ServingState::Outvoted(differing[0]),
-            // A node that serves does not become undecided again. Only the two cases above stop it.
+            None if too_old > agreeing => ServingState::Upgrading,
+            // A node that serves does not become undecided again. Only the cases above stop it.
             None if self.state == ServingState::Serving => ServingState::Serving,
             None if peers.others().all(|node| has_reported_or_failed(peers, bootstrap, node)) => ServingState::Serving,
             None => ServingState::Undecided,
@@ -198,40 +199,6 @@ impl Membership {
         self.serving.probe(&mut self.peers, &self.bootstrap, quorums, now)
     }
 
-    /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
-    /// misread them.
-    pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
-        self.check_upgraded(PROTOCOL_VERSION_PAXOS, "conditions and ttl need kvstore 0.5.0 or later")
-    }
-
-    /// Checks whether every member that might become the proposer can decide `proposal`.
-    pub(crate) fn may_request(&self, proposal: &Proposal) -> Result<(), NotServing> {
-        Upgrade::needed_for(proposal)
-            .map_or(Ok(()), |upgrade| self.check_upgraded(upgrade.protocol_version, upgrade.requirement))
-    }
-
-    /// Fails if a member is too old for transactions.
-    pub(crate) fn may_transact(&self) -> Result<(), NotServing> {
-        let Upgrade { protocol_version, requirement } = Upgrade::TRANSACTIONS;
-        self.check_upgraded(protocol_version, requirement)
-    }
-
-    /// Fails if a member is too old to keep history.
-    pub(crate) fn may_read_past(&self) -> Result<(), NotServing> {
-        self.check_upgraded(PROTOCOL_VERSION_HISTORY, "reading the past needs kvstore 0.11.0")
-    }
-
-    /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
-    fn check_upgraded(&self, first: u16, requirement: &str) -> Result<(), NotServing> {
-        let old = self.peers.others().filter(|peer| self.peers.predates(*peer, first));
-        let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
-        if old.is_empty() {
-            return Ok(());
-        }
-        let why = format!("{requirement} on every member; nothing was done; upgrade and start {}", old.join(", "));
-        Err(NotServing { code: "upgrading", why })
-    }
-
     /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
     /// own clients.
     pub(crate) fn may_propose(&self) -> bool {
@@ -256,6 +223,10 @@ impl Membership {
                     member_table.name(node)
                 ),
             ),
+            ServingState::Upgrading => {
+                let warning = self.peers.upgrade_warning().unwrap_or_default();
+                ("upgrading", format!("nothing was done, because {warning}"))
+            }
             ServingState::Serving if write && self.serving.has_no_clock_bound => (
                 "clock_skew",
                 "this node's clock was set back, and its disk refuses the file CLOCK, without which versions could \

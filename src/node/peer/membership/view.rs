@@ -22,7 +22,7 @@ impl Membership {
         &mut self,
         has_dirty_slices: Vec<bool>,
         owes_slices: bool,
-        users: impl Iterator<Item = (&'a str, Option<u16>)>,
+        users: impl Iterator<Item = (&'a str, u16)>,
         port: &mut Port<Msg>,
     ) {
         let core = self.rt.core();
@@ -75,7 +75,7 @@ impl Membership {
         let mut cores: Vec<_> = links.filter(|(user, _)| *user == node).map(|(_, core)| *core).collect();
         cores.sort_unstable();
         cores.dedup();
-        cores.contains(&None) || cores.len() >= self.peers.cores(node)
+        cores.len() >= self.peers.cores(node)
     }
 
     /// Remembers the members that use this node. Otherwise the restart of one would make all recently started nodes
@@ -113,7 +113,10 @@ impl Membership {
                 || !self.serving.has_probed_peers
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
-            refused: matches!(self.serving.state, ServingState::IdentityRejected(_) | ServingState::Outvoted(_)),
+            refused: matches!(
+                self.serving.state,
+                ServingState::IdentityRejected(_) | ServingState::Outvoted(_) | ServingState::Upgrading
+            ),
             skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.serving.has_no_clock_bound,
             no_clock_bound: self.serving.has_no_clock_bound,
             ahead_tenths: -self.peers.clocks.offset_ms() / 100,

@@ -19,7 +19,6 @@ use crate::node::peer::membership::Membership;
 use crate::node::reconfig::transfer::{Delay, PAGE_BYTES};
 use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shared::task::Oneshot;
-use crate::wire::hello::PROTOCOL_VERSION_PULLS;
 use crate::wire::protocol::RefusalReason;
 use crate::wire::protocol::moving::{MoveRequest, Pull, ShardOf};
 
@@ -105,11 +104,8 @@ impl<'a> Sources<'a> {
     /// Finds the sources of `part`. Their rows begin after the key `after`.
     pub(super) async fn open(pulling: &'a Pulling, part: ShardOf, after: Vec<u8>) -> Result<Sources<'a>, Interruption> {
         let senders = pulling.senders.clone();
-        let list = pulling.calls.call(move |(_, parts)| {
+        let list = pulling.calls.call(move |(_, parts)| -> Result<Vec<Source>, Interruption> {
             let peers = &parts.members.peers;
-            if peers.any_predates(PROTOCOL_VERSION_PULLS) {
-                return Err(Interruption::Declined("a member runs an older version".to_owned()));
-            }
             let mut list = Vec::new();
             for sender in senders {
                 for shard in sender.shards_for(peers, part)? {
@@ -206,7 +202,7 @@ impl<'a> Sources<'a> {
             PeerResponse::Refused(RefusalReason::Unreadable) => {
                 Err(Delay::Failed(format!("{name} cannot read some of its rows")))
             }
-            // The sender may return with another version, or with other shards.
+            // The sender may return with other shards.
             _ => Ok(Err(Interruption::Failed(format!("{name} cannot be reached")))),
         };
         self.pulling.transfer.retry(attempt).await.ok_or(Interruption::Over)?

@@ -26,10 +26,9 @@ use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shards::Shards;
 use crate::node::shared::task::Oneshot;
 use crate::store::history::transfer::END_POSITION;
-use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::history::HistoryMessage;
-use crate::wire::protocol::scan::Scan;
+use crate::wire::protocol::scan::{Scan, ScanOptions};
 
 /// How long a member that is not down is asked again how far its history reaches.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -122,12 +121,11 @@ impl Streaming {
         Some(sent)
     }
 
-    /// Returns a member's shards that share keys with the local `shard`, unless the member is down or too old.
+    /// Returns a member's shards that share keys with the local `shard`, unless the member is down.
     async fn shards_of(&self, node: NodeId, shard: u16) -> Option<Range<u16>> {
         let theirs = self.calls.call(move |(_, parts)| {
             let peers = &parts.members.peers;
-            let is_usable =
-                peers.state(node) != PeerState::Down && peers.has_protocol_version(node, PROTOCOL_VERSION_HISTORY);
+            let is_usable = peers.state(node) != PeerState::Down;
             // The number is 0 before the first handshake.
             Some(peers.shards(node)).filter(|count| is_usable && *count > 0)
         });
@@ -173,7 +171,7 @@ impl Streaming {
                     after: after.as_deref(),
                     to: None,
                     slices: Some(Box::new(source.slices)),
-                    options: None,
+                    options: ScanOptions::default(),
                 };
                 peers.ask(source.node, None, &Message::Scan(scan))
             };

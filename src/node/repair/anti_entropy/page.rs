@@ -23,7 +23,6 @@ use crate::node::shared::task::Oneshot;
 use crate::store::scan::blobs::may_lack_value;
 use crate::store::{ReadError, Store};
 use crate::wire::anti_entropy::{Compare, KeyVersion, RangeDigest, RepairFilter};
-use crate::wire::hello::PROTOCOL_VERSION_TIMELINE;
 use crate::wire::protocol::{Message, RefusalReason};
 
 // Any page fits into a frame, because a page ends with the row that reaches its byte limit.
@@ -69,10 +68,7 @@ impl AntiEntropyTask {
         if kind == PassKind::Full {
             return self.compare_page(kind, job, after).await;
         }
-        let has_timeline = move |core: &mut RepairParts<'_>| {
-            core.members.peers.has_protocol_version(job.node, PROTOCOL_VERSION_TIMELINE)
-        };
-        if after.is_none() && self.task.calls.call(has_timeline).await {
+        if after.is_none() {
             let timeline = self.timeline(job).await?;
             self.call(move |passes, core| passes.routine.on_first_timeline(core, job, &timeline)).await;
         }

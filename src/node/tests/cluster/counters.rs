@@ -1,6 +1,5 @@
 //! Tests of increments, of changes of expiry and of `if=present,VERSION`, on a standalone node and in a cluster.
 
-use super::membership::{ADD_C, two_members};
 use super::watch::standalone;
 use super::*;
 use crate::http::Method;
@@ -230,20 +229,6 @@ fn a_counter_survives_a_version_from_a_clock_that_was_an_hour_ahead() {
     let results = increment_concurrently(&cluster, 2);
     assert!(results.iter().map(|(count, _)| *count).eq(1..=60));
     assert!(ahead < results[0].1 && results.is_sorted_by(|a, b| a.1 < b.1));
-}
-
-/// B learns of the new member from A, and never has the handshake that would tell it that member's version.
-#[test]
-fn a_joining_member_is_not_taken_for_an_older_version() {
-    for seed in seeds(4) {
-        let cluster = two_members(seed, 3);
-        cluster.world.partition(ip_of(B), ip_of(C));
-        cluster.world.partition(ip_of(C), ip_of(B));
-        cluster.request_change(A, ADD_C);
-        cluster.wait_for_health(B, r#"{"name":"c:1","state":"down"}"#);
-        cluster.expect(B, "POST /incr?key=k", "", "200 1");
-        cluster.expect(B, "POST /expire?key=k&ttl=1h", "", "200 OK");
-    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::membership::{ADD_C, two_members};
-use super::{A, B, C, SETTLE_TIME, TestCluster, address, handshake_request};
+use super::{A, B, C, SETTLE_TIME, TestCluster, address, handshake_request_for};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::record::{Entry, Row, State};
@@ -14,7 +14,7 @@ use crate::base::version::Version;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
 use crate::cluster::vote::Ballot;
 use crate::node::tests::client::{Client, get};
-use crate::wire::epochs::{put_epoch, put_rpc};
+use crate::wire::hello::Purpose;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
 use crate::wire::protocol::paxos::PaxosMessage;
@@ -35,12 +35,9 @@ impl<'t> Link<'t> {
     fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
         // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
         let mut client = Client::connect(&cluster.client, address(A), 0);
-        let mut head = handshake_request(cluster).into_bytes();
-        put_epoch(&mut head, cluster.metric(B, "epoch"));
-        if is_rpc {
-            put_rpc(&mut head);
-        }
-        assert_eq!(cluster.world.run(&cluster.client, client.request(str::from_utf8(&head).unwrap())), "101 ");
+        let purpose = if is_rpc { Purpose::Rpc } else { Purpose::Link { initiator_core: 0 } };
+        let head = handshake_request_for(cluster, purpose, cluster.metric(B, "epoch"));
+        assert_eq!(cluster.world.run(&cluster.client, client.request(&head)), "101 ");
         Link { cluster, client }
     }
 

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use super::boot::PORT;
 use super::client::{Client, get, post, put};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::OUTPUT_BYTES_HIGH;
 use crate::base::test_size::{seeds, sized};
 use crate::node::run_core;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
-use crate::wire::hello::Hello;
+use crate::wire::hello::{Hello, HelloRequest, PROTOCOL_VERSION, Purpose};
 use crate::wire::proof::Secret;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::frame;
@@ -28,6 +29,7 @@ mod large_values;
 mod latency;
 mod membership;
 mod monitoring;
+mod old_members;
 mod prefix_rules;
 mod ranges;
 mod rebalance;
@@ -449,6 +451,10 @@ fn locally_unreadable_rows_are_read_from_another_replica() {
 
 /// Returns the HTTP upgrade request with which B opens a link to A.
 fn handshake_request(cluster: &TestCluster) -> String {
+    handshake_request_for(cluster, Purpose::Link { initiator_core: 0 }, 0)
+}
+
+fn handshake_request_for(cluster: &TestCluster, purpose: Purpose, epoch: u64) -> String {
     let topology = cluster.config(B).cluster.expect("a member").topology;
     let hello = Hello {
         from: NAMES[1],
@@ -459,8 +465,14 @@ fn handshake_request(cluster: &TestCluster) -> String {
         fields: &topology.fields(),
         nonce: cluster.world.seed(),
         secret: cluster.secret.is_some(),
+        protocol_version: PROTOCOL_VERSION,
+        epoch,
+        seen_generation: None,
+        purged_ms: 0,
+        partitioner: Partitioner::UNGROUPED,
     };
-    String::from_utf8(hello.request_head("a")).expect("text")
+    let request = HelloRequest { hello, purpose };
+    String::from_utf8(request.head("a")).expect("text")
 }
 
 /// The client connects under the name of a member, but does not know the cluster secret.

@@ -78,7 +78,6 @@ fn a_down_member_does_not_block_conditional_writes() {
     cluster.boot(C);
     cluster.wait_for_health(A, "\"status\":\"ok\"");
     cluster.stop(C);
-    // A must remember C's protocol version across a restart.
     cluster.boot(A);
     cluster.world.run_for(SETTLE_TIME);
     assert!(cluster.request(A, &put_with("if=absent", "k", "2")).starts_with("412"));

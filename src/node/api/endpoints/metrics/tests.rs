@@ -40,6 +40,7 @@ fn status() -> NodeStatus {
         wall_ms: 100_000,
         stopping: false,
         members: Some(MembersStatus {
+            upgrade_warning: None,
             consistency: String::new(),
             replication_factor: 3,
             restored: None,

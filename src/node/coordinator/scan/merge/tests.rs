@@ -35,8 +35,7 @@ fn add(scan: &mut ScanMerge, at: usize, keys: &[&str], more: bool) {
 }
 
 fn requested_shards(scan: &mut ScanMerge) -> Vec<usize> {
-    let mut shards: Vec<usize> =
-        std::iter::from_fn(|| scan.next_page_request(|_, _| true)).map(|request| request.id).collect();
+    let mut shards: Vec<usize> = std::iter::from_fn(|| scan.next_page_request()).map(|request| request.id).collect();
     shards.sort_unstable();
     shards
 }
@@ -52,7 +51,7 @@ fn a_row_is_written_only_after_every_shard_has_sent_a_page() {
     add(&mut scan, 0, &["a", "e"], false);
     assert_eq!(scan.write(&mut out, 999), ScanProgress::Blocked);
     assert_eq!(out, br#"{"a":"a","b":"b","d":"d""#);
-    let PageRequest { id: shard, range, .. } = scan.next_page_request(|_, _| true).expect("shard 1 needs another page");
+    let PageRequest { id: shard, range, .. } = scan.next_page_request().expect("shard 1 needs another page");
     assert_eq!((shard, range.after.as_deref()), (1, Some(&b"d"[..])));
     add(&mut scan, 1, &[], false);
     assert_eq!(scan.write(&mut out, 999), ScanProgress::Done);
@@ -87,7 +86,7 @@ fn a_limit_truncates_and_reports_whether_more_rows_follow() {
 fn a_page_is_no_longer_than_the_limit_needs() {
     for (shards, limit, want) in [(1, Some(100), 101), (4, Some(100), 39), (1, None, 256)] {
         let mut scan = forward([None, None], limit, shards);
-        let PageRequest { rows_max, .. } = scan.next_page_request(|_, _| true).expect("all are wanted");
+        let PageRequest { rows_max, .. } = scan.next_page_request().expect("all are wanted");
         assert_eq!(rows_max, want, "{shards} {limit:?}");
     }
 }
@@ -136,7 +135,7 @@ fn a_scan_of_keys_or_a_count_asks_for_no_values() {
     for format in [RowFormat::Keys, RowFormat::KeyLines, RowFormat::Count, RowFormat::Lines] {
         let mut scan = forward([None, None], None, 1);
         scan.query.writer = format.writer();
-        let range = scan.next_page_request(|_, _| true).unwrap().range;
+        let range = scan.next_page_request().unwrap().range;
         assert_eq!(range.projection == Projection::Keys, format != RowFormat::Lines);
     }
 }
@@ -155,21 +154,13 @@ fn a_failed_node_is_replaced_from_its_slowest_shard_in_either_direction() {
 }
 
 #[test]
-fn members_of_every_version_give_the_same_sizes() {
-    for (version, projection, sent) in
-        [(4, Projection::Values, "hello"), (7, Projection::Values, "hello"), (8, Projection::Sizes, "\x05\0\0\0")]
-    {
-        let mut scan = forward([None, None], None, 1);
-        scan.query.writer = RowFormat::SizeLines.writer();
-        scan.streams[0].source.node = Some(NodeId(1));
-        let request = scan.next_page_request(|_, first| version >= first);
-        assert_eq!(request.unwrap().range.projection, projection);
-        if projection == Projection::Sizes {
-            assert!(scan.add(0, page(&[row("a", "hello")], None)).is_err());
-        }
-        scan.add(0, page(&[row("a", sent)], None)).expect("valid");
-        let mut out = Vec::new();
-        assert_eq!(scan.write(&mut out, 999), ScanProgress::Done);
-        assert!(out.starts_with(br#"{"key":"a","bytes":5,"#), "{version}");
-    }
+fn a_page_of_sizes_is_invalid_if_it_has_values() {
+    let mut scan = forward([None, None], None, 1);
+    scan.query.writer = RowFormat::SizeLines.writer();
+    assert_eq!(scan.next_page_request().unwrap().range.projection, Projection::Sizes);
+    assert!(scan.add(0, page(&[row("a", "hello")], None)).is_err());
+    scan.add(0, page(&[row("a", "\x05\0\0\0")], None)).expect("valid");
+    let mut out = Vec::new();
+    assert_eq!(scan.write(&mut out, 999), ScanProgress::Done);
+    assert!(out.starts_with(br#"{"key":"a","bytes":5,"#));
 }

@@ -82,9 +82,7 @@ impl Attempt<'_> {
             Err(stop) => return self.fates_after(&stop, members),
         };
         let seen = rows.iter().filter_map(|(_, row)| Some(row.as_ref()?.version)).collect();
-        let Some(last) = self.registers.commit_versions(self.id.started_ms, seen, members.len() as u64).await else {
-            return members.iter().map(|_| Fate::Alone(Failure::Contended)).collect();
-        };
+        let last = self.registers.commit_versions(self.id.started_ms, seen, members.len() as u64).await;
         let keys: Vec<Box<[u8]>> = self.transaction.items.iter().map(|item| item.key.clone()).collect();
         let mut group = Group::new(rows.into_iter().map(|(at, row)| (&*keys[at], row)).collect(), moment);
         let mut turns = Vec::new();

@@ -1,8 +1,6 @@
-//! Tests of members whose rules, versions or clocks differ.
+//! Tests of members whose rules or clocks differ.
 
 use super::*;
-use crate::rt::sim::net::Rewrite;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_TRANSACTIONS};
 
 /// Overwrites the key `k`, and returns two reads of its old value.
 fn overwrite(cluster: &TestCluster) -> [String; 2] {
@@ -42,27 +40,6 @@ fn members_with_different_rules_answer_only_from_a_majority_with_history() {
         }
     }
     assert_old(&cluster, A, &overwrite(&cluster));
-}
-
-#[test]
-fn history_begins_once_the_last_older_member_is_upgraded() {
-    let mut cluster = with_majorities(1);
-    cluster.keep_history(HOUR);
-    let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
-    let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_TRANSACTIONS) };
-    cluster.world.set_rewrite(ip_of(C), Some(older));
-    let cluster = cluster.started();
-    let reads = overwrite(&cluster);
-    for target in [&reads[0], &reads[1], "/history?key=k"] {
-        cluster.expect_error(A, target, 503, "upgrading");
-    }
-    cluster.world.set_rewrite(ip_of(C), None);
-    cluster.boot(C);
-    cluster.world.run_for(Duration::from_secs(5));
-    for target in &reads {
-        cluster.expect_error(A, target, 410, "no_history");
-    }
-    assert_old(&cluster, C, &overwrite(&cluster));
 }
 
 /// Overwrites `k` through a member whose clock is ahead, and then turns history on without that member.

@@ -8,8 +8,6 @@ use crate::base::history::windows::Windows;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
 use crate::rt::reload::Latest;
-use crate::rt::sim::net::Rewrite;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_FULL_DISKS};
 
 const REPLACE_C: &str = r#"{"replace":{"c:1":"c:1"}}"#;
 const ROWS: usize = 24;
@@ -92,14 +90,6 @@ impl TestCluster {
             self.world.run_for(Duration::from_millis(100));
         }
         assert_eq!(self.metric(C, "epoch"), 1, "{}", self.seed());
-    }
-
-    /// Restarts a node so that the others take it for release 0.16.0.
-    fn downgrade(&self, node: u16) {
-        let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
-        let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_FULL_DISKS) };
-        self.world.set_rewrite(ip_of(node), Some(older));
-        self.boot(node);
     }
 }
 
@@ -254,23 +244,16 @@ fn a_refill_waits_for_a_sender_that_crashes() {
 }
 
 #[test]
-fn rows_are_pushed_if_a_member_is_older_or_becomes_so() {
-    for (seed, is_midway) in [(0, false), (1, true)] {
-        let (cluster, model, _) = with_lost_member(seed, 500);
-        if !is_midway {
-            cluster.downgrade(B);
-            cluster.world.run_for(Duration::from_secs(5));
-        }
-        cluster.request_change(A, REPLACE_C);
-        if is_midway {
-            cluster.run_until_c_has_pulled();
-            cluster.downgrade(B);
-        }
-        cluster.wait_for_epoch(2);
-        assert!(cluster.logged(C, "as writes: a member runs an older version"), "SEED={seed}");
-        assert_eq!(cluster.metric(C, "pulled_bytes") > 0, is_midway);
-        assert!(cluster.has_only_c_agree_with(&model), "SEED={seed}");
-    }
+fn rows_are_pushed_if_a_sender_would_read_them_too_often() {
+    let (cluster, model, _) = with_lost_member(0, 1 << 30);
+    cluster.setup(C).shards.set(17);
+    cluster.wipe(C, 203);
+    cluster.boot(C);
+    cluster.world.run_for(Duration::from_secs(5));
+    cluster.apply_change(A, REPLACE_C);
+    assert!(cluster.logged(C, "as writes: b:1 would have to read its rows too often"));
+    assert_eq!(cluster.metric(C, "pulled_bytes"), 0);
+    assert!(cluster.has_only_c_agree_with(&model));
 }
 
 #[test]

@@ -7,8 +7,6 @@ use crate::base::history::windows::Windows;
 use crate::base::limits::GROUP_VALUE_BYTES_MAX;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::rt::reload::Latest;
-use crate::rt::sim::net::Rewrite;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_DURABLE_WATCH, PROTOCOL_VERSION_FIELD};
 
 fn order(receipt: impl ToString) -> String {
     let receipt = format!("order/{}", receipt.to_string());
@@ -91,18 +89,6 @@ fn transactions_that_a_group_cannot_decide_run_alone() {
     let stocks: BTreeSet<String> = rush(&cluster, A, requests).iter().map(stock_of).collect();
     assert_eq!((stocks.len(), cluster.request(B, &get("/kv/stock")).as_str()), (24, "200 76"));
     assert!(cluster.metric(A, "merged_transactions") >= 12);
-}
-
-#[test]
-fn nothing_is_merged_while_a_member_runs_0_16() {
-    let cluster = with_majorities(1);
-    let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
-    let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_DURABLE_WATCH) };
-    cluster.world.set_rewrite(ip_of(C), Some(older));
-    let cluster = cluster.started();
-    cluster.request(A, &post("/incr?key=stock&by=8", ""));
-    assert_eq!(placed(&rush(&cluster, A, (0..8).map(order))).len(), 8);
-    assert_eq!(cluster.metric(A, "merged_transactions"), 0);
 }
 
 #[test]

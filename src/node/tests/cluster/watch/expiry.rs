@@ -145,7 +145,7 @@ fn a_resume_after_its_subscription_has_ended_gets_the_expiry() {
     assert_eq!(other.events(MOMENT), ["begin", "end"]);
 }
 
-/// A shard without memory for another subscription responds as a member before 0.9.0 does.
+/// A shard without memory for another subscription reports no expiries, so the watch tracks them.
 #[test]
 fn expiries_are_reported_although_the_shard_refuses_the_subscription() {
     let cluster = standalone_with_memory(1 << 20);

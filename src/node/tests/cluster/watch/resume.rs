@@ -6,8 +6,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use super::*;
 use crate::base::limits::WATCH_TOKEN_BYTES_MAX;
 use crate::base::test_size::sized;
-use crate::rt::sim::net::Rewrite;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_HISTORY};
 
 /// Long enough for a position to pass all earlier writes, and for members to connect.
 const REST: Duration = Duration::from_secs(5);
@@ -329,21 +327,6 @@ fn a_stream_names_a_full_replica_and_leaves_it_after_the_failover_time() {
     assert!(stream.waiting_for.is_some());
     cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).heal());
     assert_eq!((stream.events(SETTLE_TIME).len(), stream.waiting_for), (0, None));
-}
-
-#[test]
-fn an_older_member_is_resumed_only_from_its_feed() {
-    let mut cluster = TestCluster::new(0);
-    cluster.replication_factor = 1;
-    let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
-    let older = Rewrite { from: field(PROTOCOL_VERSION_CURRENT), to: field(PROTOCOL_VERSION_HISTORY) };
-    cluster.world.set_rewrite(ip_of(C), Some(older));
-    let cluster = cluster.started();
-    let target = cluster.resuming_target(A);
-    cluster.set("p", "1");
-    assert_eq!(cluster.resumed(B, &target), ["p=1"]);
-    cluster.crash_and_boot_all();
-    assert_eq!(cluster.resumed(B, &target), ["no_position"]);
 }
 
 #[test]

@@ -22,8 +22,6 @@ type Replica = BTreeMap<Vec<u8>, (u64, bool)>;
 struct Replicas {
     /// The rows of each shard of each member.
     members: Vec<Vec<Replica>>,
-    /// True if the members do not support scan options.
-    are_older: bool,
     rng: fastrand::Rng,
     rows_read: usize,
     /// The number of times that a listing has waited for pages.
@@ -51,7 +49,6 @@ impl Replicas {
         };
         Replicas {
             members: members.iter().map(split).collect(),
-            are_older: seed % 5 == 4,
             rng: fastrand::Rng::with_seed(seed),
             rows_read: 0,
             waits: 0,
@@ -126,7 +123,7 @@ impl Replicas {
                 }
                 ScanProgress::Blocked => {
                     self.waits += usize::from(requests.is_empty());
-                    requests.extend(std::iter::from_fn(|| scan.next_page_request(|_, _| !self.are_older)));
+                    requests.extend(std::iter::from_fn(|| scan.next_page_request()));
                     let request = requests.swap_remove(self.rng.usize(..requests.len()));
                     scan.add(request.id, self.page(&request)).expect("a valid page");
                 }
