@@ -3,8 +3,7 @@
 //!
 //! A request can also *subscribe* to expiries, which the shard then reports like changes. Feed ids are odd, and a
 //! subscribing request names its feed with the lowest bit cleared. The shard confirms the subscription by ending each
-//! response with a row that carries its clock. A member before 0.9.0 takes such an id for an unknown feed, and responds
-//! with `lost` and no rows.
+//! response with a row that carries its clock. A shard that lacks the memory for another subscription leaves it out.
 
 pub(crate) mod durable;
 

@@ -62,8 +62,7 @@ pub(crate) struct ConditionalWrite<E = OwnedEntry> {
     /// True if the key must have a value, in addition to meeting the condition.
     pub if_present: bool,
     pub effect: Effect,
-    /// True if the verdict on an increment is to give the expiry time. A forwarding member must ask for that, because
-    /// 0.9.0 could not read such a verdict.
+    /// True if the verdict on an increment is to give the expiry time.
     pub wants_expiry: bool,
     /// The proposed entry, with its expiry time and idempotency hash as row metadata. Its version only indicates
     /// whether there is any metadata.

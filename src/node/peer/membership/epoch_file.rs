@@ -2,8 +2,8 @@
 //! progress in streaming and cleanup.
 //!
 //! All of this is one file that is replaced as a whole, so the parts cannot contradict each other after a crash. The
-//! file does not exist before the first vote. When it is written, `NODE` is raised to format 2. Earlier versions then
-//! refuse the directory, and this version refuses it if `EPOCH` is missing, because votes would have been forgotten.
+//! file does not exist before the first vote. When it is written, `NODE` is raised to format 2. The directory is then
+//! refused if `EPOCH` is missing, because votes would have been forgotten.
 
 use std::collections::BTreeMap;
 use std::io;
