@@ -24,6 +24,8 @@ pub(crate) const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
 /// time gets 400.
 pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
+/// The earliest expiry time `ends`: the beginning of 2001. A lower positive number has another unit, and gets 400.
+pub(crate) const EXPIRY_TIME_MS_MIN: u64 = 978_307_200_000;
 /// The shortest lease of `kvstore lock`, of which more than half is a margin for clock skew. A shorter one is a usage
 /// error.
 pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);

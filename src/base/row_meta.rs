@@ -176,12 +176,6 @@ impl<'a> Entry<'a> {
         read.unwrap_or((Metadata::default(), self.state))
     }
 
-    /// Returns true if the client's value is not UTF-8.
-    #[inline]
-    pub(crate) fn has_binary_value(&self) -> bool {
-        matches!(self.metadata().1, State::Live { text: false, .. })
-    }
-
     /// Returns the transaction that has locked the key.
     #[inline]
     pub(crate) fn intent(&self) -> Option<TransactionId> {

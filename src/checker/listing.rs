@@ -1,5 +1,7 @@
 //! Pure. Parses the body of a scan response: a JSON object with one member for each row, in key order.
 
+use serde_json::Value;
+
 use crate::base::scan::Direction;
 
 /// Returns the key and value of each row. Fails if the body is not such an object, or the rows are out of order.
@@ -17,7 +19,7 @@ pub(super) fn listed_in_direction(body: &[u8], direction: Direction) -> Result<V
     }
 }
 
-/// The members of a JSON object of strings, in their original order.
+/// The members of a JSON object, in their original order. A value that is not text stays `{"base64":"…"}`.
 struct Members(Vec<(String, String)>);
 
 impl<'de> serde::Deserialize<'de> for Members {
@@ -32,8 +34,12 @@ impl<'de> serde::Deserialize<'de> for Members {
 
             fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Members, A::Error> {
                 let mut rows = Vec::new();
-                while let Some(row) = map.next_entry()? {
-                    rows.push(row);
+                while let Some((key, value)) = map.next_entry()? {
+                    match value {
+                        Value::String(text) => rows.push((key, text)),
+                        bytes if bytes["base64"].is_string() => rows.push((key, bytes.to_string())),
+                        other => return Err(serde::de::Error::custom(format!("{other} is not a value"))),
+                    }
                 }
                 Ok(Members(rows))
             }
@@ -51,6 +57,7 @@ mod tests {
         let row = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let rows = vec![row("a", "2"), row("b", "1")];
         assert_eq!(listed(br#"{"a":"2","b":"1"}"#), Ok(rows));
+        assert_eq!(listed(br#"{"a":{"base64":"/w=="}}"#), Ok(vec![row("a", r#"{"base64":"/w=="}"#)]));
         assert_eq!(listed(b"{}\n"), Ok(Vec::new()));
         let in_reverse = |body: &[u8]| listed_in_direction(body, Direction::Reverse).is_ok();
         assert!(in_reverse(br#"{"b":"1","a":"2"}"#) && !in_reverse(br#"{"a":"2","b":"1"}"#));

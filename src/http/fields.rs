@@ -3,8 +3,16 @@
 
 use crate::base::limits::HEADER_FIELDS_MAX;
 
+/// The beginning of the names of kvstore's own header fields.
+pub(crate) const OWN_PREFIX: &str = "X-KV-";
+
 /// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
 pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
+
+/// True if a name begins with `X-KV-`, in any letter case.
+pub(crate) fn has_own_prefix(name: &[u8]) -> bool {
+    name.get(..OWN_PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(OWN_PREFIX.as_bytes()))
+}
 
 /// One field: its name as sent, and its value without surrounding blanks.
 pub(crate) type Pair<'a> = (&'a str, &'a [u8]);
@@ -31,6 +39,11 @@ pub(crate) fn values<'a>(fields: &'a [u8], name: &str) -> impl Iterator<Item = &
         let is_wanted = found.eq_ignore_ascii_case(name.as_bytes());
         is_wanted.then(|| value.trim_ascii())
     })
+}
+
+/// Returns the names of all fields, without allocating. The parser has already accepted `fields`.
+pub(crate) fn names(fields: &[u8]) -> impl Iterator<Item = &[u8]> {
+    fields.split(|byte| *byte == b'\n').filter_map(|line| Some(&line[..memchr::memchr(b':', line)?]))
 }
 
 #[cfg(test)]

@@ -14,15 +14,13 @@ fn tag(answer: &Answer) -> String {
 
 #[test]
 #[ignore = "long run"]
-fn an_idempotency_key_alone_counts_only_with_a_majority() {
-    let mut cluster = ThreeNodes::start(&[]);
-    let write = |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));
-    let first = write(&cluster, 0, "k?w=2");
-    assert_eq!([1, 2].map(|at| write(&cluster, at, "k?w=2")), [&*first; 2]);
-    // A write with W = 1 must not come to need a majority.
-    cluster.stop(1);
-    cluster.stop(2);
-    assert_ne!(write(&cluster, 0, "other"), write(&cluster, 0, "other"));
+fn an_idempotency_key_alone_is_honoured_or_refused() {
+    let cluster = ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "1")]);
+    let write = |at, target| put(&cluster, at, target, "Idempotency-Key: one");
+    let first = tag(&write(0, "k"));
+    assert_eq!([tag(&write(1, "k")), tag(&write(2, "k?w=2"))], [&*first; 2]);
+    let refused = write(0, "k?w=1");
+    assert!(refused.status == 400 && refused.text().contains("Idempotency-Key"), "{refused:?}");
 }
 
 #[test]

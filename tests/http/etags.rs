@@ -10,7 +10,8 @@ const LOW: &str = "\"0000000000000001.00000001\"";
 const HIGH: &str = "\"7fffffffffffffff.00000001\"";
 
 fn expect_exchange(server: &Server, head: &str, status: u16) -> Answer {
-    expect_response(server, head, &request(head, "v"), status)
+    let body = if head.starts_with("PUT") { "v" } else { "" };
+    expect_response(server, head, &request(head, body), status)
 }
 
 fn tag(reply: &Answer) -> String {

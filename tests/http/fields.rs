@@ -64,7 +64,8 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
     assert_eq!(without_versions(rows(&server)), expected);
 
     delete_as_a_watch_prints_it();
-    for row in &original {
+    for mut row in original {
+        row.as_object_mut().unwrap().remove("version");
         expect_exchange(&server, "POST /put", &row.to_string(), 200);
     }
     assert_eq!(without_versions(rows(&server)), expected);
@@ -81,9 +82,13 @@ fn ends_works_wherever_ttl_does_and_a_time_in_the_past_deletes() {
         let expiry_ms = in_an_hour_ms();
         expect_exchange(&server, "PUT /kv/k", "old", 200);
         write(expiry_ms, 200);
-        for (wrong, words) in
-            [(expiry_ms / 1000, "looks like seconds"), (expiry_ms * 1000, "10 years"), (u64::MAX, "10 years")]
-        {
+        for (wrong, words) in [
+            (3600, "before 2001"),
+            (expiry_ms / 1000, "before 2001"),
+            (978_307_199_999, "before 2001"),
+            (expiry_ms * 1000, "10 years"),
+            (u64::MAX, "10 years"),
+        ] {
             assert!(String::from_utf8_lossy(&write(wrong, 400).body).contains(words), "{head}");
         }
         assert_eq!(rows(&server)[0]["ends"], expiry_ms, "{head} {body}");
@@ -98,9 +103,8 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
     expect_exchange(&server, "PUT /kv/k", "old", 200);
     #[rustfmt::skip]
     let fields = [
-        (r#""expires":60"#, "use ttl"), (r#""expiry":60"#, "use ttl"), (r#""Expire":60"#, "use ttl"),
-        (r#""ttl_seconds":60"#, "use ttl"), (r#""TTL":60"#, "use ttl"), (r#""Ends":60"#, "use ends"),
-        (r#""IF":"absent""#, "use if"), (r#""W":1"#, "use w"), (r#""Consistency":"all""#, "use consistency"),
+        (r#""condition":"absent""#, "known here: "), (r#""dry_run":false"#, "dry_run"), (r#""expires":null"#, "ttl, ends"),
+        (r#""ttl_seconds":60"#, "mean ttl?"), (r#""TTL":60"#, "mean ttl?"), (r#""Ends":60"#, "mean ends?"),
         (r#""ttl":60,"ends":60"#, "only one"), (r#""ends":"soon""#, "milliseconds"), (r#""ends":-1"#, "milliseconds"),
     ];
     let mut refused = Vec::new();
@@ -112,10 +116,15 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
     }
     #[rustfmt::skip]
     refused.extend([
-        ("POST /put", r#"{"key":"k","value":"v","Value":"w"}"#, "use value"),
-        ("POST /batch", r#"{"items":[{"key":"k","value":"v","Delete":true}]}"#, "items[0]: names of fields"),
-        ("POST /delete", r#"{"key":"k","If":"absent"}"#, "use if"),
-        ("POST /delete?key=k", r#"{"If":"absent"}"#, "use if"),
+        ("POST /put", r#"{"key":"k","value":"v","version":"1"}"#, "unknown field"),
+        ("POST /put", r#"{"key":"k","value":"v","base64":"dg=="}"#, "only one"),
+        ("POST /batch", r#"{"items":[{"key":"k","value":"v","delete":"true"}]}"#, "true or false"),
+        ("POST /batch", r#"{"items":[{"key":"k","value":"v","deleted":true}]}"#, "only one"),
+        ("POST /batch", r#"{"items":[{"key":"k","delete":true,"ttl":60}]}"#, "need value"),
+        ("POST /delete", r#"{"key":"k","dry_run":true}"#, "dry_run"),
+        ("POST /delete?key=k", r#"{"If":"absent"}"#, "mean if?"),
+        ("DELETE /kv/k", r#"{"ttl":60}"#, "unknown field"),
+        ("PUT /kv/k | X-KV-TTL: 3600", "v", "mean the parameter ttl?"),
         ("POST /put?ttl=60", r#"{"key":"k","value":"v","ends":60}"#, "only one"),
         ("PUT /kv/k?ttl=60&ends=60", "v", "only one"),
         ("PUT /kv/k?ends=", "v", "milliseconds"),
@@ -128,19 +137,13 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
 }
 
 #[test]
-fn fields_that_request_no_guarantee_are_still_ignored() {
+fn a_known_field_may_be_unset() {
     let server = Server::start();
     #[rustfmt::skip]
     let accepted = [
-        ("POST /put", r#"{"key":"k","value":"v","expires_at":1,"note":{"TTL":1},"Items":[],"deleted":true}"#),
-        ("POST /put", r#"{"key":"k","value":"v","TTL":null,"expires":false,"ends":null,"base64":"*"}"#),
-        ("POST /batch", r#"{"items":[{"key":"k","value":"v","deleted":true}],"Key":"x"}"#),
-        ("POST /batch", r#"{"items":[{"key":"d","delete":true,"expires":1,"ends":"x"}]}"#),
-        ("POST /delete", r#"{"key":"d","expires":1,"ends":"x","Value":"v"}"#),
-        ("POST /delete?key=d", r#"{"Key":"d","delete":true}"#),
-        ("DELETE /kv/d", "not JSON"),
-        ("DELETE /kv/d", r#"{"w":640,"h":480}"#),
-        ("PUT /kv/k | X-KV-TTL: 3600", "v"),
+        ("POST /put", r#"{"key":"k","value":"v","base64":null,"ttl":null,"ends":null,"if":null}"#),
+        ("POST /batch", r#"{"items":[{"key":"k","value":"v","delete":false},{"key":"d","delete":true,"ends":0}]}"#),
+        ("POST /delete?key=d", "{}"),
         ("POST /put", r#"{"key":"k","value":"v","ends":0}"#),
         ("POST /batch", r#"{"items":[{"key":"k","value":"v"}],"ends":0}"#),
     ];
@@ -183,8 +186,7 @@ fn a_retry_with_only_an_idempotency_key_gets_the_first_answer() {
         assert!(version(head, "another", body) > first, "{head}");
     }
     for invalid in ["ü", "", &"k".repeat(65), "a | Idempotency-Key: a"] {
-        let first = version("PUT /kv/k", invalid, "v");
-        assert!(version("PUT /kv/k", invalid, "v") > first, "{invalid}");
+        expect_exchange(&server, &format!("PUT /kv/k | Idempotency-Key: {invalid}"), "v", 400);
     }
     assert!(version("PUT /kv/k", "a", "one value") < version("PUT /kv/k", "a", "another"));
 }

@@ -89,7 +89,8 @@ fn a_cached_value_is_not_sent_again_and_no_condition_is_ignored() {
         ("PUT", "if-match: \"0000000000000001.00000001\"\r\n"),
         ("DELETE", "If-Match: \"ffffffffffffffff.00000001\"\r\n"),
     ] {
-        assert_eq!(ask(method, condition, "new", 412).field("ETag"), Some(&*tag));
+        let value = if method == "PUT" { "new" } else { "" };
+        assert_eq!(ask(method, condition, value, 412).field("ETag"), Some(&*tag));
         assert_eq!(ask("GET", "", "", 200).body, b"old", "{method} {condition}");
     }
     ask("PUT", "", "new", 200);

@@ -32,7 +32,6 @@ const KEYS_AND_VALUES: &[Case] = &[
     ("POST", "/put", b"{}", 400, BAD_KEY),
     ("POST", "/put", br#"{"value":"x"}"#, 400, BAD_KEY),
     ("POST", "/put", br#"{"key":"","value":"x"}"#, 400, BAD_KEY),
-    ("POST", "/put", br#"{"KEY":"a","value":"x"}"#, 400, BAD_KEY),
     ("POST", "/put", br#"{"key":"a"}"#, 400, NO_VALUE),
     ("POST", "/put", br#"{"key":"a","value":null}"#, 400, NO_VALUE),
     ("POST", "/put", br#"{"key":"a","value":5}"#, 400, "value must be a JSON string (got number); quote it\n"),

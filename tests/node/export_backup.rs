@@ -235,7 +235,7 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
         let row: serde_json::Value = serde_json::from_str(lines.lines().next().expect("a row")).expect("JSON");
         row["ends"].as_u64().expect("an end")
     };
-    let input = format!("{export}{{\"key\":\"old\",\"value\":\"\",\"ends\":1}}\n");
+    let input = format!("{export}{{\"key\":\"old\",\"value\":\"\",\"ends\":1000000000000}}\n");
     for (flags, b, counts) in
         [("-partial", "2", "1 ended, 0 present"), ("-partial -if absent", "mine", "1 ended, 1 present")]
     {

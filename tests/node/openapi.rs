@@ -9,6 +9,8 @@ use crate::client::Answer;
 use crate::node::real_clients::{is_installed, runs};
 use crate::process::{Node, output, scratch};
 
+mod mistakes;
+
 /// The header fields of HTTP itself and those of every response, which the description leaves out.
 const COMMON_FIELDS: &str =
     "content-type content-length transfer-encoding connection date server cache-control x-content-type-options";
@@ -19,7 +21,8 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("POST /put?w=1", r#"{"key":"a","value":"1"}"#, 200),
     ("PUT /put", r#"{"key":"b","value":"2","consistency":"all"}"#, 200),
     ("POST /put", r#"{"key":"a"}"#, 400),
-    ("POST /put", r#"{"key":"f","value":"3","ends":1}"#, 200),
+    ("POST /put", r#"{"key":"f","value":"3","ends":1000000000000}"#, 200),
+    ("POST /put", r#"{"key":"f","value":"3","condition":"absent"}"#, 400),
     ("POST /batch", r#"{"items":[{"key":"c","base64":"/w=="},{"key":"d","delete":true}]}"#, 200),
     ("POST /batch", r#"{"items":[{"key":1}]}"#, 400),
     ("POST /incr?key=n&by=2&ttl=1h", "", 200),
@@ -227,7 +230,8 @@ fn methods_and_parameters_are_those_that_the_node_takes() {
             if answer.status == 400 {
                 let in_query = list(&operation["parameters"]).filter(|parameter| parameter["in"] == "query");
                 let names: Vec<_> = in_query.filter_map(|parameter| parameter["name"].as_str()).collect();
-                let known = format!("known here: {}\"", names.join(", "));
+                let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                let known = format!("known here: {names}\"");
                 assert!(answer.text().contains(&known), "{request}: {}", answer.text());
             }
         }

@@ -8,6 +8,7 @@ use super::request::{Accept, FetchSite, Method, Request};
 use super::status::{Reject, Status};
 use crate::base::limits::{HEADER_FIELDS_MAX, TARGET_BYTES_MAX};
 use crate::http::byte_search::{find, find_below_or};
+use crate::http::fields::has_own_prefix;
 
 /// The maximum length of a request line: the longest target, plus the method, the version, two spaces and CRLF. The
 /// error for a longer line is chosen from its start alone.
@@ -218,6 +219,8 @@ pub(super) enum Field {
     Host,
     IdempotencyKey,
     Origin,
+    /// Any other field whose name begins with `X-KV-`.
+    Own,
     Range,
     TransferEncoding,
     Other,
@@ -251,6 +254,7 @@ impl Field {
             16 if is(b"content-encoding") => Field::ContentEncoding,
             17 if is(b"transfer-encoding") => Field::TransferEncoding,
             19 if is(b"if-unmodified-since") => Field::Condition,
+            _ if has_own_prefix(name) => Field::Own,
             _ => Field::Other,
         }
     }
@@ -280,7 +284,7 @@ pub(super) struct KnownHeaders<'a> {
     is_encoded: bool,
     has_range: bool,
     has_idempotency_key: bool,
-    has_content_md5: bool,
+    has_checked_fields: bool,
     close: bool,
     keep_alive: bool,
     expects_continue: bool,
@@ -290,7 +294,10 @@ pub(super) struct KnownHeaders<'a> {
 impl<'a> KnownHeaders<'a> {
     pub(super) fn take(&mut self, field: Field, value: &'a [u8]) -> Result<(), Reject> {
         let single = match field {
-            Field::After => &mut self.after,
+            Field::After => {
+                self.has_checked_fields = true;
+                &mut self.after
+            }
             Field::Authorization => &mut self.authorization,
             Field::ContentLength => &mut self.content_length,
             Field::ContentType => &mut self.content_type,
@@ -329,7 +336,7 @@ impl<'a> KnownHeaders<'a> {
             Field::ContentEncoding => {
                 self.is_encoded |= members.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
             }
-            Field::ContentMd5 => self.has_content_md5 = true,
+            Field::ContentMd5 | Field::Own => self.has_checked_fields = true,
             Field::Expect => {
                 for member in members {
                     let known = member.eq_ignore_ascii_case(b"100-continue");
@@ -337,7 +344,10 @@ impl<'a> KnownHeaders<'a> {
                     self.expects_other |= !known;
                 }
             }
-            Field::IdempotencyKey => self.has_idempotency_key = true,
+            Field::IdempotencyKey => {
+                self.has_idempotency_key = true;
+                self.has_checked_fields = true;
+            }
             Field::Range => self.has_range = true,
             _ => {}
         }
@@ -386,7 +396,7 @@ impl<'a> KnownHeaders<'a> {
                 is_encoded: self.is_encoded,
                 has_range: self.has_range,
                 has_idempotency_key: self.has_idempotency_key,
-                has_content_md5: self.has_content_md5,
+                has_checked_fields: self.has_checked_fields,
                 fields,
                 body: b"",
             },

@@ -67,8 +67,9 @@ pub struct Request<'a> {
     pub has_range: bool,
     /// Whether `fields` has an `Idempotency-Key`.
     pub has_idempotency_key: bool,
-    /// Whether `fields` has a `Content-MD5`.
-    pub has_content_md5: bool,
+    /// Whether `fields` has a `Content-MD5`, an `Idempotency-Key` or a name that begins with `X-KV-`. They share one
+    /// flag, so that a request without them pays for one test.
+    pub has_checked_fields: bool,
     /// All header fields as they came, with the blank line; see `http::fields`.
     pub fields: &'a [u8],
     /// Whole, with chunks joined. Present for every method; GET has no use for it.
@@ -195,7 +196,7 @@ mod tests {
             is_encoded: false,
             has_range: false,
             has_idempotency_key: false,
-            has_content_md5: false,
+            has_checked_fields: false,
             fields: b"",
             body: b"",
         }

@@ -73,11 +73,6 @@ impl Admission<'_> {
         Ok(needed.count.max(least))
     }
 
-    /// True if a write at this level can be made conditional without needing more replicas than it already does.
-    pub(crate) fn can_deduplicate(self, level: ConsistencyLevel) -> bool {
-        self.write_quorum(level).is_ok_and(Required::is_majority)
-    }
-
     /// True if `level` requires more replicas than the `reached` ones and than the configured W and R, or replicas in
     /// this node's zone that it has not reached.
     pub(crate) fn needs_more_replicas(self, level: ConsistencyLevel, reached: u16) -> bool {

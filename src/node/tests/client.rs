@@ -34,8 +34,6 @@ pub(crate) struct Client {
     pub(super) at: Option<String>,
     /// The `X-KV-Skipped` header of the last response.
     pub(super) skipped: Option<String>,
-    /// The `X-KV-Altered` header of the last response.
-    pub(super) altered: Option<String>,
 }
 
 impl Client {
@@ -54,7 +52,6 @@ impl Client {
             cursor: None,
             at: None,
             skipped: None,
-            altered: None,
         }
     }
 
@@ -158,7 +155,6 @@ impl Client {
                     self.cursor = field("X-KV-Cursor");
                     self.at = field("X-KV-At");
                     self.skipped = field("X-KV-Skipped");
-                    self.altered = field("X-KV-Altered");
                     self.input.drain(..consumed);
                     return text;
                 }

@@ -52,7 +52,7 @@ fn arrays_batches_objects_and_csv_give_the_same_rows() {
 #[test]
 fn a_batch_keeps_its_deletions_and_expiries() {
     let test_node = TestNode::with("{\"key\":\"k0\",\"value\":\"\"}\n");
-    let items = r#""items":[{"key":"k0","delete":true},{"key":"k1","base64":"/w=="},{"key":"k2","value":"","ends":1}]"#;
+    let items = r#""items":[{"key":"k0","delete":true},{"key":"k1","base64":"/w=="},{"key":"k2","value":"","ends":1000000000000}]"#;
     for input in [
         format!("{{{items},\"ttl\":\"1h\"}}"),
         format!("{{\"ttl\":3600,{items}}}"),

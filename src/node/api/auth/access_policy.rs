@@ -38,7 +38,7 @@ impl Origin {
         let fields = format!(
             "Access-Control-Allow-Origin: {name}\r\nVary: Origin\r\n\
              Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor, X-KV-At, \
-             X-KV-Skipped, X-KV-Next-Window, X-KV-Altered, Accept-Ranges, Content-Range, Retry-After\r\n"
+             X-KV-Skipped, X-KV-Next-Window, Accept-Ranges, Content-Range, Retry-After\r\n"
         );
         Origin { name: name.to_owned().leak(), fields: fields.leak() }
     }

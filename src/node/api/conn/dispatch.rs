@@ -366,11 +366,8 @@ fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrit
     let coordinator = &mut *context.coordinator;
     let encoder = context.encoder;
     let admission = coordinator.admission();
-    let options = &mut request.options;
+    let options = &request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
-    if options.idempotency_key.is_some() && options.condition.is_none() && admission.can_deduplicate(options.level) {
-        options.condition = Some(Condition::Any);
-    }
     if let Some(condition) = options.condition {
         return propose(context, request_id, request, condition);
     }

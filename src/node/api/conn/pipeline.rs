@@ -86,7 +86,7 @@ impl Pipeline {
     /// Returns true if the write `op` might take effect before an earlier write to the same key.
     fn might_overtake(&self, op: &Op<'_>) -> bool {
         let is_conditional = matches!(op, Op::Data(DataOp::Write(write))
-            if write.options.condition.is_some() || write.options.idempotency_key.is_some());
+            if write.options.condition.is_some());
         if !self.has_barrier && !is_conditional {
             return false;
         }

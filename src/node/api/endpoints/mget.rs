@@ -11,7 +11,7 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::request::key_list::KeyList;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
-use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
+use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::counters::ReadKind;
@@ -186,22 +186,16 @@ impl MultiGet {
         let syntax_bytes = (self.keys.len() + 1) * ROW_SYNTAX_BYTES;
         let mut body = Vec::with_capacity(self.keys.byte_len() + found.entries.byte_len() + syntax_bytes);
         let mut rows = 0;
-        let mut binary_values = 0;
         for (at, key) in self.keys.iter().enumerate() {
             if let Some(entry) = found.get(at)
                 && entry.is_live(time_ms)
             {
                 (writer.row)(&mut body, Row { key, entry }, rows == 0);
                 rows += 1;
-                binary_values += u64::from(entry.has_binary_value());
             }
         }
         (writer.end)(&mut body, rows, false);
-        let is_altered = binary_values > 0 && self.format.alters_binary_values();
-        let altered = if is_altered { binary_values.to_string() } else { String::new() };
-        let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), (ALTERED_FIELD, altered.as_bytes())];
-        let extra = &extra[..1 + usize::from(is_altered)];
-        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), extra, &body);
+        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), &[("Vary", b"Accept")], &body);
     }
 }
 

@@ -120,7 +120,7 @@ impl PrefixDeletion {
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
                 let date = &context.encoder.date;
                 let next = self.next.as_deref().map(|key| (key, super::scan_cursor::encode(key, false, None)));
-                put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next, 0);
+                put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next);
             }
             Ok(progress) => return progress,
             Err(cause) => {
@@ -156,7 +156,7 @@ impl PrefixDeletion {
                         ScanChunk::Last { rows, .. } if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step => {
                             return Ok(StreamProgress::OutputFull);
                         }
-                        ScanChunk::Last { rows, next, .. } => {
+                        ScanChunk::Last { rows, next } => {
                             self.next = next.map(<[u8]>::to_vec);
                             Ok(rows.to_vec())
                         }

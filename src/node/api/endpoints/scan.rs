@@ -17,7 +17,7 @@ use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::api::response::row_format::{ALTERED_FIELD, RowFormat};
+use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
@@ -129,7 +129,7 @@ impl ScanResponse {
                         return StreamProgress::OutputFull;
                     }
                 }
-                ScanChunk::Last { rows, next, binary_values } => {
+                ScanChunk::Last { rows, next } => {
                     match self.stream {
                         Some(stream) => {
                             stream.piece(out, rows);
@@ -139,8 +139,7 @@ impl ScanResponse {
                             let next = next.map(|key| {
                                 (key, scan_cursor::encode(key, self.direction == Direction::Reverse, self.at))
                             });
-                            let altered = if self.format.alters_binary_values() { binary_values } else { 0 };
-                            put_unchunked(out, date, (options, self.format.kind()), rows, next, altered);
+                            put_unchunked(out, date, (options, self.format.kind()), rows, next);
                         }
                     }
                     break StreamProgress::Done;
@@ -163,24 +162,19 @@ impl ScanResponse {
     }
 }
 
-/// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor. `altered`
-/// is the number of values that `body` does not show exactly.
+/// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor.
 pub(super) fn put_unchunked(
     out: &mut Vec<u8>,
     date: &Date,
     (options, kind): (ResponseOptions, ContentType),
     body: &[u8],
     next: Option<(&[u8], String)>,
-    altered: u64,
 ) {
     options.frame.begin_answer(out, date, Status::Ok, kind);
     if let Some((key, cursor)) = next {
         let mut encoded = String::new();
         put_query_value(&mut encoded, key);
         put_fields(out, &[("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())]);
-    }
-    if altered > 0 {
-        put_fields(out, &[(ALTERED_FIELD, altered.to_string().as_bytes())]);
     }
     options.frame.end_answer(out, Status::Ok, body);
 }

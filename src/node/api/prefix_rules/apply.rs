@@ -29,14 +29,7 @@ impl PrefixRules {
             DataOp::Write(KeyWrite { key, content, effect, options }) => {
                 let interval = self.of_key(key);
                 interval.rule.fill_expiry(&mut options.expiry, content, effect);
-                // An idempotency key takes effect only with a majority.
-                let is_deduplicated =
-                    options.idempotency_key.is_some() && rank(node.write) >= rank(ConsistencyLevel::Quorum);
-                let choice = if options.condition.is_some() || is_deduplicated {
-                    write.at_least(ConsistencyLevel::Quorum)
-                } else {
-                    write
-                };
+                let choice = if options.condition.is_some() { write.at_least(ConsistencyLevel::Quorum) } else { write };
                 choice.fill(&mut options.level, [interval])
             }
             DataOp::Batch(items, level) => {

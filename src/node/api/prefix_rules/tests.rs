@@ -60,7 +60,7 @@ const LEVELS: &[(&str, [ConsistencyLevel; 3])] = &[
     ("GET /scan?start=p&end=q/", [Quorum, Quorum, Unset]),
     ("GET /scan?start=z&end=a", [Unset; 3]),
     ("DELETE /kv/o/k", [One; 3]),
-    ("PUT /kv/o/k||Idempotency-Key: 1", [One, One, Unset]),
+    ("PUT /kv/o/k||Idempotency-Key: 1", [Unset; 3]),
     ("PUT /kv/o/k?if=absent", [Unset; 3]),
     ("PUT /kv/l/k?ttl=keep", [Unset; 3]),
     ("POST /expire?key=l/k&ttl=1", [Unset; 3]),

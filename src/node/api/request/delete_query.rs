@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::level;
 use super::multi_row_query::parse_limit;
-use super::op::{DataOp, Op, PrefixDeleteRequest};
+use super::op::PrefixDeleteRequest;
 use crate::base::limits::{KEY_BYTES_MAX, PREFIX_DELETE_KEYS_DEFAULT};
 use crate::http::server::request::Request;
 use crate::http::{fields, query};
@@ -46,14 +46,4 @@ pub(super) fn prefix_head(
         level: level(consistency, replicas)?,
         tenant: tenant_of(request.authorization),
     }))
-}
-
-/// Refuses a body, which could name a key or a condition. Some clients send `{}` with every `POST`.
-pub(super) fn prefix_body(body: &[u8], request: Box<PrefixDeleteRequest>) -> Result<Op<'static>, ApiError> {
-    match body.trim_ascii() {
-        b"" | b"{}" => Ok(Op::Data(DataOp::DeletePrefix(request))),
-        _ => Err(ApiError::BadParameter(
-            "the deletion of a prefix takes no body, and so no key; its options are query parameters",
-        )),
-    }
 }

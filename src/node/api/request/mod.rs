@@ -1,8 +1,8 @@
 //! Pure. Decodes an HTTP request into an operation (`Op`), using the route table in `request::routes`.
 //!
 //! A request is validated completely before any part of it is executed. The checks run in this order: access (Host,
-//! Origin, token), path, method, parameters, body, and the prefixes of the token. The `Content-Type` of a request is
-//! ignored, because curl and hey send misleading ones.
+//! Origin, token), path, method, parameters, headers, body, and the prefixes of the token. The `Content-Type` of a
+//! request is ignored, because curl and hey send misleading ones.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -26,7 +26,6 @@ use crate::base::limits::{
     TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::record::is_reserved_key;
-use crate::base::text;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadQuery;
@@ -41,6 +40,7 @@ pub mod body;
 mod checksum;
 mod delete_query;
 pub(super) mod etags;
+mod headers;
 pub(super) mod key_list;
 mod multi_row_query;
 pub(super) mod op;
@@ -50,18 +50,15 @@ pub(super) mod routes;
 mod scope_check;
 pub(super) mod tfstate;
 mod transaction;
+mod unknown_name;
 mod update_query;
 pub(crate) mod watch_query;
 pub(crate) mod write_options;
 
-/// The maximum number of bytes of an unknown parameter's name that an error message shows.
-const PARAMETER_BYTES_SHOWN: usize = 64;
-
 /// The result of decoding a request head: a complete operation, or one that still needs its body.
 enum DecodedHead<'a> {
+    /// An operation that takes no body.
     Complete(Op<'a>),
-    /// A complete operation that must not have a body.
-    WithoutBody(Op<'a>),
     Put(WriteOptions),
     PutBytes(Cow<'a, [u8]>, WriteOptions),
     Batch(WriteOptions),
@@ -101,10 +98,9 @@ pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
 pub(crate) fn body_limit(request: &Request<'_>, policy: &AccessPolicy, checks_host: bool) -> Option<usize> {
     let route = check_access(request, policy, checks_host, &mut Caller::default()).ok()?;
     match decode_head(route, request, policy).ok()? {
-        DecodedHead::Complete(_)
-        | DecodedHead::WithoutBody(_)
-        | DecodedHead::Delete(..)
-        | DecodedHead::DeletePrefix(_) => Some(UNWANTED_BODY_BYTES_MAX),
+        DecodedHead::Complete(_) | DecodedHead::Delete(..) | DecodedHead::DeletePrefix(_) => {
+            Some(UNWANTED_BODY_BYTES_MAX)
+        }
         DecodedHead::MultiGet(..) => Some(MGET_BODY_BYTES_MAX),
         DecodedHead::Reconfigure => Some(CHANGE_REQUEST_BYTES_MAX),
         DecodedHead::Put(_) => Some(PUT_BODY_BYTES_MAX),
@@ -127,7 +123,11 @@ pub(crate) fn decode<'a, 'p>(
     let route = check_access(request, policy, checks_host, caller)?;
     match (route.map(|route| route.target), request.method, caller.scope) {
         // The general way has the same result, but copies the operation three times.
-        (Some(target @ (Target::Get | Target::Bytes)), Method::Get, None) => read(target, request),
+        (Some(target @ (Target::Get | Target::Bytes)), Method::Get, None)
+            if !request.has_checked_fields && request.body.is_empty() =>
+        {
+            read(target, request)
+        }
         (.., scope) => decode_allowed(route, request, policy, scope),
     }
 }
@@ -141,8 +141,8 @@ fn decode_allowed<'a>(
     scope: Option<&Scope>,
 ) -> Result<Op<'a>, ApiError> {
     let head = decode_head(route, request, policy)?;
-    if request.has_content_md5 {
-        checksum::check(request)?;
+    if request.has_checked_fields {
+        headers::check(route, request)?;
     }
     let mut decoded = decode_body(request, head);
     if matches!(&decoded, Ok(Op::Data(DataOp::Transaction(transaction))) if transaction.writes()) {
@@ -166,23 +166,24 @@ fn decode_allowed<'a>(
 fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a>, ApiError> {
     let key_fields = request.has_idempotency_key.then_some(request.fields);
     match head {
-        DecodedHead::Complete(op) => Ok(op),
-        DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),
-        DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
+        DecodedHead::Complete(op) => check_no_body(request).map(|()| op),
+        DecodedHead::DeletePrefix(deletion) => {
+            check_no_body(request).map(|()| Op::Data(DataOp::DeletePrefix(deletion)))
+        }
         DecodedHead::MultiGet(level, format, time) => {
             Ok(past_query::read_at(request, multi_row_query::mget_body(request.body, (level, format))?, time))
         }
         DecodedHead::Transaction(level) => transaction::decode_body(request, level),
         DecodedHead::TerraformState(head) => tfstate::decode_body(request, *head),
         DecodedHead::Reconfigure => {
-            let request = serde_json::from_str(&text::decode(request.body).text);
-            let bad = |error| {
+            let bad = |error: BodyError| {
                 ApiError::Change(ChangeError::Bad(format!(
                     "the body is not a valid membership change: {:.300}",
-                    format!("{error}")
+                    error.text
                 )))
             };
-            Ok(Op::Node(NodeOp::Reconfigure(Some(request.map_err(bad)?))))
+            let change = body::document(request.body, r#"{"add":["host:port"]}"#).map_err(bad)?;
+            Ok(Op::Node(NodeOp::Reconfigure(Some(change))))
         }
         DecodedHead::Put(write_options) => {
             let (key, content, body_options) = body::parse_put(request.body)?;
@@ -197,18 +198,25 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
             let (items, body_options) = body::parse_batch(request.body)?;
             batch(items, &write_options.merge(&body_options, key_fields)?)
         }
-        DecodedHead::Delete(Some(key), write_options) => {
-            let may_be_value = request.path.starts_with(BYTES_PATH);
-            let body_options = body::parse_delete_options(request.body, may_be_value)?;
-            let write_options = write_options.merge(&body_options, key_fields)?;
-            Ok(Op::write(key, Content::Deleted, write_options))
+        DecodedHead::Delete(key, write_options) => {
+            let (body_key, body_options) = body::parse_delete(request.body)?;
+            let key = match (key, body_key.map(key_bytes)) {
+                (Some(key), Some(other)) if key != other => {
+                    return Err(BodyError::new("the URL and the body name different keys").into());
+                }
+                (key, body_key) => key.or(body_key).ok_or(ApiError::MissingKey(NO_KEY))?,
+            };
+            Ok(Op::write(key, Content::Deleted, write_options.merge(&body_options, key_fields)?))
         }
-        DecodedHead::Delete(None, _) if request.body.is_empty() => Err(ApiError::MissingKey(NO_KEY)),
-        DecodedHead::Delete(None, write_options) => {
-            let (key, body_options) = body::parse_delete(request.body)?;
-            let write_options = write_options.merge(&body_options, key_fields)?;
-            Ok(Op::write(key_bytes(key), Content::Deleted, write_options))
-        }
+    }
+}
+
+/// Refuses a body that would be ignored. That of a `PROPFIND` only lists the properties that its sender would like.
+fn check_no_body(request: &Request<'_>) -> Result<(), ApiError> {
+    if body::is_empty(request.body) || request.method == Method::Propfind {
+        Ok(())
+    } else {
+        Err(BodyError::new("this request takes no body; its options are query parameters").into())
     }
 }
 
@@ -286,6 +294,7 @@ fn decode_head<'a>(
         return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
     };
     if route.target == Target::Root && matches!(request.method, Method::Get | Method::Head) {
+        let [] = parameters(request, &[])?;
         let tokens = &policy.tokens;
         let endpoints = tokens.authorize(request.authorization, Right::Read).is_ok();
         return Ok(DecodedHead::Complete(Op::Node(NodeOp::Root { endpoints })));
@@ -308,9 +317,9 @@ fn bad_query(bad: BadQuery<'_>, known: &'static [&'static str]) -> ApiError {
         BadQuery::Percent => ApiError::Percent,
         BadQuery::Repeated(name) => ApiError::Repeated(name),
         BadQuery::Unknown(name) => {
-            let truncated = name.get(..PARAMETER_BYTES_SHOWN).unwrap_or(name);
-            let name = String::from_utf8_lossy(truncated).into_owned();
-            ApiError::Parameter { name, known }
+            let name = unknown_name::shortened(name);
+            let advice = unknown_name::advice(unknown_name::nearest(&name, known), known);
+            ApiError::UnknownParameter(format!("unknown parameter {name}{advice}"))
         }
     }
 }
@@ -341,12 +350,8 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
             let key = Some(key_from_path(request.path)?);
             return delete(request, key, parameters(request, &routes::KV_DELETE_PARAMS)?);
         }
-        (Target::Increment, Method::Post) => {
-            return update_query::increment(request).map(DecodedHead::WithoutBody);
-        }
-        (Target::Expire, Method::Post) => {
-            return update_query::expire(request).map(DecodedHead::WithoutBody);
-        }
+        (Target::Increment, Method::Post) => update_query::increment(request)?,
+        (Target::Expire, Method::Post) => update_query::expire(request)?,
         (Target::Transaction, Method::Post) => {
             return transaction::decode_head(request).map(DecodedHead::Transaction);
         }
@@ -370,7 +375,9 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
         }
         (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
         (Target::Config, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Config))?,
-        (Target::Cluster, Method::Get | Method::Head) => Op::Node(NodeOp::Cluster),
+        (Target::Cluster, Method::Get | Method::Head) => {
+            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Cluster))?
+        }
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
         }
@@ -394,12 +401,14 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
             return Ok(DecodedHead::TerraformState(Box::new(head)));
         }
         (Target::Peer, Method::Get) => Op::Node(NodeOp::Peer),
-        (Target::Health, Method::Get | Method::Head) => Op::Node(NodeOp::Health),
-        (Target::Ready, Method::Get | Method::Head) => Op::Node(NodeOp::Ready),
+        (Target::Health, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Health))?,
+        (Target::Ready, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Ready))?,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::BackupDownload, Method::Post) => backup_query::report(request)?,
-        (Target::OpenApi, Method::Get | Method::Head) => Op::Node(NodeOp::OpenApi),
+        (Target::OpenApi, Method::Get | Method::Head) => {
+            parameters(request, &[]).map(|[]| Op::Node(NodeOp::OpenApi))?
+        }
         (Target::Page, Method::Get | Method::Head) => {
             Op::Node(NodeOp::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?))
         }
@@ -467,7 +476,8 @@ fn validate_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a,
 /// used if `Accept` names `text/plain` or OpenMetrics but not JSON. Wildcards do not count, so curl and browsers get
 /// JSON, as from the original Go program.
 fn wants_prometheus(request: &Request<'_>) -> Result<bool, ApiError> {
-    match query::get(request.query, "format")?.as_deref() {
+    let [format] = parameters(request, &routes::METRICS_PARAMS)?;
+    match format.as_deref() {
         None => {
             let accept = &request.accept;
             Ok(!accept.json && (accept.text_plain || accept.openmetrics))

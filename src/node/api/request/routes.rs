@@ -1,7 +1,8 @@
-//! Pure. The route table: paths, methods, query parameters and required rights. Request decoding and the OpenAPI
-//! description are both derived from it.
+//! Pure. The route table: paths, methods, query parameters, headers and required rights. Request decoding and the
+//! OpenAPI description are both derived from it.
 
 use crate::http::Method;
+use crate::http::fields::PREFIX_LENGTH_FIELD;
 use crate::node::api::auth::tokens::Right;
 use crate::wire::hello;
 
@@ -11,6 +12,8 @@ pub(in crate::node::api) const BYTES_PATH: &[u8] = b"/kv/";
 pub(super) const TFSTATE_PATH: &[u8] = b"/tfstate/";
 
 pub(in crate::node::api) const MGET_PATH: &[u8] = b"/mget";
+
+pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
 /// One entry of the route table.
 pub(in crate::node::api) struct Route {
@@ -134,6 +137,7 @@ pub(super) const SCAN_PARAMS: [&str; 15] = [
     "thorough",
 ];
 pub(super) const HISTORY_PARAMS: [&str; 6] = ["key", "limit", "cursor", "format", "consistency", "r"];
+pub(super) const METRICS_PARAMS: [&str; 1] = ["format"];
 pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];
 pub(super) const WATCH_PARAMS: [&str; 6] = ["prefix", "key", "after", "state", "failover", "heartbeat"];
 pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
@@ -182,6 +186,19 @@ impl Route {
         self.path == path || is_prefix && path.starts_with(self.path)
     }
 
+    /// Returns those of kvstore's own header fields that this route accepts for `method`.
+    pub(super) fn own_headers(&self, method: Method) -> &'static [&'static str] {
+        match (self.target, method) {
+            (Target::Get | Target::Bytes | Target::TerraformState, Method::Get) => &["X-KV-After"],
+            (
+                Target::Put | Target::Delete | Target::Expire | Target::Bytes,
+                Method::Post | Method::Put | Method::Delete,
+            ) => &[IDEMPOTENCY_KEY],
+            (Target::Batch, Method::Post) => &[PREFIX_LENGTH_FIELD],
+            _ => &[],
+        }
+    }
+
     /// Returns the query parameters that this route accepts for `method`.
     pub(in crate::node::api) fn parameters(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {
@@ -204,7 +221,7 @@ impl Route {
             (Target::Backup, _) => &BACKUP_PARAMS,
             (Target::BackupHold, _) => &BACKUP_HOLD_PARAMS,
             (Target::BackupDownload, _) => &BACKUP_DOWNLOAD_PARAMS,
-            (Target::Metrics, _) => &["format"],
+            (Target::Metrics, _) => &METRICS_PARAMS,
             (Target::Top, _) => &TOP_PARAMS,
             (
                 Target::Compact

@@ -84,8 +84,8 @@ fn no_write_ignores_a_condition() {
 fn parameters_without_effect_are_refused() {
     let put =
         |query: &str| decode_to_text(&format!("POST /put{query} HTTP/1.1\nHost: localhost\nContent-Length: 0\n\n"));
-    for name in ["consistancy", "W", "r"] {
-        let known = format!("400 unknown parameter {name}; known here: consistency, w, ttl, ends, if");
+    for (name, meant) in [("consistancy", " (did you mean consistency?)"), ("W", " (did you mean w?)"), ("r", "")] {
+        let known = format!("400 unknown parameter {name}{meant}; known here: consistency, w, ttl, ends, if");
         assert_eq!(put(&format!("?{name}=3")), known);
     }
     let long = format!("?{}=1", "x".repeat(1000));
@@ -93,8 +93,8 @@ fn parameters_without_effect_are_refused() {
     let both = "400 consistency is one, quorum or all, or local_quorum; instead of it, w (writes) or r (reads) may be a number of replicas";
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
-    assert_eq!(get("/get?Key=a"), "400 unknown parameter Key; known here: key, consistency, r, at");
-    assert_eq!(get("/health?x=1"), "Health");
+    assert_eq!(get("/get?Key=a"), "400 unknown parameter Key (did you mean key?); known here: key, consistency, r, at");
+    assert_eq!(get("/health?x=1"), "400 unknown parameter x; known here: none");
     assert!(get("/put?key=a").starts_with("405 "));
 }
 
@@ -353,6 +353,21 @@ fn an_idempotency_key_is_found_in_any_letter_case() {
 }
 
 #[test]
+fn one_of_our_headers_is_refused_where_it_has_no_effect() {
+    for (line, field, want) in [
+        ("PUT /kv/a", "x-kv-ttl: 60", "400 this request takes no header x-kv-ttl (did you mean the parameter ttl?);"),
+        ("HEAD /kv/a", "X-KV-Aftr: 1", "400 this request takes no header X-KV-Aftr (did you mean X-KV-After?);"),
+        ("POST /batch", "Idempotency-Key: a", "400 this request takes no header Idempotency-Key;"),
+        ("HEAD /kv/a", "X-KV-After: 000000000000000a.00000002", "Get "),
+        ("GET /kv/a", "X-Request-Id: 1", "Get "),
+        ("GET /internal/peer", "X-KV-Later: 1", "Peer"),
+    ] {
+        let decoded = decode_to_text(&format!("{line} HTTP/1.1\nHost: localhost\n{field}\n\n"));
+        assert!(decoded.starts_with(want), "{line} {field}: {decoded}");
+    }
+}
+
+#[test]
 fn options_in_the_body_count_when_the_url_names_the_deleted_key() {
     let delete = |line: &str, body: &str| {
         let length = body.len();
@@ -365,16 +380,15 @@ fn options_in_the_body_count_when_the_url_names_the_deleted_key() {
             (r#"{"Consistency":"all"}"#, "400 "),
             (r#"{"if":"absent",}"#, "400 bad JSON"),
             ("\u{feff} {if:absent}", "400 bad JSON"),
-            ("\0{\0}", "400 body is UTF-16"),
-            (r#"{"key":"b"}"#, "key: [97]"),
+            (r#"{"key":"a"}"#, "key: [97]"),
+            (r#"{"key":"b"}"#, "400 the URL and the body name different keys"),
+            (r#"{"w":3}"#, "Exactly(3)"),
             ("null", "level: Default"),
-            ("你好{name}", "level: Default"),
-            ("\x08{", "level: Default"),
+            ("if=absent", "400 expected JSON, got a form"),
         ] {
             let decoded = delete(line, body);
             assert!(decoded.contains(want), "{line} {body}: {decoded}");
         }
     }
-    assert!(delete("POST /delete?key=a", r#"{"w":3}"#).contains("Exactly(3)"));
     assert!(delete("POST /delete?key=a&w=2", r#"{"w":3}"#).starts_with("400 "));
 }

@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use super::bad_body::BodyError;
 use super::op::{DataOp, Op, StateAction, StateLock, StateRequest};
 use super::routes::{TFSTATE_PARAMS, TFSTATE_PATH};
-use super::{check_new_key, get, parameters, validate_key};
+use super::{check_new_key, check_no_body, get, parameters, validate_key};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, TFSTATE_LOCK_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::query;
@@ -111,7 +111,10 @@ pub(super) fn decode_body<'a>(request: &Request<'a>, head: StateHead) -> Result<
         Method::Delete if id.is_none() && key.ends_with(LOCK_ADDRESS_SUFFIX) => (StateAction::DeleteOrUnlock, None),
         Method::Delete => (StateAction::Write(Content::Deleted), id),
         Method::Unlock => (StateAction::Unlock { who: String::new() }, None),
-        _ => return get(request, key.into_bytes().into(), ConsistencyLevel::Quorum, None),
+        _ => {
+            check_no_body(request)?;
+            return get(request, key.into_bytes().into(), ConsistencyLevel::Quorum, None);
+        }
     };
     let mut locks = locks(&key, &action);
     if request.method == Method::Unlock && id.is_none() {

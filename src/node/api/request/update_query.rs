@@ -2,7 +2,7 @@
 
 use super::op::{DataOp, KeyWrite, Op};
 use super::write_options::WriteOptions;
-use super::{BodyError, check_new_key, key_from_query, level, parameters, routes};
+use super::{check_new_key, key_from_query, level, parameters, routes};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, parse_integer};
 use crate::http::fields;
@@ -54,13 +54,4 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         effect: Effect::KeepValue,
         options: write_options.merge(&WriteOptions::default(), Some(request.fields))?,
     })))
-}
-
-/// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.
-pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BodyError> {
-    if request.body.is_empty() {
-        Ok(())
-    } else {
-        Err(BodyError::new("/incr and /expire take no body; give the key and the options in the query"))
-    }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::bad_body::BodyError;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
-use super::routes::BYTES_PATH;
+use super::routes::{BYTES_PATH, IDEMPOTENCY_KEY};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Increment};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
-use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
+use crate::base::limits::{EXPIRY_AHEAD_MAX, EXPIRY_TIME_MS_MIN, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::Metadata;
 use crate::base::units::parse_seconds;
@@ -26,8 +26,8 @@ use crate::node::coordinator::expiry::Expiry;
 pub(crate) const BAD_TTL: &str =
     "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
 pub(crate) const BAD_EXPIRY_TIME: &str = "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
-const EXPIRY_IN_SECONDS: &str =
-    "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
+const EXPIRY_TOO_EARLY: &str = "ends counts milliseconds since 1970, and this time before 2001 would delete the key; \
+                                multiply seconds by 1000, or give a duration as ttl";
 const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
 pub(super) const BAD_IF: &str = "if is absent, present, any, a version in the form of X-KV-Version, or present,VERSION";
 const BAD_NUMBER: &str =
@@ -35,7 +35,6 @@ const BAD_NUMBER: &str =
 const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
 const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
 pub(super) const KEEP_AND_EXPIRY: &str = "ttl=keep excludes ends and any other ttl";
-pub(super) const IF_IN_BATCH: &str = "a batch takes no condition; send each conditional write to /put or /delete";
 pub(super) const KEEP_IN_BATCH: &str =
     "ttl=keep is a conditional write, and a batch takes no condition; send it to /put";
 /// The value of `ttl` with which a put keeps the current expiry.
@@ -103,13 +102,13 @@ pub(in crate::node::api) fn check_expiry(expiry: Option<Expiry>, now_ms: u64) ->
     }
 }
 
-/// Refuses an `ends` that is too far ahead, or that would be a valid future time if it counted seconds.
+/// Refuses an `ends` that is too far ahead, or so early that it must have another unit.
 pub(crate) fn check_expiry_time(ends: u64, now_ms: u64) -> Result<(), &'static str> {
     let latest_ms = now_ms + EXPIRY_AHEAD_MAX.as_millis() as u64;
     if ends > latest_ms {
         Err(BAD_EXPIRY_TIME)
-    } else if ends <= now_ms && (now_ms + 1..=latest_ms).contains(&(ends * 1000)) {
-        Err(EXPIRY_IN_SECONDS)
+    } else if ends < EXPIRY_TIME_MS_MIN {
+        Err(EXPIRY_TOO_EARLY)
     } else {
         Ok(())
     }
@@ -144,8 +143,8 @@ impl WriteOptions {
         })
     }
 
-    /// Merges these options from the head with those from the body, and adds the idempotency key. `key_fields` holds
-    /// the header fields, unless they are known to have no idempotency key.
+    /// Merges these options from the head with those from the body, and adds the idempotency key, which makes
+    /// the write conditional. `key_fields` holds the header fields, unless they are known to have no idempotency key.
     pub(super) fn merge(self, body: &WriteOptions, key_fields: Option<&[u8]>) -> Result<WriteOptions, ApiError> {
         let condition_of = |options: &WriteOptions| Some((options.condition?, options.if_present));
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
@@ -160,6 +159,13 @@ impl WriteOptions {
         {
             return Err(BodyError::new(TTL_AND_EXPIRY_TIME).into());
         }
+        let (idempotency_key, condition) = match key_fields {
+            Some(fields) => {
+                let key = parse_idempotency_key(fields, condition.is_some())?;
+                (key, condition.or(key.map(|_| Condition::Any)))
+            }
+            None => (None, condition),
+        };
         Ok(WriteOptions {
             level: merge_levels(self.level, body.level)?,
             expiry: merge_option(self.expiry, body.expiry, "times to live")?,
@@ -167,10 +173,7 @@ impl WriteOptions {
             if_present: self.if_present || body.if_present,
             keeps_expiry,
             any_of: self.any_of,
-            idempotency_key: match key_fields {
-                Some(fields) => parse_idempotency_key(fields, condition.is_some())?,
-                None => None,
-            },
+            idempotency_key,
         })
     }
 
@@ -282,10 +285,9 @@ fn with_header_condition(
     }
 }
 
-/// Returns the hash of the `Idempotency-Key`. An invalid key is an error if the write has a condition, and is ignored
-/// otherwise.
+/// Returns the hash of the `Idempotency-Key`, if there is one.
 fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u64>, ApiError> {
-    let mut keys = fields::values(fields, "Idempotency-Key");
+    let mut keys = fields::values(fields, IDEMPOTENCY_KEY);
     let Some(key) = keys.next() else {
         return Ok(None);
     };
@@ -296,12 +298,9 @@ fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u6
     };
     let quoted = key.strip_prefix(b"\"");
     let unquoted = quoted.and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
-    if !has_condition {
-        Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint()))
-    } else if is_valid(key) || is_valid(unquoted) {
-        // The quotes are part of the hash, which stored rows contain.
-        Ok(Some(KeyHash::of(key).fingerprint()))
-    } else {
-        Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"))
+    if !is_valid(key) && !is_valid(unquoted) {
+        return Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"));
     }
+    // Stored rows contain this hash, in which the quotes count only for a write with a condition.
+    Ok(Some(KeyHash::of(if has_condition { key } else { unquoted }).fingerprint()))
 }

@@ -104,11 +104,10 @@ pub(crate) enum ApiError {
     Change(ChangeError),
     /// The consistency level is malformed.
     BadLevel,
-    /// An unknown parameter. It is refused rather than ignored, because it is usually a misspelling of a known one.
-    Parameter {
-        name: String,
-        known: &'static [&'static str],
-    },
+    /// A query parameter that the request does not take. The text names it, and the known ones.
+    UnknownParameter(String),
+    /// One of kvstore's own header fields that the request does not take. The text names it, and the known ones.
+    UnknownHeader(String),
     /// A parameter that is given more than once.
     Repeated(&'static str),
     BadAfter,
@@ -466,8 +465,9 @@ fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::Minority { least } => {
-            let text =
-                format!("a conditional write needs a majority, as does a transaction: w is at least {least} here");
+            let text = format!(
+                "a conditional write needs a majority, as does a transaction or an Idempotency-Key: w is at least {least} here"
+            );
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::LocalCondition => (Status::BadRequest, "bad_consistency", LOCAL_CONDITION.into()),
@@ -621,10 +621,8 @@ impl ApiError {
             ApiError::Past(failure) => describe_past(failure),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
-            ApiError::Parameter { name, known } => {
-                let text = format!("unknown parameter {name}; known here: {}", known.join(", "));
-                (bad, "unknown_parameter", text.into())
-            }
+            ApiError::UnknownParameter(text) => (bad, "unknown_parameter", text.into()),
+            ApiError::UnknownHeader(text) => (bad, "unknown_header", text.into()),
             ApiError::Repeated(name) => {
                 let text = format!("query parameter {name} is given more than once");
                 (bad, "repeated_parameter", text.into())

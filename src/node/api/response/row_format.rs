@@ -21,7 +21,7 @@ use crate::node::coordinator::scan::merge::listing::PrefixWriter;
 /// The output format of a scan or a multi-get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowFormat {
-    /// `{"a":"1","b":"2"}`
+    /// `{"a":"1","b":{"base64":"/w=="}}`, where the value of `b` is not text.
     Object,
     /// `["a","b"]`
     Keys,
@@ -35,9 +35,6 @@ pub(crate) enum RowFormat {
     /// `{"count":2}`
     Count,
 }
-
-/// The name of the field that counts the values which a response shows with U+FFFD in place of some bytes.
-pub(in crate::node::api) const ALTERED_FIELD: &str = "X-KV-Altered";
 
 /// The maximum factor by which JSON escaping expands a value: one byte can become `\u0000`.
 const GROWTH: usize = 6;
@@ -110,11 +107,6 @@ impl RowFormat {
         }
     }
 
-    /// True if this format cannot show a value that is not UTF-8 exactly.
-    pub(in crate::node::api) fn alters_binary_values(self) -> bool {
-        self == RowFormat::Object
-    }
-
     pub(in crate::node::api) fn kind(self) -> ContentType {
         match self {
             RowFormat::Object | RowFormat::Keys | RowFormat::Count => ContentType::Json,
@@ -156,7 +148,11 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     out.push(b':');
     match row.entry.metadata().1 {
         State::Live { value, text: true } => json::put_text(out, value),
-        State::Live { value, text: false } => json::put_string(out, value),
+        State::Live { value, text: false } => {
+            out.extend_from_slice(b"{\"base64\":");
+            json::put_text(out, STANDARD.encode(value).as_bytes());
+            out.push(b'}');
+        }
         // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.
         State::Deleted => out.extend_from_slice(b"null"),
     }

@@ -97,8 +97,6 @@ pub(crate) struct ScanMerge {
     merge: LiveMerge,
     rows_left: u64,
     rows_written: u64,
-    /// The number of rows written whose values are not UTF-8.
-    binary_values: u64,
     /// The bytes of rows that are worth fetching in one round trip. Each source of a peer is asked for its share.
     pub(super) wanted_bytes: usize,
     /// The key of the last row written, recorded only where a limit ends the response.
@@ -173,7 +171,6 @@ impl ScanMerge {
             merge: LiveMerge::new(partitioner, query.direction, now_ms),
             rows_left: query.rows_max.unwrap_or(u64::MAX),
             rows_written: 0,
-            binary_values: 0,
             wanted_bytes: 0,
             last_key: Vec::new(),
             next_key: None,
@@ -371,7 +368,6 @@ impl ScanMerge {
             };
             (self.query.writer.row)(out, row, self.rows_written == 0);
             self.rows_written += 1;
-            self.binary_values += u64::from(row.entry.has_binary_value());
             self.rows_left -= 1;
             let is_full = out.len() >= bytes_max;
             if self.rows_left == 0 || is_full && is_limited {
@@ -435,11 +431,6 @@ impl ScanMerge {
     /// The number of rows written so far, without the prefixes of a listing.
     pub(crate) fn rows_written(&self) -> u64 {
         self.query.listing.as_ref().map_or(self.rows_written, |listing| listing.rows_written)
-    }
-
-    /// The number of rows written whose values are not UTF-8.
-    pub(crate) fn binary_values(&self) -> u64 {
-        self.query.listing.as_ref().map_or(self.binary_values, |listing| listing.binary_values)
     }
 
     /// The key, inclusive, at which the scan continues if a limit has ended the response.

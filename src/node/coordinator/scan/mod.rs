@@ -64,8 +64,7 @@ pub(crate) enum ScanChunk<'a> {
     /// Rows, with more to follow.
     Part(&'a [u8]),
     /// The last rows, or all of them. `next` is set if a limit ended the response, and the scan continues at that key.
-    /// `binary_values` counts the values of the whole response that are not UTF-8.
-    Last { rows: &'a [u8], next: Option<&'a [u8]>, binary_values: u64 },
+    Last { rows: &'a [u8], next: Option<&'a [u8]> },
     /// The scan has failed, and the rest of the response will not come.
     Failed(Failure),
 }

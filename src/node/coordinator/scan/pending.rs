@@ -262,8 +262,7 @@ impl PendingScan {
             return ScanChunk::Waiting;
         }
         if self.progress == ScanProgress::Done {
-            let binary_values = self.merge.binary_values();
-            return ScanChunk::Last { rows: &self.body, next: self.merge.next_key(), binary_values };
+            return ScanChunk::Last { rows: &self.body, next: self.merge.next_key() };
         }
         debug_assert!(!self.merge.is_limited(), "a scan with a limit is returned in one piece");
         self.taken = true;

@@ -87,7 +87,7 @@ fn a_rate_limit_keeps_its_window_and_starts_again_after_it() {
         cluster.expect(node, hit, "", "200 1");
         let expiry_ms = cluster.expiry_ms(node);
         cluster.expect(node, hit, "", "200 2");
-        cluster.expect(node, "POST /incr?key=k&ends=5", "", "200 3");
+        cluster.expect(node, "POST /incr?key=k&ends=1000000000000", "", "200 3");
         cluster.expect(node, hit, "", "412");
         assert!(expiry_ms.is_some() && cluster.expiry_ms(node) == expiry_ms);
         cluster.wait_ms(2_000);
@@ -144,7 +144,7 @@ fn a_session_is_extended_and_rewritten_without_losing_its_value_or_expiry() {
         cluster.expect(node, "POST /expire?key=k&ttl=none", "", "404");
         cluster.expect(node, "PUT /kv/k?ttl=keep", "d", "200 OK");
         assert_eq!(cluster.expiry_ms(node), None);
-        cluster.expect(node, "POST /expire?key=k&ends=5", "", "200 OK");
+        cluster.expect(node, "POST /expire?key=k&ends=1000000000000", "", "200 OK");
         cluster.expect(node, "GET /kv/k", "", "404");
     });
 }
@@ -260,7 +260,7 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ("POST /incr?key=k&ttl=keep", "", "400 ttl=keep is for puts"),
         ("POST /incr?key=k&if=absent", "", "400 an increment takes only if=present"),
         ("POST /incr?key=k&w=2", "", "400"),
-        ("POST /incr?key=k", "5", "400 /incr and /expire take no body"),
+        ("POST /incr?key=k", "5", "400 this request takes no body"),
         ("POST /incr?key=k | Idempotency-Key: 1", "", "400 an increment takes no"),
         ("POST /incr?key=k | If-Match: *", "", "400 If-Match"),
         ("GET /incr?key=k", "", "405"),
@@ -282,7 +282,7 @@ fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
         ("POST /expire?key=k&ends=0", "", "400 /expire needs"),
         ("POST /expire?key=k&ttl=none&ends=5", "", "400 /expire needs"),
         ("POST /expire?key=k&ttl=0", "", "400 ttl is"),
-        ("POST /expire?key=k&ttl=9", "{}", "400 /incr and /expire take no body"),
+        ("POST /expire?key=k&ttl=9", "9", "400 this request takes no body"),
         ("PUT /kv/k?ttl=never", "v", "400 ttl is"),
         ("PUT /kv/k?ttl=keep&ends=5", "v", "400 ttl=keep excludes"),
         ("POST /put?ttl=9", keeping, "400 ttl=keep excludes"),

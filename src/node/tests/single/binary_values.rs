@@ -1,4 +1,4 @@
-//! Tests of responses with many rows whose values are not UTF-8, which JSON cannot show exactly.
+//! Tests of responses with many rows whose values are not UTF-8, which a JSON string cannot hold.
 
 use super::*;
 
@@ -13,29 +13,23 @@ fn node_with_binary_values() -> TestNode {
     node
 }
 
-fn assert_altered(cases: &[(String, Option<&str>)]) {
-    node_with_binary_values().client(async |client: &mut Client| {
-        for (request, altered) in cases {
-            assert!(client.request(request).await.starts_with("200 "), "{request}");
-            assert_eq!(client.altered.as_deref(), *altered, "{request}");
-        }
-    });
-}
-
 #[test]
-fn mget_counts_the_values_that_it_has_altered() {
-    assert_altered(&[
-        (get("/mget?key=a&key=b&key=c&key=none"), Some("2")),
-        (post("/mget", r#"{"keys":["a","b"]}"#), Some("1")),
-        (get("/mget?key=a"), None),
-        (get("/mget?key=b&format=ndjson"), None),
+fn every_object_of_rows_has_the_exact_bytes() {
+    const ROWS: &str = "{\"a\":\"\u{fffd}\",\"b\":{\"base64\":\"zczMPQ==\"},\"c\":{\"base64\":\"/w==\"}}";
+    let object = format!("200 {ROWS}");
+    node_with_binary_values().assert_pipelined(&[
+        (get("/mget?key=a&key=b&key=c&key=none"), &object),
+        (post("/mget", r#"{"keys":["a","b","c"]}"#), &object),
+        (get("/scan"), &object),
+        (get("/scan?limit=3"), &object),
+        (get("/scan?delimiter=/"), &format!("200 {{\"prefixes\":[],\"rows\":{ROWS}}}")),
     ]);
 }
 
 #[test]
 fn accept_chooses_ndjson_for_mget_unless_json_or_a_format_is_named() {
     const LINES: &str = r#"200 {"key":"b","base64":"zczMPQ==","#;
-    const OBJECT: &str = "200 {\"b\":\"\u{fffd}\u{fffd}\u{fffd}=\"}";
+    const OBJECT: &str = r#"200 {"b":{"base64":"zczMPQ=="}}"#;
     let with = |request: String, accept: &str| request.replacen("\r\n", &format!("\r\naccept: {accept}\r\n"), 1);
     node_with_binary_values().assert_pipelined(&[
         (with(get("/mget?key=b"), "application/x-ndjson"), LINES),
@@ -45,17 +39,5 @@ fn accept_chooses_ndjson_for_mget_unless_json_or_a_format_is_named() {
         (with(get("/mget?key=b"), "application/x-ndjson, application/json"), OBJECT),
         (with(get("/mget?key=b"), "application/x-ndjson;q=0"), OBJECT),
         (with(get("/mget?key=b"), "*/*"), OBJECT),
-    ]);
-}
-
-#[test]
-fn a_scan_counts_the_values_that_it_has_altered() {
-    assert_altered(&[
-        (get("/scan"), Some("2")),
-        (get("/scan?limit=2"), Some("1")),
-        (get("/scan?delimiter=c"), Some("1")),
-        (get("/scan?end=a"), None),
-        (get("/scan?keys=true"), None),
-        (get("/scan?format=ndjson"), None),
     ]);
 }

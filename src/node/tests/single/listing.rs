@@ -11,7 +11,7 @@ fn one_level_of_keys_is_listed_in_every_format() {
     let cases = [
         (put_all("", keys), "200 "),
         (post("/delete?key=a/gone/1", ""), "200 "),
-        (put_all("?ends=1", ["a/expired/1"]), "200 "),
+        (put_all("?ends=1000000000000", ["a/expired/1"]), "200 "),
         (list("&keys=true"), "200 {\"prefixes\":[\"a/b/\"],\"keys\":[\"a/\",\"a/x\",\"a/y::1\"]}\n"),
         (list("&start=a/b/2&end=a/x"), "200 {\"prefixes\":[\"a/b/\"],\"rows\":{\"a/x\":\"v\"}}\n"),
         (list("&start=a/b/d&end=a/w"), "200 {\"prefixes\":[],\"rows\":{}}\n"),

@@ -31,7 +31,7 @@ fn batches_can_delete_and_reads_return_rows_in_every_format() {
         (get("/mget?key=a&key="), "400 missing query parameter: key"),
         (get("/mget?key=a&r=1&r=1"), "400 query parameter r is given more"),
         (post("/batch", r#"{"items":[{"key":"a","base64":"*"}]}"#), "400 items[0].base64: expected"),
-        (post("/batch", r#"{"items":[],"delete":true}"#), "400 delete is not a field"),
+        (post("/batch", r#"{"items":[],"delete":true}"#), "400 unknown field \"delete\""),
     ];
     for seed in seeds(12) {
         let node = TestNode::new(seed, 1 + seed as usize % 3, 1 + seed as u16 % 4);

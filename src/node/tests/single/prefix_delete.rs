@@ -74,8 +74,8 @@ fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
     filled(0, 1, 3).assert_pipelined(&[
         (delete("prefix="), "400 prefix is empty"),
         (delete("prefix=p&key=p0"), "400 delete takes key or prefix"),
-        (post("/delete?prefix=p", r#"{"key":"p0"}"#), "400 the deletion of a prefix takes no body"),
-        (post("/delete", r#"{"prefix":"p"}"#), "400 key must be a non-empty string; to delete a prefix,"),
+        (post("/delete?prefix=p", r#"{"key":"p0"}"#), "400 this request takes no body"),
+        (post("/delete", r#"{"prefix":"p"}"#), "400 unknown field \"prefix\""),
         (delete("key=p&limit=1"), "400 limit, cursor and start go with prefix"),
         (delete("prefix=p&limit=0"), "400 limit must be"),
         (delete("prefix=p&cursor=p0"), "400 cursor must be"),

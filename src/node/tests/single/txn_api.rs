@@ -134,7 +134,7 @@ fn an_invalid_item_is_refused_with_its_cause() {
         (r#""a""#, "400 items[0] must be a JSON object"),
         (r#"{"value":"v"}"#, "400 items[0].key: key must be a non-empty string"),
         (r#"{"key":"a"},{"key":"\u0061","by":1}"#, "400 items[1]: repeated key"),
-        (r#"{"key":"a","vaule":"v"}"#, "400 items[0]: unknown field \"vaule\"; known here: key, value"),
+        (r#"{"key":"a","vaule":"v"}"#, "400 items[0]: unknown field \"vaule\" (did you mean value?); known here: key, value"),
         (r#"{"key":"a","if":"absent","if":"any"}"#, "400 items[0]: duplicate field: if"),
         (r#"{"key":"a","value":"v","by":1}"#, "400 items[0]: an item has only one of"),
         (r#"{"key":"a","base64":"","delete":true}"#, "400 items[0]: an item has only one of"),

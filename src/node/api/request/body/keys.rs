@@ -1,5 +1,4 @@
-//! Pure. Parses the body of `POST /mget`: `keys`, and optionally `consistency` or `r`. Any other field is refused, like
-//! an unknown query parameter.
+//! Pure. Parses the body of `POST /mget`: `keys`, and optionally `consistency` or `r`.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -7,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::de::{MapAccess, SeqAccess};
 
 use super::{
-    BodyError, FromJson, Misspellings, Skip, Value, object, parse_level, plain_items, skip_array, validate_key,
+    BodyError, Fields, FromJson, Value, object, parse_level, plain_items, read_fields, skip_array, validate_key,
 };
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BODY_KEYS_MAX;
@@ -15,6 +14,7 @@ use crate::node::api::request::key_list::KeyList;
 use crate::node::api::response::error::ApiError;
 
 const EXPECTED: &str = r#"{"keys":["a","b"]}"#;
+const BODY_FIELDS: [&str; 3] = ["keys", "consistency", "r"];
 
 /// Returns the keys and the consistency level.
 pub(in crate::node::api) fn parse_keys(body: &[u8]) -> Result<(KeyList, ConsistencyLevel), ApiError> {
@@ -26,12 +26,10 @@ pub(in crate::node::api) fn parse_keys(body: &[u8]) -> Result<(KeyList, Consiste
 
 /// Like [`parse_keys`], without its fast path.
 pub(super) fn parse_any_keys(body: &[u8]) -> Result<(KeyList, ConsistencyLevel), ApiError> {
-    let fields: Fields<'_> = object(body, EXPECTED)?;
-    if let Some(text) = fields.error {
-        return Err(BodyError::new(text).into());
-    }
-    let level = parse_level(&fields.consistency, &fields.r).ok_or(ApiError::BadLevel)?;
-    match fields.keys {
+    let Body(fields) = object(body, EXPECTED)?;
+    let [keys, consistency, r] = fields?;
+    let level = parse_level(&consistency, &r).ok_or(ApiError::BadLevel)?;
+    match keys {
         Value::Parsed(Keys(keys)) => Ok((keys?, level)),
         other => {
             let text = format!("keys must be a JSON array (got {}); expected {EXPECTED}", other.kind());
@@ -40,36 +38,12 @@ pub(super) fn parse_any_keys(body: &[u8]) -> Result<(KeyList, ConsistencyLevel),
     }
 }
 
-/// The fields of the body before they are validated.
-#[derive(Default)]
-struct Fields<'a> {
-    keys: Value<'a, Keys>,
-    consistency: Value<'a, Skip>,
-    r: Value<'a, Skip>,
-    /// The message for the first unknown or repeated field.
-    error: Option<String>,
-}
+/// The unvalidated body of a multi-get.
+struct Body<'a>(Fields<'a, Keys, { BODY_FIELDS.len() }>);
 
-impl<'de> FromJson<'de> for Fields<'de> {
-    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut fields = Fields::default();
-        while let Some(name) = map.next_key::<String>()? {
-            match &*name {
-                "keys" if matches!(fields.keys, Value::Absent) => fields.keys = map.next_value()?,
-                "r" if matches!(fields.r, Value::Absent) => fields.r = map.next_value()?,
-                "consistency" if matches!(fields.consistency, Value::Absent) => {
-                    fields.consistency = map.next_value()?;
-                }
-                _ => {
-                    map.next_value::<Value<'de, Skip>>()?;
-                    fields.error.get_or_insert_with(|| {
-                        let name: String = name.chars().take(64).collect();
-                        format!("unknown or repeated field {name:?}; known here: keys, consistency, r")
-                    });
-                }
-            }
-        }
-        Ok(Value::Parsed(fields))
+impl<'de> FromJson<'de> for Body<'de> {
+    fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
+        Ok(Value::Parsed(Body(read_fields(map, &BODY_FIELDS)?)))
     }
 }
 
@@ -85,7 +59,7 @@ impl<'de> FromJson<'de> for Keys {
                 let keys = KeyList::new(keys.iter().map(|key| key.as_bytes()).collect());
                 return Ok(Value::Parsed(Keys(Ok(keys))));
             };
-            match validate_key(value, Misspellings::default()) {
+            match validate_key(value) {
                 Ok(key) => keys.insert(key),
                 Err(error) => {
                     break BodyError::new(format!("keys[{index}]: {}", error.bad.text)).into();

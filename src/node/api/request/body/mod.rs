@@ -1,7 +1,7 @@
 //! Pure. Parses the JSON bodies of requests, and produces the error messages for invalid ones.
 //!
 //! ```text
-//! put:    {"key":"a","value":"x"}                     -> Item
+//! put:    {"key":"a","value":"x"}                     -> its key and value
 //! batch:  {"items":[{"key":"a","value":"x"}, ...]}    -> [Change], in the order sent (`items`)
 //! delete: {"key":"a"}                                 -> its key
 //! mget:   {"keys":["a","b"]}                          -> its keys, in byte order (`keys`)
@@ -9,17 +9,17 @@
 //! ```
 //!
 //! A string without escapes is borrowed from the body. The write options of the query may also appear next to `key` or
-//! `items`, and are honoured there. Some misspelt field names are refused (`field_names`). Other fields are ignored,
-//! but must still be valid JSON that is nested at most 128 deep. That is serde_json's recursion limit, which its
-//! `IgnoredAny` does not enforce, so `Skip` is used instead. Validation errors are recorded during parsing and
-//! reported afterwards, because a serde error would append a line and a column to the message.
+//! `items`, and are honoured there. An unknown or repeated field is refused (`fields`). Validation errors are recorded
+//! during parsing and reported afterwards, because a serde error would append a line and a column to the message.
 
 use std::borrow::Cow;
 use std::fmt;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use self::field_names::{FieldName, Misspellings};
+use self::fields::{Fields, read_fields};
 use super::bad_body::BodyError;
 use super::write_options::{
     BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition, parse_expiry_time,
@@ -30,7 +30,7 @@ use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::server::status::Status;
 use crate::node::coordinator::expiry::Expiry;
 
-mod field_names;
+mod fields;
 mod items;
 mod keys;
 mod plain_items;
@@ -41,11 +41,25 @@ pub(super) use self::keys::parse_keys;
 pub(super) use self::transaction::parse_transaction;
 pub(crate) use crate::node::coordinator::batch::Content;
 
-/// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Item<'a> {
-    pub key: Cow<'a, str>,
-    pub value: Cow<'a, str>,
+const PUT_FIELDS: [&str; 8] = ["key", "value", "base64", "ttl", "ends", "if", "consistency", "w"];
+const DELETE_FIELDS: [&str; 4] = ["key", "if", "consistency", "w"];
+
+/// The unvalidated body of a put.
+struct Put<'a>(Fields<'a, Skip, { PUT_FIELDS.len() }>);
+
+impl<'de> FromJson<'de> for Put<'de> {
+    fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
+        Ok(Value::Parsed(Put(read_fields(map, &PUT_FIELDS)?)))
+    }
+}
+
+/// The unvalidated body of a deletion.
+struct Deletion<'a>(Fields<'a, Skip, { DELETE_FIELDS.len() }>);
+
+impl<'de> FromJson<'de> for Deletion<'de> {
+    fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
+        Ok(Value::Parsed(Deletion(read_fields(map, &DELETE_FIELDS)?)))
+    }
 }
 
 /// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
@@ -59,60 +73,29 @@ pub fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions
 }
 
 fn parse_any_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
-    let fields: RawItem<'_> = object(body, r#"{"key":...,"value":...}"#)?;
-    let options = fields.raw_options.options(field_names::VALUE_FIELDS)?;
-    let misspellings = fields.raw_options.misspellings;
-    let written = match (&fields.value, &fields.base64, fields.duplicate) {
-        (Value::Absent | Value::Null, Value::Text(encoded), None) => {
-            items::decode_base64(encoded).and_then(|content| Ok((validate_key(fields.key, misspellings)?, content)))
-        }
-        _ => fields.validate().map(|item| (item.key, Content::Text(item.value))),
-    };
-    let (key, content) = written.map_err(|error| error.bad)?;
-    misspellings.check(&["key", "value"])?;
+    let Put(fields) = object(body, r#"{"key":...,"value":...}"#)?;
+    let [key, value, base64, options @ ..] = fields?;
+    let options = parse_options(&options)?;
+    let key = validate_key(key)?;
+    let content = parse_content(value, base64)?.ok_or_else(missing_value)?;
     Ok((key, content, options))
 }
 
-/// Parses the body of `POST /delete`. Returns the key and the write options.
-pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), BodyError> {
-    const PREFIX_FIELD: &[u8] = br#""prefix":"#;
-    let fields: RawItem<'_> = object(body, r#"{"key":...}"#)?;
-    let misspellings = fields.raw_options.misspellings;
-    let options = fields.raw_options.without_expiry().options(field_names::DELETE_FIELDS)?;
-    let key = validate_key(fields.key, misspellings).map_err(|mut error| {
-        if body.windows(PREFIX_FIELD.len()).any(|window| window == PREFIX_FIELD) {
-            error.bad.text += "; to delete a prefix, give prefix= in the query";
-        }
-        error.bad
-    })?;
-    misspellings.check(&["key"])?;
+/// Parses the body of a deletion. Returns the key, if it has one, and the write options.
+pub(super) fn parse_delete(body: &[u8]) -> Result<(Option<Cow<'_, str>>, WriteOptions), BodyError> {
+    if is_empty(body) {
+        return Ok((None, WriteOptions::default()));
+    }
+    let Deletion(fields) = object(body, r#"{"key":...}"#)?;
+    let [key, condition, consistency, w] = fields?;
+    let options = parse_options(&[Value::Absent, Value::Absent, condition, consistency, w])?;
+    let key = if key.is_set() { Some(validate_key(key)?) } else { None };
     Ok((key, options))
 }
 
-/// Returns the condition and the consistency in the body of a deletion whose key is in the URL. Other fields are
-/// ignored, and so is a body that does not begin like a JSON object.
-///
-/// `may_be_value` is true below `/kv/`, where some clients send the value that they delete. Its `w` could be a width.
-pub(super) fn parse_delete_options(body: &[u8], may_be_value: bool) -> Result<WriteOptions, BodyError> {
-    // White space, a byte-order mark and the zero bytes of UTF-16 may precede the brace.
-    let is_padding = |byte: &u8| b" \t\r\n\0\xef\xbb\xbf\xfe\xff".contains(byte);
-    if body.iter().find(|byte| !is_padding(byte)) != Some(&b'{') {
-        return Ok(WriteOptions::default());
-    }
-    let RawItem { raw_options, .. } = object(body, r#"{"if":...}"#)?;
-    let (w, known) = if may_be_value {
-        (Value::Absent, &["consistency", "if"][..])
-    } else {
-        (raw_options.w, field_names::DELETE_FIELDS)
-    };
-    let honoured = RawOptions {
-        condition: raw_options.condition,
-        consistency: raw_options.consistency,
-        w,
-        misspellings: raw_options.misspellings,
-        ..RawOptions::default()
-    };
-    honoured.options(known)
+/// True if a body asks for nothing. Some clients send `{}` or `null` with every `POST`.
+pub(super) fn is_empty(body: &[u8]) -> bool {
+    matches!(body.trim_ascii(), b"" | b"{}" | b"null")
 }
 
 /// Parses a body that must be a single JSON object. `expected` is the example that error messages show.
@@ -124,10 +107,7 @@ fn object<'a, T: FromJson<'a>>(body: &'a [u8], expected: &str) -> Result<T, Body
 }
 
 /// Parses a body that must be a single JSON value.
-fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T, BodyError> {
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] = body {
-        return Err(BodyError::new("body is UTF-16; save it as UTF-8"));
-    }
+pub(super) fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T, BodyError> {
     // Editors on Windows begin a file with a UTF-8 byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let text = std::str::from_utf8(body)
@@ -182,9 +162,8 @@ fn is_form(text: &str) -> bool {
 
 /// A JSON value in a position where a `T` is expected. Other JSON types are kept for validation instead of causing a
 /// serde error.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 enum Value<'a, T> {
-    #[default]
     Absent,
     Null,
     /// An object or array that was parsed as a `T`.
@@ -197,6 +176,10 @@ enum Value<'a, T> {
 }
 
 impl<T> Value<'_, T> {
+    fn is_set(&self) -> bool {
+        !matches!(self, Value::Absent | Value::Null)
+    }
+
     fn kind(&self) -> &'static str {
         match self {
             Value::Absent => "nothing",
@@ -270,7 +253,7 @@ impl<'de, T: FromJson<'de>> Visitor<'de> for ValueVisitor<T> {
     }
 }
 
-/// A value that is checked and ignored.
+/// An object or array whose content is not needed. Unlike `IgnoredAny`, it keeps to the recursion limit.
 struct Skip;
 
 impl<'de> FromJson<'de> for Skip {}
@@ -287,96 +270,41 @@ fn skip_array<'de, A: SeqAccess<'de>>(mut seq: A) -> Result<(), A::Error> {
     Ok(())
 }
 
-/// The unvalidated fields next to `key` or `items`, mostly write options that the query can carry too. Ignoring them
-/// would silently weaken the request's guarantee.
-#[derive(Default)]
-struct RawOptions<'a> {
-    consistency: Value<'a, Skip>,
-    w: Value<'a, Skip>,
-    ttl: Value<'a, Skip>,
-    ends: Value<'a, Skip>,
-    condition: Value<'a, Skip>,
-    /// The error message for a field that belongs to another kind of request.
-    misplaced: Option<&'static str>,
-    /// True for `"delete":true`, which is valid only in an item of a batch.
-    deletes: bool,
-    /// True for `"deleted":true`, which is how a watch prints a deletion.
-    is_deleted: bool,
-    misspellings: Misspellings,
+/// Validates the fields `ttl`, `ends`, `if`, `consistency` and `w`.
+fn parse_options<T>([ttl, ends, condition, consistency, w]: &[Value<'_, T>; 5]) -> Result<WriteOptions, BodyError> {
+    const LEVELS: &str =
+        "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
+    let bad = || BodyError::new(BAD_IF);
+    let condition = match condition {
+        Value::Absent | Value::Null => None,
+        Value::Text(word) => Some(parse_condition(word.as_bytes()).ok_or_else(bad)?),
+        _ => return Err(bad()),
+    };
+    Ok(WriteOptions {
+        level: parse_level(consistency, w).ok_or_else(|| BodyError::new(LEVELS))?,
+        expiry: parse_expiry(ttl, ends)?,
+        condition: condition.map(|(condition, _)| condition),
+        if_present: condition.is_some_and(|(_, if_present)| if_present),
+        keeps_expiry: keeps_expiry(ttl),
+        ..WriteOptions::default()
+    })
 }
 
-impl<'a> RawOptions<'a> {
-    /// Records one field of the object.
-    fn take(&mut self, name: FieldName, value: Value<'a, Skip>) {
-        match (name, value) {
-            (FieldName::Consistency, value) => self.consistency = value,
-            (FieldName::W, value) => self.w = value,
-            (FieldName::Ttl, value) => self.ttl = value,
-            (FieldName::Ends, value) => self.ends = value,
-            (FieldName::If, value) => self.condition = value,
-            (FieldName::R, value) if !matches!(value, Value::Null) => {
-                self.misplaced = Some("r counts the replicas of a read; of a write it is w");
-            }
-            (FieldName::Delete, Value::Flag(true)) => self.deletes = true,
-            (FieldName::Deleted, Value::Flag(true)) => self.is_deleted = true,
-            // `null` and `false` request nothing, so a misspelt field with such a value can be ignored.
-            (FieldName::Misspelt(_), Value::Null | Value::Flag(false)) => {}
-            (FieldName::Misspelt(found), _) => self.misspellings.add(found),
-            _ => {}
-        }
-    }
+fn keeps_expiry<T>(ttl: &Value<'_, T>) -> bool {
+    matches!(ttl, Value::Text(text) if text.as_bytes() == KEEP)
+}
 
-    /// A deletion does not expire, so it ignores `ttl` and `ends`.
-    fn without_expiry(self) -> Self {
-        RawOptions { ttl: Value::Absent, ends: Value::Absent, ..self }
-    }
-
-    /// Validates the fields and returns the write options. `known` lists the optional fields of this kind of body.
-    fn options(&self, known: &[&str]) -> Result<WriteOptions, BodyError> {
-        self.misspellings.check(known)?;
-        let bad = || BodyError::new(BAD_IF);
-        let condition = match &self.condition {
-            Value::Absent | Value::Null => None,
-            Value::Text(word) => Some(parse_condition(word.as_bytes()).ok_or_else(bad)?),
-            _ => return Err(bad()),
-        };
-        Ok(WriteOptions {
-            level: self.level()?,
-            expiry: self.expiry().map_err(|error| error.bad)?,
-            condition: condition.map(|(condition, _)| condition),
-            if_present: condition.is_some_and(|(_, if_present)| if_present),
-            keeps_expiry: self.keeps_expiry(),
-            ..WriteOptions::default()
-        })
-    }
-
-    fn keeps_expiry(&self) -> bool {
-        matches!(&self.ttl, Value::Text(text) if text.as_bytes() == KEEP)
-    }
-
-    fn expiry(&self) -> Result<Option<Expiry>, FieldError> {
-        let ttl = number(&self.ttl, parse_ttl_or_none)
-            .filter(|_| !self.keeps_expiry())
-            .map(|ttl| ttl.ok_or_else(|| FieldError::new("ttl", BAD_TTL.to_owned())));
-        let ends = number(&self.ends, parse_expiry_time)
-            .map(|ends| ends.ok_or_else(|| FieldError::new("ends", BAD_EXPIRY_TIME.to_owned())));
-        expiry_of(ttl.transpose()?, ends.transpose()?).map_err(|rule| FieldError::new("", rule.to_owned()))
-    }
-
-    fn level(&self) -> Result<ConsistencyLevel, BodyError> {
-        const LEVELS: &str =
-            "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
-        const DELETE: &str = "delete is not a field of a write; send the key to /delete";
-        if let Some(misplaced) = self.misplaced.or(self.deletes.then_some(DELETE)) {
-            return Err(BodyError::new(misplaced));
-        }
-        parse_level(&self.consistency, &self.w).ok_or_else(|| BodyError::new(LEVELS))
-    }
+fn parse_expiry<T>(ttl: &Value<'_, T>, ends: &Value<'_, T>) -> Result<Option<Expiry>, FieldError> {
+    let ttl = number(ttl, parse_ttl_or_none)
+        .filter(|_| !keeps_expiry(ttl))
+        .map(|ttl| ttl.ok_or_else(|| FieldError::new("ttl", BAD_TTL)));
+    let ends = number(ends, parse_expiry_time).map(|ends| ends.ok_or_else(|| FieldError::new("ends", BAD_EXPIRY_TIME)));
+    expiry_of(ttl.transpose()?, ends.transpose()?).map_err(FieldError::of_item)
 }
 
 /// Parses the consistency level from the field `consistency`, or from the field `w` or `r`.
 #[inline]
-fn parse_level(consistency: &Value<'_, Skip>, replicas: &Value<'_, Skip>) -> Option<ConsistencyLevel> {
+fn parse_level<T>(consistency: &Value<'_, T>, replicas: &Value<'_, T>) -> Option<ConsistencyLevel> {
     match (consistency, replicas) {
         (Value::Absent | Value::Null, Value::Absent | Value::Null) => Some(ConsistencyLevel::Default),
         (Value::Text(word), Value::Absent | Value::Null) => ConsistencyLevel::parse(word.as_bytes()),
@@ -389,52 +317,13 @@ fn parse_level(consistency: &Value<'_, Skip>, replicas: &Value<'_, Skip>) -> Opt
 }
 
 /// Parses a field that may be a number or a string. Returns `None` if it is absent, and `Some(None)` if it is invalid.
-fn number<T>(value: &Value<'_, Skip>, parse: fn(&[u8]) -> Option<T>) -> Option<Option<T>> {
+fn number<T, N>(value: &Value<'_, T>, parse: fn(&[u8]) -> Option<N>) -> Option<Option<N>> {
     match value {
         Value::Absent | Value::Null => None,
         Value::Text(text) => Some(parse(text.as_bytes())),
         Value::Count(count) => Some(parse(count.to_string().as_bytes())),
         Value::Negative(number) => Some(parse(number.to_string().as_bytes())),
         _ => Some(None),
-    }
-}
-
-/// The fields of `{"key":...,"value":...}` before they are validated.
-struct RawItem<'a> {
-    key: Value<'a, Skip>,
-    value: Value<'a, Skip>,
-    base64: Value<'a, Skip>,
-    raw_options: RawOptions<'a>,
-    /// The name of a field that appears more than once.
-    duplicate: Option<&'static str>,
-}
-
-impl<'de> FromJson<'de> for RawItem<'de> {
-    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut fields = RawItem {
-            key: Value::Absent,
-            value: Value::Absent,
-            base64: Value::Absent,
-            raw_options: RawOptions::default(),
-            duplicate: None,
-        };
-        while let Some(name) = map.next_key::<FieldName>()? {
-            let value = map.next_value()?;
-            let (slot, name) = match name {
-                FieldName::Key => (&mut fields.key, "key"),
-                FieldName::Value => (&mut fields.value, "value"),
-                FieldName::Base64 => (&mut fields.base64, "base64"),
-                other => {
-                    fields.raw_options.take(other, value);
-                    continue;
-                }
-            };
-            if !matches!(slot, Value::Absent) {
-                fields.duplicate = Some(name);
-            }
-            *slot = value;
-        }
-        Ok(Value::Parsed(fields))
     }
 }
 
@@ -445,8 +334,13 @@ struct FieldError {
 }
 
 impl FieldError {
-    fn new(field: &'static str, text: String) -> FieldError {
+    fn new(field: &'static str, text: impl Into<String>) -> FieldError {
         FieldError { field, bad: BodyError::new(text) }
+    }
+
+    /// Returns an error that concerns an item as a whole.
+    fn of_item(text: &str) -> FieldError {
+        FieldError::new("", text)
     }
 
     /// Returns the error with the position of the field in `items`.
@@ -458,22 +352,55 @@ impl FieldError {
     }
 }
 
-impl<'a> RawItem<'a> {
-    fn validate(self) -> Result<Item<'a>, FieldError> {
-        if let Some(field) = self.duplicate {
-            return Err(FieldError::new(field, format!("duplicate field: {field}")));
+impl From<BodyError> for FieldError {
+    fn from(bad: BodyError) -> FieldError {
+        FieldError { field: "", bad }
+    }
+}
+
+impl From<FieldError> for BodyError {
+    fn from(error: FieldError) -> BodyError {
+        error.bad
+    }
+}
+
+/// Returns the content in the field `value` or `base64`, or `None` if neither is set.
+fn parse_content<'a>(value: Value<'a, Skip>, base64: Value<'a, Skip>) -> Result<Option<Content<'a>>, FieldError> {
+    match (value, base64) {
+        (Value::Absent | Value::Null, Value::Absent | Value::Null) => Ok(None),
+        (Value::Text(text), Value::Absent | Value::Null) => {
+            validate_length("value", text.len())?;
+            Ok(Some(Content::Text(text)))
         }
-        let key = validate_key(self.key, self.raw_options.misspellings)?;
-        let value = match self.value {
-            Value::Text(value) => value,
-            Value::Absent | Value::Null => {
-                let text = self.raw_options.misspellings.absent("value is required");
-                return Err(FieldError::new("value", text));
-            }
-            other => return Err(not_a_string("value", other.kind())),
-        };
-        validate_length("value", value.len())?;
-        Ok(Item { key, value })
+        (Value::Absent | Value::Null, Value::Text(encoded)) => decode_base64(&encoded).map(Some),
+        (other, Value::Absent | Value::Null) => Err(not_a_string("value", other.kind())),
+        (Value::Absent | Value::Null, other) => Err(not_a_string("base64", other.kind())),
+        _ => Err(FieldError::of_item("a write has only one of value and base64")),
+    }
+}
+
+fn missing_value() -> FieldError {
+    FieldError::new("value", "value is required")
+}
+
+/// Decodes the field `base64`. The result counts as text if it is valid UTF-8.
+fn decode_base64(encoded: &str) -> Result<Content<'static>, FieldError> {
+    let bytes = STANDARD.decode(encoded).map_err(|error| {
+        FieldError::new("base64", format!("expected A-Z a-z 0-9 + /, padded with =, in one line: {error}"))
+    })?;
+    validate_length("base64", bytes.len())?;
+    Ok(match String::from_utf8(bytes) {
+        Ok(text) => Content::Text(text.into()),
+        Err(other) => Content::Bytes(other.into_bytes().into()),
+    })
+}
+
+/// Parses a field that is true or false. An absent one is false.
+fn parse_flag(field: &str, value: &Value<'_, Skip>) -> Result<bool, FieldError> {
+    match value {
+        Value::Absent | Value::Null => Ok(false),
+        Value::Flag(flag) => Ok(*flag),
+        _ => Err(FieldError::of_item(&format!("{field} is true or false"))),
     }
 }
 
@@ -488,12 +415,11 @@ fn validate_length(field: &'static str, bytes: usize) -> Result<(), FieldError> 
     Err(FieldError { field, bad })
 }
 
-fn validate_key<'a>(key: Value<'a, Skip>, misspellings: Misspellings) -> Result<Cow<'a, str>, FieldError> {
+fn validate_key(key: Value<'_, Skip>) -> Result<Cow<'_, str>, FieldError> {
     let key = match key {
         Value::Text(key) if !key.is_empty() => key,
         Value::Text(_) | Value::Absent | Value::Null => {
-            let text = misspellings.absent("key must be a non-empty string");
-            return Err(FieldError::new("key", text));
+            return Err(FieldError::new("key", "key must be a non-empty string"));
         }
         other => return Err(not_a_string("key", other.kind())),
     };

@@ -30,7 +30,7 @@ fn puts() {
         (" \n{ \"value\" : \"x\" , \"key\" : \"a\" }\r\n\t ", "a=x"),
         (r#"{"key":"a","value":""}"#, "a="),
         (r#"{"key":"\u0041\n\ud83d\ude00","value":"\"\/"}"#, "A\n😀=\"/"),
-        (r#"{"tag":[1,{"a":null}],"key":"a","value":"x","more":{"value":5}}"#, "a=x"),
+        (r#"{"ttl":null,"key":"a","value":"x","base64":null}"#, "a=x"),
     ] {
         assert_eq!(put_text(body), want, "{body}");
     }
@@ -49,11 +49,14 @@ fn invalid_puts_get_a_specific_error() {
         ("{}", "key must be a non-empty string"),
         (r#"{"key":"","value":"x"}"#, "key must be a non-empty string"),
         (r#"{"key":null,"value":"x"}"#, "key must be a non-empty string"),
-        (r#"{"Key":"a","Value":"x"}"#, "key must be a non-empty string; names of fields are in lower case"),
         (r#"{"key":7,"value":"x"}"#, "key must be a JSON string (got number); quote it"),
         (r#"{"key":"a"}"#, "value is required"),
         (r#"{"key":"a","value":null}"#, "value is required"),
-        (r#"{"key":"a","Value":"x"}"#, "value is required; names of fields are in lower case"),
+        (
+            r#"{"key":"a","Value":"x"}"#,
+            r#"unknown field "Value" (did you mean value?); known here: key, value, base64, ttl, ends, if, consistency, w"#,
+        ),
+        (r#"{"key":"a","value":"x","if":"absent","if":null}"#, "duplicate field: if"),
         (r#"{"key":"a","key":"b","value":"x"}"#, "duplicate field: key"),
         (r#"{"key":"a","value":"x","value":"y"}"#, "duplicate field: value"),
         (r#"{"key":"a","value":"x"} x"#, "trailing data at byte 24"),
@@ -68,7 +71,7 @@ fn invalid_puts_get_a_specific_error() {
 }
 
 #[test]
-fn invalid_json_is_refused_even_in_ignored_fields() {
+fn invalid_json_is_reported_before_an_unknown_field() {
     for body in [
         "{",
         "{\"key\":",
@@ -112,7 +115,7 @@ fn batches() {
     for (body, want) in [
         (r#"{"items":[{"key":"a","value":"x"},{"key":"a","value":"y"}]}"#, "a=x;a=y;"),
         (r#"{"items":[]}"#, ""),
-        (r#"{"more":[[{}]],"items":[{"value":"1","key":"b","z":0}]}"#, "b=1;"),
+        (r#"{"w":null,"items":[{"value":"1","key":"b","version":"1"}]}"#, "b=1;"),
         ("", r#"400 empty body; expected {"items":[{"key":...,"value":...}]}"#),
         ("{}", "400 items is required"),
         (r#"{"items":null}"#, "400 items is required"),
@@ -144,7 +147,11 @@ fn nesting_is_bounded_everywhere() {
         for (n, good) in [(100, true), (100_000, false)] {
             let put = put_text(&format!("{{\"key\":\"a\",\"value\":\"x\",\"z\":{}}}", deep(n)));
             let batch = batch_text(&format!("{{\"items\":[],\"z\":{}}}", deep(n)));
-            assert_eq!((put == "a=x", batch.is_empty()), (good, good), "{put} {batch}");
+            assert_eq!(
+                (put.starts_with("400 unknown field"), batch.starts_with("400 unknown field")),
+                (good, good),
+                "{put} {batch}"
+            );
             assert!(put_text(&deep(100_000)).starts_with("400 bad JSON"), "{}", put_text(&deep(100_000)));
             assert!(batch_text(&format!("{{\"items\":{}}}", deep(n))).starts_with("400 "));
         }

@@ -1,14 +1,12 @@
-//! Pure. Parses the body of `POST /txn`. Every unknown or repeated field is refused, because an item with a misspelt
-//! action would succeed as a read, and one with a misspelt `if` would be written regardless.
+//! Pure. Parses the body of `POST /txn`.
 
 use std::collections::BTreeSet;
 
 use serde::de::{MapAccess, SeqAccess};
 
-use super::items::decode_base64;
 use super::{
-    BodyError, Content, FieldError, FromJson, Misspellings, RawOptions, Skip, Value, not_a_string, number, object,
-    skip_array, validate_key, validate_length,
+    BodyError, Content, FieldError, Fields, FromJson, Skip, Value, number, object, parse_content, parse_flag,
+    parse_options, read_fields, skip_array, validate_key,
 };
 use crate::base::condition::proposal::{Effect, parse_integer};
 use crate::base::consistency::ConsistencyLevel;
@@ -25,13 +23,14 @@ const ITEM_FIELDS: [&str; 10] = ["key", "value", "base64", "delete", "by", "min"
 pub(in crate::node::api) fn parse_transaction(
     body: &[u8],
 ) -> Result<(Vec<TransactionItem<'_>>, ConsistencyLevel), BodyError> {
-    let Body { items, options, error } = object(body, EXPECTED)?;
-    error.map_or(Ok(()), Err)?;
+    let Body(fields) = object(body, EXPECTED)?;
+    let [items, consistency, w] = fields?;
     match items {
         Value::Parsed(Items(items)) => {
             let items = items?;
             check_items(&items)?;
-            Ok((items, options.level()?))
+            let options = parse_options(&[Value::Absent, Value::Absent, Value::Absent, consistency, w])?;
+            Ok((items, options.level))
         }
         other => Err(BodyError::new(format!("items must be a JSON array (got {}); expected {EXPECTED}", other.kind()))),
     }
@@ -63,43 +62,12 @@ fn too_large(text: String) -> BodyError {
     BodyError { status, text }
 }
 
-/// Returns the error for a field that is not among the `known` ones, or that has appeared before.
-fn bad_field(name: &str, known: &[&str]) -> BodyError {
-    let shown: String = name.chars().take(64).collect();
-    BodyError::new(if known.contains(&name) {
-        format!("duplicate field: {name}")
-    } else {
-        format!("unknown field {shown:?}; known here: {}", known.join(", "))
-    })
-}
-
-/// The fields of the body before they are validated.
-#[derive(Default)]
-struct Body<'a> {
-    items: Value<'a, Items<'a>>,
-    options: RawOptions<'a>,
-    /// The error for the first unknown or repeated field.
-    error: Option<BodyError>,
-}
+/// The unvalidated body of a transaction.
+struct Body<'a>(Fields<'a, Items<'a>, { BODY_FIELDS.len() }>);
 
 impl<'de> FromJson<'de> for Body<'de> {
-    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut body = Body::default();
-        while let Some(Value::Text(name)) = map.next_key::<Value<'de, Skip>>()? {
-            let RawOptions { consistency, w, .. } = &mut body.options;
-            match &*name {
-                "items" if matches!(body.items, Value::Absent) => body.items = map.next_value()?,
-                "w" if matches!(w, Value::Absent) => *w = map.next_value()?,
-                "consistency" if matches!(consistency, Value::Absent) => {
-                    *consistency = map.next_value()?;
-                }
-                name => {
-                    map.next_value::<Value<'de, Skip>>()?;
-                    body.error.get_or_insert_with(|| bad_field(name, &BODY_FIELDS));
-                }
-            }
-        }
-        Ok(Value::Parsed(body))
+    fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
+        Ok(Value::Parsed(Body(read_fields(map, &BODY_FIELDS)?)))
     }
 }
 
@@ -111,7 +79,7 @@ impl<'de> FromJson<'de> for Items<'de> {
         let mut items = Vec::new();
         let error = loop {
             let index = items.len();
-            match seq.next_element::<Value<'de, ItemFields<'de>>>()? {
+            match seq.next_element::<Value<'de, RawItem<'de>>>()? {
                 None => return Ok(Value::Parsed(Items(Ok(items)))),
                 Some(_) if index == TRANSACTION_ITEMS_MAX => {
                     break too_large(format!("a transaction has at most {index} items"));
@@ -128,56 +96,30 @@ impl<'de> FromJson<'de> for Items<'de> {
     }
 }
 
-/// The fields of one item before they are validated.
-#[derive(Default)]
-struct ItemFields<'a> {
-    /// The values, in the order of [`ITEM_FIELDS`].
-    values: [Value<'a, Skip>; ITEM_FIELDS.len()],
-    /// The error for the first unknown or repeated field.
-    error: Option<BodyError>,
-}
+/// An unvalidated item of a transaction.
+struct RawItem<'a>(Fields<'a, Skip, { ITEM_FIELDS.len() }>);
 
-impl<'de> FromJson<'de> for ItemFields<'de> {
-    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut fields = ItemFields::default();
-        while let Some((Value::Text(name), value)) = map.next_entry::<Value<'de, Skip>, _>()? {
-            match ITEM_FIELDS.iter().position(|known| *known == name) {
-                Some(at) if matches!(fields.values[at], Value::Absent) => fields.values[at] = value,
-                _ => {
-                    fields.error.get_or_insert_with(|| bad_field(&name, &ITEM_FIELDS));
-                }
-            }
-        }
-        Ok(Value::Parsed(fields))
+impl<'de> FromJson<'de> for RawItem<'de> {
+    fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
+        Ok(Value::Parsed(RawItem(read_fields(map, &ITEM_FIELDS)?)))
     }
 }
 
-fn item_error(text: &str) -> FieldError {
-    FieldError::new("", text.to_owned())
-}
-
-fn is_set(value: &Value<'_, Skip>) -> bool {
-    !matches!(value, Value::Absent | Value::Null)
-}
-
-impl<'a> ItemFields<'a> {
+impl<'a> RawItem<'a> {
     fn validate(self) -> Result<TransactionItem<'a>, FieldError> {
-        let of_item = |bad| FieldError { field: "", bad };
-        self.error.map_or(Ok(()), Err).map_err(of_item)?;
-        let [key, value, base64, delete, by, min, max, condition, ttl, ends] = self.values;
-        let key = validate_key(key, Misspellings::default())?;
-        let options = RawOptions { condition, ttl, ends, ..RawOptions::default() };
-        let options = options.options(&[]).map_err(of_item)?;
+        let [key, value, base64, delete, by, min, max, condition, ttl, ends] = self.0?;
+        let key = validate_key(key)?;
+        let options = parse_options(&[ttl, ends, condition, Value::Absent, Value::Absent])?;
         if options.keeps_expiry && options.expiry.is_some() {
-            return Err(item_error(KEEP_AND_EXPIRY));
+            return Err(FieldError::of_item(KEEP_AND_EXPIRY));
         }
         let write = parse_write([value, base64, delete], [&by, &min, &max], &options)?;
-        if !is_set(&by) && (is_set(&min) || is_set(&max)) {
-            return Err(item_error("min and max bound an increment, so they need by"));
+        if !by.is_set() && (min.is_set() || max.is_set()) {
+            return Err(FieldError::of_item("min and max bound an increment, so they need by"));
         }
         let has_expiry = options.keeps_expiry || options.expiry.is_some();
         if has_expiry && matches!(write, None | Some((Content::Deleted, _))) {
-            return Err(item_error("ttl and ends need value, base64 or by"));
+            return Err(FieldError::of_item("ttl and ends need value, base64 or by"));
         }
         Ok(TransactionItem { key, write, options })
     }
@@ -189,35 +131,23 @@ fn parse_write<'a>(
     numbers: [&Value<'a, Skip>; 3],
     options: &WriteOptions,
 ) -> Result<Option<(Content<'a>, Effect)>, FieldError> {
-    let deletes = match delete {
-        Value::Absent | Value::Null => false,
-        Value::Flag(deletes) => deletes,
-        _ => return Err(item_error("delete is true or false")),
-    };
+    let deletes = parse_flag("delete", &delete)?;
     let actions = [&value, &base64, numbers[0]];
     let has_null = actions.iter().any(|action| matches!(action, Value::Null));
-    let content = match (actions.map(is_set), deletes) {
+    let content = match (actions.map(Value::is_set), deletes) {
         // A null is more likely an unset variable or an intended deletion than a request to read.
         ([false, false, false], false) if has_null => {
-            return Err(item_error("null writes nothing; omit the field to read the key, or use delete"));
+            return Err(FieldError::of_item("null writes nothing; omit the field to read the key, or use delete"));
         }
-        ([false, false, false], false) => return Ok(None),
-        ([false, false, false], true) => Content::Deleted,
-        ([true, false, false], false) => match value {
-            Value::Text(text) => validate_length("value", text.len()).map(|()| Content::Text(text))?,
-            other => return Err(not_a_string("value", other.kind())),
-        },
-        ([false, true, false], false) => match base64 {
-            Value::Text(encoded) => decode_base64(&encoded)?,
-            other => return Err(not_a_string("base64", other.kind())),
-        },
+        ([false, false, false], true) => Some(Content::Deleted),
+        ([false, _, false] | [_, false, false], false) => parse_content(value, base64)?,
         ([false, false, true], false) => {
             let effect = options.increment(numbers.map(|text| number(text, parse_integer)));
-            return Ok(Some((Content::of(b""), effect.map_err(item_error)?)));
+            return Ok(Some((Content::of(b""), effect.map_err(FieldError::of_item)?)));
         }
         _ => {
-            return Err(item_error("an item has only one of value, base64, delete and by"));
+            return Err(FieldError::of_item("an item has only one of value, base64, delete and by"));
         }
     };
-    Ok(Some((content, options.put_effect())))
+    Ok(content.map(|content| (content, options.put_effect())))
 }

@@ -27,7 +27,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("POST PUT", "/put", r#"{"key":"KEY","value":"v"}"#, Rule::Keys),
     ("POST PUT", "/put?if=absent", r#"{"key":"KEY","base64":"/w=="}"#, Rule::Keys),
     ("POST", "/batch", r#"{"items":[{"key":"app1/a","value":"v"},{"key":"KEY","delete":true}]}"#, Rule::Keys),
-    ("POST DELETE", "/delete?key=KEY", r#"{"key":"app1/a"}"#, Rule::Keys),
+    ("POST DELETE", "/delete?key=KEY", r#"{"key":"KEY"}"#, Rule::Keys),
     ("POST DELETE", "/delete", r#"{"key":"KEY"}"#, Rule::Keys),
     ("POST DELETE", "/delete?prefix=KEY&start=app1/a", "", Rule::Keys),
     ("POST", "/txn", r#"{"items":[{"key":"app1/a"},{"key":"KEY","by":1}]}"#, Rule::Keys),

@@ -49,8 +49,6 @@ pub(crate) struct Listing {
     overflow: Option<Box<[u8]>>,
     prefixes_written: u64,
     pub(super) rows_written: u64,
-    /// The number of rows written whose values are not UTF-8.
-    pub(super) binary_values: u64,
 }
 
 /// What the current pass over the range writes to the response.
@@ -83,7 +81,6 @@ impl Listing {
             overflow: None,
             prefixes_written: 0,
             rows_written: 0,
-            binary_values: 0,
         }
     }
 
@@ -140,7 +137,6 @@ impl Listing {
         };
         (writer.row)(out, row, self.rows_written == 0);
         self.rows_written += 1;
-        self.binary_values += u64::from(row.entry.has_binary_value());
     }
 
     /// Ends the prefixes, and appends the deferred rows. Returns the count that the end of the response needs.
