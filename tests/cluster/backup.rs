@@ -120,5 +120,25 @@ fn paxos_promises_hide_no_row_from_an_offline_export() {
     let data = cluster.node(0).cwd.join("data");
     cluster.kill(0);
     fs::rename(data, scratch.path().join("data")).expect("one file system");
-    assert!(command(scratch.path()).run("export -dir data").exits(0).out().starts_with(r#"{"key":"k","value":"v","#));
+    assert!(
+        command(scratch.path())
+            .run("export -partial -dir data")
+            .exits(0)
+            .out()
+            .starts_with(r#"{"key":"k","value":"v","#)
+    );
+}
+
+#[test]
+fn an_offline_export_needs_a_majority_of_the_replicas() {
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
+    let [first, _, third] = [0, 1, 2].map(|at| cluster.node(at).cwd.join("data").display().to_string());
+    cluster.stop(2);
+    cluster.put(0, "missed", "v");
+    cluster.stop(0);
+    let export = |flags: &str| command(scratch.path()).run(&format!("export {flags}"));
+    assert_eq!(export(&format!("-dir {third}")).exits(3).says("no majority").says("-partial").out(), "");
+    assert!(!export(&format!("-dir {third} -partial")).exits(0).out().contains("missed"));
+    assert!(export(&format!("-dir {third} -dir {first}")).exits(0).out().contains("missed"));
 }

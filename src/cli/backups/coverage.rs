@@ -1,10 +1,11 @@
 //! Determines which keys of a cluster are covered by a set of data directories or backups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::member_list::{MemberList, read_checksummed};
 use crate::base::slices::{Slice, Slices};
+use crate::cluster::majority;
 use crate::cluster::ring::Ring;
 use crate::node::peer::membership::epoch_file;
 use crate::node::peer::membership::epoch_file::EpochFile;
@@ -13,10 +14,10 @@ use crate::node::peer::membership::epoch_file::EpochFile;
 pub(in crate::cli) struct Coverage {
     /// All members in the member lists of these directories.
     members: BTreeSet<String>,
-    /// The members whose directories were given.
-    present: BTreeSet<String>,
-    /// The slices of which at least one directory holds a complete replica.
-    slices: Slices,
+    /// The members whose directories were given, each with the slices of which it holds a complete replica.
+    present: BTreeMap<String, Slices>,
+    /// The highest replication factor in these lists.
+    replication_factor: u16,
     /// The slices that at least one directory replicates, completely or not.
     replicated: Slices,
 }
@@ -34,8 +35,10 @@ impl Coverage {
                 let is_disjoint = other.members.is_disjoint(&merged.members);
                 if !is_disjoint {
                     merged.members.extend(other.members.iter().cloned());
-                    merged.present.extend(other.present.iter().cloned());
-                    merged.slices.union(&other.slices);
+                    for (name, slices) in &other.present {
+                        merged.present.entry(name.clone()).or_default().union(slices);
+                    }
+                    merged.replication_factor = merged.replication_factor.max(other.replication_factor);
                     merged.replicated.union(&other.replicated);
                 }
                 is_disjoint
@@ -64,8 +67,8 @@ impl Coverage {
         slices.subtract(&list.missing);
         Ok(Some(Coverage {
             members: list.names().into_iter().collect(),
-            present: me.map(|_| list.me).into_iter().collect(),
-            slices,
+            present: me.map(|_| (list.me, slices)).into_iter().collect(),
+            replication_factor: ring.replication_factor(),
             replicated,
         }))
     }
@@ -82,19 +85,24 @@ impl Coverage {
     /// another cluster.
     pub(in crate::cli) fn slices_of_others(&self, dir: &Path) -> Option<Slices> {
         let own = Coverage::of_dir(dir).ok()?.filter(|own| own.members.is_subset(&self.members))?;
-        let mut slices = self.slices.clone();
-        slices.subtract(&own.slices);
-        Some(slices)
+        Some(Slice::all().filter(|slice| self.replicas(*slice) > 0 && own.replicas(*slice) == 0).collect())
     }
 
-    /// True if every key in the `required` slices is in at least one directory.
-    pub(in crate::cli) fn includes(&self, required: &Slices) -> bool {
-        self.absent().is_empty() || required.iter().all(|slice| self.slices.contains(slice))
+    /// True if the directories are a majority of the replicas of each of these slices, or those of all members. They
+    /// then have every write that a majority has acknowledged.
+    pub(in crate::cli) fn has_majorities(&self, slices: &Slices) -> bool {
+        let needed = usize::from(majority(self.replication_factor));
+        self.absent().is_empty() || slices.iter().all(|slice| self.replicas(slice) >= needed)
+    }
+
+    /// Counts the members whose directories hold a complete replica of the slice.
+    fn replicas(&self, slice: Slice) -> usize {
+        self.present.values().filter(|slices| slices.contains(slice)).count()
     }
 
     /// Returns the members whose directories were not given.
     pub(in crate::cli) fn absent(&self) -> Vec<&str> {
-        let absent = self.members.difference(&self.present);
+        let absent = self.members.iter().filter(|name| !self.present.contains_key(*name));
         absent.map(String::as_str).collect()
     }
 

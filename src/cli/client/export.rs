@@ -45,7 +45,7 @@ pub(super) struct Export {
     pub(super) dirs: Vec<PathBuf>,
     /// The file of an interrupted export, which is completed instead of printing.
     pub(super) file: Option<PathBuf>,
-    /// The directories need not hold every key of the range.
+    /// The directories need not be a majority of the replicas of every key in the range.
     pub(super) partial: bool,
     /// Also print the values that have expired since the backup was made.
     pub(super) as_of_backup: bool,
@@ -165,8 +165,8 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
     Ok(dirs)
 }
 
-/// Fails if a requested key may be in none of the directories. The check comes before the first row, because
-/// `-continue` would treat the rows as the beginning of a complete export.
+/// Fails unless the directories are a majority of the replicas of every requested key. The check comes before the first
+/// row, because `-continue` would treat the rows as the beginning of a complete export.
 fn check_coverage(
     dirs: &[PathBuf],
     requested: &Slices,
@@ -185,9 +185,9 @@ fn check_coverage(
 
     for cluster in clusters.iter().filter(|cluster| !cluster.absent().is_empty()) {
         let share = cluster.share();
-        if !export.partial && !cluster.includes(requested) {
+        if !export.partial && !cluster.has_majorities(requested) {
             return Err(StartError::new(
-                format!("this reads {share}, and some of the keys may be in none of them"),
+                format!("this reads {share}, which are no majority of the replicas of some keys"),
                 format!("add a -dir for {}; {PARTIAL_HINT}", cluster.absent().join(", ")),
             ));
         }

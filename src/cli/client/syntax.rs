@@ -386,7 +386,7 @@ fn export() -> Syntax {
                 "read a backup or a stopped node's directory instead; give a cluster backup, or one -dir per member",
             )
             .repeatable(),
-            switch("partial", "with -dir: continue even if the directories may not cover all keys"),
+            switch("partial", "with -dir: continue even without a majority of each key's replicas"),
             switch("as-of-backup", "with -dir: also print the values that have expired since the backup was made"),
             switch(
                 "keep-stale",

@@ -241,8 +241,8 @@ fn replicas_per_zone_are_set_shown_backed_up_and_restored_with_the_commands() {
     run("backup -to saved", 0, "");
     drop(nodes);
 
-    run("export -dir old0/data", 3, "-partial");
-    run("export -dir old2/data", 0, "\"k29\"");
+    run("export -dir old2/data", 3, "-partial");
+    run("export -dir old2/data -partial", 0, "\"k29\"");
     for (at, port) in ports.iter().enumerate() {
         run(&format!("restore saved new{at}/data -member localhost:{port}"), 0, "CLUSTER_REPLICAS=east:1,west:1");
     }
