@@ -144,10 +144,11 @@ impl ReplicaRepair {
         nodes.map(has_dirty_slices).collect()
     }
 
-    /// Adds the members of a new epoch as targets for hints.
+    /// Adds the members of a new epoch as targets for hints, and notes which it declares lost.
     pub(crate) fn add_hint_targets(&mut self, shards: &Shards, members: &Membership) {
         for hints in &mut self.hints {
             hints.add_targets(members.peers.member_table.names(), shards);
+            hints.note_lost_members(members);
         }
     }
 
@@ -157,6 +158,7 @@ impl ReplicaRepair {
         for hints in &mut self.hints {
             hints.drop_obsolete_dirty_slices(members);
             hints.drop_streamed_dirty_slices(members);
+            hints.mark_returned_members(members);
         }
         self.placement += 1;
     }

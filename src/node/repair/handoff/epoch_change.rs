@@ -1,5 +1,6 @@
 //! Adapts hinted handoff to membership changes. Dirty slices that two members no longer share are dropped. A hint whose
-//! target no longer replicates its slice is redirected to the current replicas.
+//! target no longer replicates its slice is redirected to the current replicas. A member that a cancelled change
+//! had declared lost is sent all its rows.
 
 use super::{ReplicaRepair, ShardHints, TargetHandoff};
 use crate::base::member::NodeId;
@@ -17,6 +18,34 @@ impl ShardHints {
         for name in &names[self.targets.len()..] {
             self.log.add_target(name);
             self.targets.push(TargetHandoff::new(shards));
+        }
+    }
+
+    /// Remembers the members that the latest epoch declares lost, in case the change is cancelled.
+    pub(crate) fn note_lost_members(&mut self, members: &Membership) {
+        let member_table = &members.peers.member_table;
+        let epoch = &member_table.epoch;
+        for lost in epoch.lost.iter().filter_map(|name| epoch.list.member(name)) {
+            if let Some(node) = member_table.find(&lost.name) {
+                self.targets[node.index()].lost_directory = Some(lost.since);
+            }
+        }
+    }
+
+    /// Marks all shared slices as dirty for each lost directory that is a member's again. It has got no writes during
+    /// the change, and its earlier hints have gone to its replacement or to other replicas.
+    pub(crate) fn mark_returned_members(&mut self, members: &Membership) {
+        let member_table = &members.peers.member_table;
+        for (node, target) in (0..).map(NodeId).zip(&mut self.targets) {
+            let name = member_table.name(node);
+            if member_table.epoch.lost.iter().any(|lost| lost == name) {
+                continue;
+            }
+            if let Some(since) = target.lost_directory.take()
+                && member_table.epoch.member(name).is_some_and(|member| member.since == since)
+            {
+                members.shared_slices(node).iter().for_each(|slice| target.mark_dirty(members, node, slice));
+            }
         }
     }
 

@@ -92,6 +92,8 @@ pub(super) struct TargetHandoff {
     /// The slices that the member and this node both replicate. It is `None` in epoch 0, in which other slices may be
     /// dirty too.
     shared: Option<Box<Slices>>,
+    /// While a change has declared the member's directory lost, the epoch in which that directory had joined.
+    lost_directory: Option<u64>,
 }
 
 /// The step of a handoff that is in progress for one member.
@@ -560,6 +562,7 @@ impl TargetHandoff {
             saving: false,
             save_from: Instant::default(),
             shared: None,
+            lost_directory: None,
         }
     }
 

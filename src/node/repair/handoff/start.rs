@@ -78,6 +78,7 @@ impl OpenedHints {
         }
         let mut hints = ShardHints::new(log, &pending, shards);
         hints.drop_obsolete_dirty_slices(members);
+        hints.note_lost_members(members);
         Ok(hints)
     }
 }

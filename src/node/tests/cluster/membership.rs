@@ -1,6 +1,7 @@
 //! Tests of membership changes. Rows move to their new replicas, the stored epoch overrides the flags, and no node
 //! serves from an outdated data directory.
 
+mod cancelled;
 mod drain;
 mod full_disks;
 mod injected_bugs;
