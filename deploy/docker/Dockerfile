@@ -21,7 +21,7 @@ VOLUME /data
 # a choice that is left to whoever runs the image.
 ENV KVSTORE_DIR=/data/node NET_LISTEN=0.0.0.0
 EXPOSE 8081
-# -ready: a peer that is down must not make this one unhealthy.
+# -ready: a peer that is down must not make this one unhealthy, as long as a quorum is left.
 # A large node reads its indexes for minutes before it serves. podman ignores failures for the whole start period.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["/kvstore", "status", "-q", "-ready"]
 STOPSIGNAL SIGTERM

@@ -46,8 +46,8 @@ until_well() { # node
 "${engine[@]}" network create "$net" >/dev/null
 for at in 1 2 3; do
     start $at --network "$net" -p 127.0.0.1:2848$at:8081 -e KVSTORE_PEERS="$members" \
-        -e KVSTORE_ADVERTISE="$net-$at:8081" -e CLUSTER_SECRET="$secret" -e CLUSTER_WRITE_QUORUM=2 \
-        -e CLUSTER_READ_QUORUM=2 -e KVSTORE_INSECURE_NO_AUTH=true "$image"
+        -e KVSTORE_ADVERTISE="$net-$at:8081" -e CLUSTER_SECRET="$secret" \
+        -e KVSTORE_INSECURE_NO_AUTH=true "$image"
 done
 until_well 1
 "${engine[@]}" logs "$net-1" 2>&1 | grep "I/O Backend:" || true

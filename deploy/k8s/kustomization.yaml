@@ -12,5 +12,3 @@ configMapGenerator:
       # These three found the cluster, and any further pod waits to be added. The list stays as it is when you scale.
       - KVSTORE_JOIN=true
       - KVSTORE_PEERS=kvstore-0.kvstore-peers:8081,kvstore-1.kvstore-peers:8081,kvstore-2.kvstore-peers:8081
-      - CLUSTER_WRITE_QUORUM=2
-      - CLUSTER_READ_QUORUM=2

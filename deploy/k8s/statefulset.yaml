@@ -4,7 +4,7 @@ metadata: { name: kvstore }
 spec:
   replicas: 3
   serviceName: kvstore-peers
-  # At the first start no member is ready until the others are up or known to be down. With this policy an update
+  # At the first start no member is ready until it reaches the others. With this policy an update
   # may stop a member while another is down: see "Updating an installation" in ../README.md.
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: kvstore } }

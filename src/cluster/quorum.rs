@@ -18,6 +18,10 @@ use super::{REPLICAS_MAX, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 
+/// Tells the operator what a majority of two replicas costs.
+pub(crate) const TWO_REPLICAS_ADVICE: &str = "requests need both of a key's two replicas, so they fail while either \
+    restarts: use a third member and N = 3, or choose -consistency one";
+
 /// A set of a request's replicas, as a bit mask. Bit i stands for the target at index i.
 pub(crate) type ReplicaMask = u8;
 
@@ -100,11 +104,26 @@ impl Required {
     }
 }
 
+/// The W and R that an operator has chosen. One that is `None` is a majority of however many replicas there are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ChosenQuorums {
+    pub write: Option<u16>,
+    pub read: Option<u16>,
+}
+
+impl ChosenQuorums {
+    /// Returns W and R for `replication_factor`, if they were chosen for the factor `configured_for`.
+    pub(crate) fn resolve(self, configured_for: u16, replication_factor: u16) -> (u16, u16) {
+        let default = majority(configured_for.min(replication_factor));
+        scale_quorums((self.write.unwrap_or(default), self.read.unwrap_or(default)), configured_for, replication_factor)
+    }
+}
+
 /// Returns W and R for the replication factor `replication_factor`, given the values that were configured for the
 /// factor `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before,
 /// it still holds.
 #[must_use]
-pub(crate) fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
+fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
     let scale = |count: u16| {
         if 2 * count > configured_for {
             count.max(majority(replication_factor)).min(replication_factor)
@@ -297,5 +316,21 @@ mod tests {
         assert_eq!(scale_quorums((2, 2), 3, 5), (3, 3));
         assert_eq!(scale_quorums((3, 1), 3, 5), (5, 1));
         assert_eq!(scale_quorums((1, 1), 3, 5), (1, 1));
+    }
+
+    #[test]
+    fn a_quorum_that_was_not_chosen_is_a_majority_of_any_number_of_replicas() {
+        let all = || 1..=REPLICAS_MAX as u16;
+        for (configured_for, n) in all().flat_map(|configured_for| all().map(move |n| (configured_for, n))) {
+            assert_eq!(ChosenQuorums::default().resolve(configured_for, n), (majority(n), majority(n)));
+            for w in 1..=configured_for {
+                let (write, read) = ChosenQuorums { write: Some(w), read: None }.resolve(configured_for, n);
+                let case = format!("W={w} of {configured_for} with {n}: {write} and {read}");
+                assert!((majority(n)..=n).contains(&read), "{case}");
+                assert!(2 * w < configured_for || write + read > n, "{case}");
+            }
+        }
+        assert_eq!(ChosenQuorums { write: Some(3), read: None }.resolve(3, 3), (3, 2));
+        assert_eq!(ChosenQuorums { write: None, read: Some(1) }.resolve(5, 5), (3, 1));
     }
 }

@@ -26,8 +26,8 @@ fn server(port: u16, answer: &'static [u8]) {
 
 /// Asserts that the node serves requests that need no other replica, and refuses the others at once.
 fn assert_serves_alone(node: &Node) {
-    put(node, "/put", "own", "v");
-    assert_eq!(get(node, "/get?key=own"), (200, "v".to_owned()));
+    put(node, "/put?w=1", "own", "v");
+    assert_eq!(get(node, "/get?key=own&r=1"), (200, "v".to_owned()));
     let (status, text) = get(node, "/get?key=own&consistency=all");
     assert_eq!(status, 503, "{text}");
     let body = br#"{"key":"other","value":"v"}"#;
@@ -35,7 +35,7 @@ fn assert_serves_alone(node: &Node) {
     let answer = answer.expect("an answer");
     assert_eq!(answer.status, 503);
     assert!(answer.text().contains("not_applied"), "{}", answer.text());
-    assert_eq!(get(node, "/get?key=other").0, 404, "nothing was written");
+    assert_eq!(get(node, "/get?key=other&r=1").0, 404, "nothing was written");
 }
 
 #[test]
@@ -96,11 +96,11 @@ fn assert_no_data_exchanged(nodes: &[Node; 2]) {
     }
     for node in nodes {
         assert_serves_alone(node);
-        put(node, "/put", &format!("of{}", node.port), "v");
+        put(node, "/put?w=1", &format!("of{}", node.port), "v");
     }
     let (a, b) = (&nodes[0], &nodes[1]);
     for (here, there) in [(a, b), (b, a)] {
-        let found = get(here, &format!("/get?key=of{}", there.port));
+        let found = get(here, &format!("/get?key=of{}&r=1", there.port));
         assert_eq!(found.0, 404, "data went from {} to {}", there.port, here.port);
         let metrics = get(here, "/metrics").1;
         assert!(metrics.contains("\"hints_replayed\":0,"), "{metrics}");

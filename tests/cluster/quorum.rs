@@ -6,31 +6,63 @@ use crate::three_nodes::{
     HEALTH_POLLS, ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
 };
 
-/// Data Consistency tests 1 to 4 of the original README, request by request, at its defaults (N=3, W=1, R=1). W=1
-/// guarantees one replica at once, not necessarily on the coordinator, and the others soon after. So where the original
-/// reads once, this test polls until the value is there.
+/// Data Consistency tests 1 to 4 of the original README, request by request, at default settings.
 #[test]
 fn consistency_tests_of_the_original_readme_pass() {
     let mut cluster = ThreeNodes::start(&[]);
     // 1. Cross-node read consistency.
     cluster.put(0, "consistency:test", "v1");
-    wait_for_value(&cluster, "consistency:test", "v1");
+    assert_value(&cluster, "consistency:test", "v1");
     // 2. Write-read from different nodes.
     cluster.put(1, "cross:node", "data-from-n2");
-    wait_for_value(&cluster, "cross:node", "data-from-n2");
+    assert_value(&cluster, "cross:node", "data-from-n2");
     // 3. Timestamp consistency.
     cluster.put(0, "versioned:key", "v1");
     cluster.put(0, "versioned:key", "v2");
-    wait_for_value(&cluster, "versioned:key", "v2");
+    assert_value(&cluster, "versioned:key", "v2");
     // 4. Quorum behaviour: one node dies after the write, the others can read it, and it can after its return.
     for node in cluster.running() {
         assert_eq!(get(node, "/metrics").0, 200);
     }
     cluster.put(0, "quorum:test", "data");
     cluster.kill(2);
-    wait_for_value(&cluster, "quorum:test", "data");
+    assert_value(&cluster, "quorum:test", "data");
     cluster.start_node(2);
+    cluster.wait_until_healthy();
+    assert_value(&cluster, "quorum:test", "data");
     wait_for_value(&cluster, "quorum:test", "data");
+}
+
+/// Reads a key once through each running node, at the default level.
+fn assert_value(cluster: &ThreeNodes, key: &str, value: &str) {
+    for node in cluster.running() {
+        assert_eq!(get(node, &format!("/get?key={key}")), (200, value.to_owned()), "port {}", node.port);
+    }
+}
+
+/// One client adds 1 a thousand times. Each read follows an acknowledged write through another node.
+#[test]
+fn at_default_settings_a_read_through_another_node_has_the_last_write() {
+    let cluster = ThreeNodes::start(&[]);
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    cluster.put(2, "counter", "0");
+    for count in 0..1000 {
+        let client = &mut clients[count % 3];
+        assert_eq!(client.get("/get?key=counter").expect("an answer").text(), count.to_string());
+        let body = format!(r#"{{"key":"counter","value":"{}"}}"#, count + 1);
+        assert_eq!(client.post("/put", body.as_bytes()).expect("an answer").status, 200);
+    }
+    assert_value(&cluster, "counter", "1000");
+}
+
+#[test]
+fn the_benchmark_names_the_default_level() {
+    let cluster = ThreeNodes::start(&[]);
+    let bench = |flags: &str| {
+        cluster.node(0).run(&format!("bench -workload put -n 4 -c 1 {flags}localhost:{}", cluster.port(0)))
+    };
+    bench("").exits(0).says("Consistency:\tquorum\n");
+    bench("-consistency one ").exits(0).says("Consistency:\tone\n");
 }
 
 #[test]
@@ -85,7 +117,6 @@ fn a_consistency_test_of_the_original_readme_passes_with_curl() {
     let at = |node: usize, target: &str| format!("http://localhost:{}{target}", cluster.port(node));
     let body = r#"{"key":"consistency:test","value":"v1"}"#;
     assert_eq!(curl(&["-X", "POST", &at(0, "/put"), "-d", body]), "OK");
-    wait_for_value(&cluster, "consistency:test", "v1");
     for node in 0..3 {
         assert_eq!(curl(&[&at(node, "/get?key=consistency:test")]), "v1");
     }
@@ -129,10 +160,10 @@ fn w_3_with_one_node_down_writes_nothing_anywhere() {
 }
 
 /// With two of three nodes down, the third serves requests that need one replica, refuses the rest at once, and later
-/// delivers the writes that the others missed.
+/// delivers the writes that the others missed. The settings are those of the original's `.env`.
 #[test]
 fn a_node_serves_w_1_while_both_peers_are_down_and_updates_them_later() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "1"), ("CLUSTER_READ_QUORUM", "1")]);
     put(cluster.node(0), "/put?w=3", "kept", "v");
     put(cluster.node(0), "/put?w=3", "dropped", "v");
     put(cluster.node(0), "/put?w=3", "changed", "old");
@@ -199,8 +230,8 @@ fn a_quorum_read_repairs_stale_replicas() {
     put(&first, "/put?w=2", "k", "old");
     put(&first, "/put?w=2", "d", "old");
     second.kill();
-    put(&first, "/put", "k", "new");
-    let deleted = first.connect().post("/delete?key=d", b"");
+    put(&first, "/put?w=1", "k", "new");
+    let deleted = first.connect().post("/delete?key=d&w=1", b"");
     assert_eq!(deleted.expect("an answer").text(), "Deleted");
     first.kill();
     let hints = dir.path().join("node1/data/hints");

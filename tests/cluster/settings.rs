@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::process::{Node, Run, scratch};
-use crate::three_nodes::{peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
+use crate::three_nodes::{log, peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
 
 /// Returns the source and the value of a setting.
 fn setting(node: &Node, name: &str) -> String {
@@ -16,14 +16,20 @@ fn members_that_differ_are_named_and_a_vote_is_a_source() {
     let dir = scratch();
     let ports = ports::<2>();
     let peers = peer_list(&ports);
-    let one = start_member(dir.path(), "a", ports[0], &[], &["-cores", "1", "-peers", &peers]);
-    let flags = ["-cores", "1", "-peers", &peers, "-consistency", "quorum"];
+    let one =
+        start_member(dir.path(), "a", ports[0], &[("CLUSTER_CONSISTENCY", "one")], &["-cores", "1", "-peers", &peers]);
+    let flags = ["-cores", "1", "-peers", &peers];
     let two = start_member(dir.path(), "b", ports[1], &[("HISTORY", "60m")], &flags);
-    for (node, notes) in [(&one, 1), (&two, 0)] {
+    for (node, notes) in [(&one, 0), (&two, 1)] {
         wait_for_health(node, 200, "ok");
-        assert_eq!(node.printed().matches("reads may be stale").count(), notes);
+        assert_eq!(log(node).matches("use a third member").count(), notes);
     }
-    assert_eq!(setting(&two, "CLUSTER_WRITE_QUORUM"), "flag 2");
+    wait_until("status advises a third member", || {
+        let text = two.run(&format!("status -url localhost:{}", two.port)).text();
+        text.contains("use a third member").then_some(()).ok_or(text)
+    });
+    assert_eq!(setting(&one, "CLUSTER_WRITE_QUORUM"), "environment 1");
+    assert_eq!(setting(&two, "CLUSTER_WRITE_QUORUM"), "default 2");
     assert_eq!(setting(&two, "HISTORY"), "environment 1h0m0s");
     assert_eq!(setting(&two, "CLUSTER_VIRTUAL_NODES"), "default 10");
     one.run(&format!("config -url {peers}")).exits(0).says("* HISTORY").says("\n  KVSTORE_PEERS");

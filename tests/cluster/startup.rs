@@ -27,8 +27,8 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
         for line in [
             "Virtual Nodes:    10\n",
             "Replication (N):  3\n",
-            "Write Quorum (W): 1\n",
-            "Read Quorum (R):  1\n",
+            "Write Quorum (W): 2\n",
+            "Read Quorum (R):  2\n",
             "Cluster:          3 members\n",
             "✓ Hinted Handoff: ACTIVE\n",
         ] {
@@ -36,8 +36,8 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
         }
         // No other node is there yet, but W=1 and R=1 ask for one copy only.
         let early = format!("early{round}");
-        put(&first, "/put", &early, "alone");
-        assert_eq!(get(&first, &format!("/get?key={early}")).1, "alone");
+        put(&first, "/put?w=1", &early, "alone");
+        assert_eq!(get(&first, &format!("/get?key={early}&r=1")).1, "alone");
         wait_for_health(&first, 200, "degraded");
 
         let second = start("node2", b, &style[1]);
@@ -112,10 +112,10 @@ fn serves_alone(node: &Node, missing_peer_port: u16) {
     wait_for_log(node, &format!("WARN peer localhost:{missing_peer_port} is down: Connection refused"));
     wait_for_health(node, 200, "degraded");
     for n in 0..20 {
-        put(node, "/put", &format!("k{n}"), "v");
-        assert_eq!(get(node, &format!("/get?key=k{n}")), (200, "v".to_owned()));
+        put(node, "/put?w=1", &format!("k{n}"), "v");
+        assert_eq!(get(node, &format!("/get?key=k{n}&r=1")), (200, "v".to_owned()));
     }
-    let (status, text) = get(node, "/get?key=k1&r=2");
+    let (status, text) = get(node, "/get?key=k1");
     assert_eq!(status, 503, "{text}");
     assert!(text.contains("too few replicas can be read"), "{text}");
 }

@@ -76,6 +76,7 @@ fn with_failover_a_rolling_restart_costs_the_command_no_state() {
         ours.wait_for_output(&format!(":{}\",\"next\"", cluster.port(0)), 1);
         cluster.put((node + 1) % 3, &format!("key{node}"), "1");
         cluster.start_node(node);
+        cluster.wait_until_healthy();
         ours.wait_for_output(&format!("{{\"key\":\"key{node}\""), 1);
     }
     let printed = std::fs::read_to_string(&ours.1).unwrap();

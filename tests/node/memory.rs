@@ -207,7 +207,8 @@ fn stalled_uploads_block_only_large_requests() {
 /// Starts the member on this port.
 fn member(dir: &Path, port: u16, peers: &str) -> Node {
     std::fs::create_dir_all(dir).expect("the scratch directory is writable");
-    let flags = ["-peers", peers, "-cores", "1"];
+    // At the level `one`, clients do not wait for the peers, so most requests to them are outstanding.
+    let flags = ["-peers", peers, "-cores", "1", "-consistency", "one"];
     // This is about memory: all members share one disk here, which may take its time.
     let long_timeout = ("NETWORK_TIMEOUT", "60s");
     Node::try_start(dir, port, &[LIMIT, long_timeout], &flags).unwrap_or_else(|text| panic!("{text}"))

@@ -105,7 +105,7 @@ fn reads_that_fail_are_counted_and_nothing_else() {
     let node = Node::start(dir.path(), &[], &["-peers", &peer]);
     let mut client = node.connect();
     for (target, status) in [
-        ("/get?key=a", 404),
+        ("/get?key=a&r=1", 404),
         ("/get?key=a&r=2", 503),
         ("/kv/a?r=2", 503),
         ("/scan?r=2", 503),
@@ -243,12 +243,12 @@ fn status_does_not_mention_purging_before_it_is_overdue() {
     assert!(!screen.contains("purging"), "{screen}");
 }
 
-/// Nothing runs at the peer's address. The cluster is degraded, but the node itself is fine.
+/// Nothing runs at the peer's address. The cluster is degraded, but the node can serve its default level.
 #[test]
 fn a_node_without_its_peer_is_degraded_and_ready() {
     let dir = scratch();
     let peer = format!("localhost:{}", free_port());
-    let node = Node::start(dir.path(), &[], &["-peers", &peer]);
+    let node = Node::start(dir.path(), &[], &["-peers", &peer, "-consistency", "one"]);
     assert_eq!(node.connect().get("/ready").expect("an answer").status, 200);
     let url = format!("localhost:{}", node.port);
     let (code, screen) = status(&url, &[]);

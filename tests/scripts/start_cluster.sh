@@ -4,10 +4,6 @@
 #   PORT=9001 DIR=/srv/kv tests/scripts/start_cluster.sh      other ports (three in a row), another place
 PORT=${PORT:-8081}
 DIR=${DIR:-./data}
-# Two of three copies, or the only one: what was written through one node can at once be read through another.
-quorum=2
-[ "${CLUSTER_REPLICATION_FACTOR:-3}" != 1 ] || quorum=1
-export CLUSTER_WRITE_QUORUM=${CLUSTER_WRITE_QUORUM:-$quorum} CLUSTER_READ_QUORUM=${CLUSTER_READ_QUORUM:-$quorum}
 # shellcheck source-path=SCRIPTDIR source=lib.sh
 . "$(dirname "$0")/lib.sh"
 
@@ -36,7 +32,7 @@ trap stop_all INT TERM
 
 cat <<TEXT
 
-Three nodes are running (W = $CLUSTER_WRITE_QUORUM, R = $CLUSTER_READ_QUORUM):
+Three nodes are running:
 
     $(url 1)    $work/node1, pid ${pids[1]}
     $(url 2)    $work/node2, pid ${pids[2]}
@@ -57,9 +53,8 @@ TEXT
 while [ -n "${pids[*]}" ]; do
     for at in "${!pids[@]}"; do
         if has_ended "$at"; then
-            printf 'node %d has ended; to start it again, in another terminal:\n\n    %s \\\n    %s -port %s -peers "%s" -dir %s\n\n' \
-                "$at" "CLUSTER_WRITE_QUORUM=$CLUSTER_WRITE_QUORUM CLUSTER_READ_QUORUM=$CLUSTER_READ_QUORUM" \
-                "$binary" "${ports[at]}" "$(peers_of "$at")" "$work/node$at"
+            printf 'node %d has ended; to start it again, in another terminal:\n\n    %s -port %s -peers "%s" -dir %s\n\n' \
+                "$at" "$binary" "${ports[at]}" "$(peers_of "$at")" "$work/node$at"
             crash_node "$at"
         fi
     done

@@ -3,7 +3,6 @@
 # shellcheck source-path=SCRIPTDIR source=lib.sh
 . "$(dirname "$0")/lib.sh"
 
-# With W=1 and R=1 a read may reach a node before the write does: then it is repeated.
 prepare
 say "Three nodes"
 start_cluster
@@ -15,7 +14,7 @@ done
 
 say "Scenario 1: write to one node, read from another"
 check "PUT through node 1" OK "$(put 1 test:1 hello)"
-check_that "GET through node 2 finds it" within 60 reads 2 test:1 hello
+check "GET through node 2" hello "$(get 2 test:1)"
 
 say "Scenario 2: batch and scan"
 check "BATCH of 100" "Batch Processed" "$(for i in {1..100}; do echo "prod:$i=item-$i"; done | batch 1)"
@@ -26,9 +25,9 @@ check "SCAN with limit=10" 10 "$(rows_of "$(scan 3 prod: prod:~ "consistency=all
 
 say "Scenario 3: delete"
 check "PUT" OK "$(put 1 temp:1 delete-me)"
-check_that "GET" within 60 reads 1 temp:1 delete-me
+check "GET" delete-me "$(get 1 temp:1)"
 check "DELETE" Deleted "$(delete 1 temp:1)"
-check_that "GET" within 60 reads 1 temp:1 "Not Found"
+check "GET" "Not Found" "$(get 1 temp:1)"
 check_that "no node has it any more" within 60 everywhere temp:1 "Not Found"
 
 say "Test 1: all replicas have the same data"
@@ -36,8 +35,8 @@ check "PUT through node 1" OK "$(put 1 consistency:test v1)"
 check_that "each node by itself has v1" within 60 everywhere consistency:test v1
 
 say "Test 2: write through node 2, read at once through node 3"
-check "PUT with w=2" OK "$(put 2 cross:node data-from-n2 w=2)"
-check "GET with r=2" data-from-n2 "$(get 3 cross:node r=2)"
+check "PUT" OK "$(put 2 cross:node data-from-n2)"
+check "GET" data-from-n2 "$(get 3 cross:node)"
 
 say "Test 3: the later write wins everywhere"
 check "PUT v1" OK "$(put 1 versioned:key v1)"
@@ -64,7 +63,7 @@ check "GET of a version that nobody has: 504" 504 \
 say "Test 4: quorum behaviour with one node down"
 crash_node 3
 check "PUT through node 1" OK "$(put 1 quorum:test data)"
-check_that "GET through node 1 with two of three nodes" within 60 reads 1 quorum:test data
+check "GET through node 1 with two of three nodes" data "$(get 1 quorum:test)"
 check_that "node 1 notices" within 60 sees 1 3 down
 check "PUT with w=2" OK "$(put 1 quorum:test2 data2 w=2)"
 check "PUT with w=3: 503" 503 "$(status_of -X POST "$(url 1)/put?w=3" -d '{"key":"quorum:no","value":"x"}')"

@@ -6,7 +6,7 @@
 # shellcheck source-path=SCRIPTDIR source=lib.sh
 . "$(dirname "$0")/lib.sh"
 
-export KVSTORE_JOIN=true CLUSTER_WRITE_QUORUM=2 CLUSTER_READ_QUORUM=2
+export KVSTORE_JOIN=true
 
 name() { printf 'localhost:%s' "${ports[$1]}"; }
 peers_of() { printf '%s,%s,%s' "$(name 1)" "$(name 2)" "$(name 3)"; }

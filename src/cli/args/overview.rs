@@ -9,7 +9,7 @@ use crate::cli::config::settings::{SETTINGS, Setting};
 const EXAMPLES: [(&str, &str); 6] = [
     ("kvstore dev", "try a cluster of three nodes"),
     ("kvstore -port 8081 -dir ./data/node1", "run a single node"),
-    ("kvstore -peers localhost:8082,localhost:8083 -consistency quorum", "run one member of a cluster"),
+    ("kvstore -peers localhost:8082,localhost:8083", "run one member of a cluster"),
     ("kvstore put greeting hello", "store a value"),
     ("kvstore get greeting", "read it"),
     ("kvstore help put", "list the flags of a command"),

@@ -27,7 +27,7 @@ use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
 use crate::node::peer::membership::members_file;
-use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, Restored};
+use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, RecordedReplication, Restored};
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
 
@@ -79,7 +79,8 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     linux::prepare_process();
     let (source, _target, list) = if options.is_stream { from_stream::prepare(&options)? } else { prepare(&options)? };
     let Source { dir, label, entry, missing_member } = source;
-    let replication = label.replication.or(entry.as_ref().and_then(|entry| entry.replication));
+    let reported = entry.as_ref().and_then(|entry| entry.replication);
+    let replication = label.replication.or(reported.map(|in_force| RecordedReplication { in_force, chosen: None }));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(&list.topology.fields(), replication));
     match list.as_ref().filter(|_| missing_member.is_some()) {

@@ -10,12 +10,12 @@ use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster;
-use crate::cli::config::settings::{Join, Source};
+use crate::cli::config::settings::Join;
 use crate::cli::server::identity::check_separator;
-use crate::cluster::quorum::scale_quorums;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::ring_name;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
-use crate::node::shared::backup_files::{IDENTITY, LABEL, RESTORED, Replication, Restored};
+use crate::node::shared::backup_files::{IDENTITY, LABEL, RESTORED, RecordedReplication, Restored};
 use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
@@ -176,26 +176,26 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     Ok(restored)
 }
 
-/// Applies the recorded N, zones, replicas per zone and virtual nodes. If neither W nor R is set, they are taken from
-/// the backup. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
-fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
+/// Applies the recorded N, zones, replicas per zone and virtual nodes. If neither W nor R is set, those that the
+/// cluster had chosen apply. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
+fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<RecordedReplication>) {
     let topology = &list.topology;
     let flags_n = settings.replication_factor as u16;
     let effective_n = topology.replication_factor() as u16;
     let n = match recorded {
-        Some(recorded) => recorded.n,
+        Some(recorded) => recorded.in_force.n,
         // The member list records only the effective N, which is capped at the number of members.
         None if topology.replication_factor() == topology.members().len() => flags_n.max(effective_n),
         None => effective_n,
     };
-    let are_default = QUORUMS.iter().all(|name| settings.source(name) == Source::Default);
-    let given = (settings.write_quorum as u16, settings.read_quorum as u16);
-    let (w, r) = match recorded {
-        Some(recorded) if are_default => (recorded.w, recorded.r),
-        _ => scale_quorums(given, flags_n, n),
+    let given = settings.quorums;
+    settings.quorums = match recorded {
+        Some(recorded) if given == ChosenQuorums::default() => recorded.chosen_quorums(),
+        _ => {
+            let (w, r) = given.resolve(flags_n, n);
+            ChosenQuorums { write: given.write.and(Some(w)), read: given.read.and(Some(r)) }
+        }
     };
-    settings.write_quorum = w.into();
-    settings.read_quorum = r.into();
     // Treat these quorums like defaults, so that they are lowered instead of rejected while there are too few members.
     settings.sources.retain(|name, _| !QUORUMS.contains(name));
     settings.replication_factor = n.into();

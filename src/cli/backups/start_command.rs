@@ -2,7 +2,7 @@
 
 use super::member_list::MemberList;
 use crate::cli::args::shell::quoted_line;
-use crate::node::shared::backup_files::Replication;
+use crate::node::shared::backup_files::RecordedReplication;
 
 /// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
 pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> String {
@@ -14,18 +14,22 @@ pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> St
 }
 
 /// Returns the command for a member of a cluster.
-pub(super) fn for_member(program: &str, dir: &str, list: &MemberList, replication: Option<Replication>) -> String {
+pub(super) fn for_member(
+    program: &str,
+    dir: &str,
+    list: &MemberList,
+    replication: Option<RecordedReplication>,
+) -> String {
     let mut settings = Vec::new();
     match replication {
-        Some(Replication { n, w, r }) => settings.extend([
-            format!("CLUSTER_REPLICATION_FACTOR={n}"),
-            format!("CLUSTER_WRITE_QUORUM={w}"),
-            format!("CLUSTER_READ_QUORUM={r}"),
-        ]),
+        Some(recorded) => settings.push(format!("CLUSTER_REPLICATION_FACTOR={}", recorded.in_force.n)),
         // The node restores N itself at startup, and derives W and R from the N in the operator's settings.
         None if list.is_decided => {}
         None => settings.push(format!("CLUSTER_REPLICATION_FACTOR={}", list.topology.replication_factor())),
     }
+    let quorums = replication.map(RecordedReplication::chosen_quorums).unwrap_or_default();
+    settings.extend(quorums.write.map(|w| format!("CLUSTER_WRITE_QUORUM={w}")));
+    settings.extend(quorums.read.map(|r| format!("CLUSTER_READ_QUORUM={r}")));
     settings.push(format!("CLUSTER_VIRTUAL_NODES={}", list.topology.virtual_nodes()));
     for (setting, pairs) in [("CLUSTER_ZONES", list.zones()), ("CLUSTER_PLACES", list.token_names())] {
         let pairs: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -44,7 +48,7 @@ pub(super) fn for_member(program: &str, dir: &str, list: &MemberList, replicatio
     words.extend([program, "-port", port, "-dir", dir, "-advertise", me, "-peers", &peers]);
     // A cluster with one member, or with fewer members than a quorum, is valid only if it may grow, which `-join`
     // declares.
-    let needed = replication.map_or(0, |quorums| quorums.w.max(quorums.r)).max(2);
+    let needed = quorums.write.max(quorums.read).unwrap_or(0).max(2);
     if names.len() < usize::from(needed) {
         words.push("-join");
     }

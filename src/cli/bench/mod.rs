@@ -104,6 +104,11 @@ fn run_and_report(
     let mut machine = host::describe_host(cpus);
     machine.server_before = health(plan);
     let mut run_info = describe_run(options, argv);
+    if plan.query.is_empty()
+        && let Some(level) = nodes::default_level(plan, &machine.server_before)
+    {
+        run_info.settings.insert("consistency".to_owned(), level);
+    }
     run_info.began_unix_ms = threaded::wall_ms() + plan.warmup.as_millis() as u64;
     let progress = run::progress(options.quiet, "");
     let (result, samples) = nodes::sample_around(plan, stop, || run::run(plan, &run_info, stop, progress));

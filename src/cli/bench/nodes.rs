@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::PROBE_TIMEOUT;
 use super::run::HEAD_START;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::load::nodes::{NodeSamples, Sample, Unmeasured};
 use crate::load::plan::{LoadPlan, Target, Workload};
@@ -49,11 +52,30 @@ fn wait_until(clock: Clock, end: Instant, stop: &Stop) {
     }
 }
 
-fn sample(node: &Target, plan: &LoadPlan, clock: Clock) -> Result<Sample, Unmeasured> {
+fn authorization(plan: &LoadPlan) -> Option<&str> {
     let mut fields = plan.fields.lines().filter_map(|line| line.split_once(": "));
-    let authorization = fields.find(|(name, _)| name.eq_ignore_ascii_case("authorization")).map(|(_, value)| value);
+    fields.find(|(name, _)| name.eq_ignore_ascii_case("authorization")).map(|(_, value)| value)
+}
+
+/// Names the level at which the first target serves requests that name none. `health` is its response to `GET /health`.
+/// Returns `None` unless the target is a member of a cluster, and tells.
+pub(super) fn default_level(plan: &LoadPlan, health: &str) -> Option<String> {
+    serde_json::from_str::<Value>(health).ok()?["peers"].get(0)?;
+    let (_, body) = once::get(&plan.targets[0], "/cluster", authorization(plan), PROBE_TIMEOUT).ok()?;
+    let status: Value = serde_json::from_slice(&body).ok()?;
+    if status["local_quorum"]["default"] == true {
+        return Some("local_quorum".to_owned());
+    }
+    let number = |name: &str| u16::try_from(status[name].as_u64()?).ok();
+    let (n, w, r) = (number("n")?, number("w")?, number("r")?);
+    let mut levels = [ConsistencyLevel::Quorum, ConsistencyLevel::One, ConsistencyLevel::All].into_iter();
+    let name = levels.find(|level| level.quorums((w, r), n) == (w, r)).and_then(ConsistencyLevel::name);
+    Some(name.map_or_else(|| format!("W={w} R={r}"), str::to_owned))
+}
+
+fn sample(node: &Target, plan: &LoadPlan, clock: Clock) -> Result<Sample, Unmeasured> {
     let sent = clock.now();
-    match once::get(node, "/metrics?format=prometheus", authorization, PROBE_TIMEOUT) {
+    match once::get(node, "/metrics?format=prometheus", authorization(plan), PROBE_TIMEOUT) {
         Ok((200, body)) => Sample::parse(&String::from_utf8_lossy(&body), sent..clock.now()),
         Ok((status, _)) => Err(Unmeasured::Refused(status)),
         Err(_) => Err(Unmeasured::NoAnswer),

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::failure::{explain, prepend_hint};
 use super::pages::{Pages, Range};
-use super::{confirm, not_done, print, warn};
+use super::{confirm, not_done, print};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
 use crate::cli::server::log::escape;
@@ -137,8 +137,8 @@ fn delete_on_node(nodes: &mut Client, range: &Range, deleted: &mut u64) -> Resul
             Ok(response) => response,
             Err(error) => {
                 *deleted += error.body["deleted"].as_u64().unwrap_or(0);
-                // Listing can still succeed for an empty prefix, without a majority, or if the prefix and `start` are
-                // too long for one query.
+                // Listing can still succeed for an empty prefix, at a level below a majority, or if the prefix and
+                // `start` are too long for one query.
                 let may_list = error.kind != Kind::Unknown && matches!(error.status(), Some(400 | 414 | 500..));
                 return if may_list { Ok(false) } else { Err(error) };
             }
@@ -166,8 +166,7 @@ fn delete_in_batches(nodes: &mut Client, prefix: &[u8], keys: &[String], deleted
 
 /// Lists the keys of a range from a majority of the replicas, because a single replica may lack keys. `status` is the
 /// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` or `-consistency` is respected, and so is
-/// a node whose reads already use a majority, of all replicas or of its zone. If the majority read fails, the
-/// configured R is used, with a warning.
+/// a node whose reads already use a majority, of all replicas or of its zone.
 fn keys_to_delete(nodes: &mut Client, range: &Range, status: Option<&Value>) -> Result<Vec<String>, Error> {
     let list = |nodes: &mut Client, mut pages: Pages| -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
@@ -197,14 +196,7 @@ fn keys_to_delete(nodes: &mut Client, range: &Range, status: Option<&Value>) -> 
         }
         return Ok(keys);
     }
-    list(nodes, pages().with_majority()).or_else(|error| {
-        let keys = list(nodes, pages())?;
-        let why = error.message;
-        let text = format!("no majority could list the keys, so some may not be deleted ({why})");
-        // The exit code does not show this, so `-q` does not hide it.
-        warn(false, &text);
-        Ok(keys)
-    })
+    list(nodes, pages().with_majority())
 }
 
 #[cfg(test)]

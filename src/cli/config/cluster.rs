@@ -18,6 +18,7 @@ use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
 use crate::base::member::NodeId;
 use crate::cli::StartError;
 use crate::cluster::REPLICAS_MAX;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::balance::SUGGESTED_VIRTUAL_NODES;
 use crate::cluster::ring::{Member, Topology, ring_name};
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
@@ -78,8 +79,7 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
         is_move_rate_given: settings.texts.contains_key("MOVE_RATE"),
         me,
         addresses: names.iter().map(|_| Vec::new()).collect(),
-        write_quorum: settings.write_quorum.min(quorum_max) as u16,
-        read_quorum: settings.read_quorum.min(quorum_max) as u16,
+        chosen_quorums: capped_quorums(settings, quorum_max),
         timeout: settings.network_timeout,
         anti_entropy: AntiEntropyConfig {
             every: (!settings.repair_interval.is_zero()).then_some(settings.repair_interval),
@@ -95,10 +95,16 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
     Ok(MemberSetup { replication, cluster: Some(cluster), notes })
 }
 
+/// Returns the chosen W and R, lowered to at most `replicas`.
+fn capped_quorums(settings: &Settings, replicas: u32) -> ChosenQuorums {
+    let cap = |quorum: u16| quorum.min(replicas as u16);
+    ChosenQuorums { write: settings.quorums.write.map(cap), read: settings.quorums.read.map(cap) }
+}
+
 /// Returns the effective N, W and R.
 fn replication(settings: &Settings, replication_factor: u32, members: u32) -> Replication {
-    let configured = [settings.write_quorum, settings.read_quorum].map(|quorum| quorum.min(replication_factor) as u16);
-    let (w, r) = settings.default_level.quorums(configured.into(), replication_factor as u16);
+    let n = replication_factor as u16;
+    let (w, r) = settings.default_level.quorums(capped_quorums(settings, replication_factor).resolve(n, n), n);
     Replication { replication_factor, write_quorum: w.into(), read_quorum: r.into(), members }
 }
 
@@ -210,10 +216,13 @@ fn check_quorums(settings: &Settings, replication_factor: u32, members: u32) -> 
         ));
     }
     for (name, quorum) in
-        [("CLUSTER_WRITE_QUORUM", settings.write_quorum), ("CLUSTER_READ_QUORUM", settings.read_quorum)]
+        [("CLUSTER_WRITE_QUORUM", settings.quorums.write), ("CLUSTER_READ_QUORUM", settings.quorums.read)]
     {
         let source = settings.source(name);
-        if quorum > replication_factor && source != Source::Default {
+        if let Some(quorum) = quorum
+            && u32::from(quorum) > replication_factor
+            && source != Source::Default
+        {
             return Err(StartError::new(
                 format!(
                     "{name} ({source}): {quorum} replicas can never be reached: N is {replication_factor} with {members} member(s)"

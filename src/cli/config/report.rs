@@ -27,7 +27,9 @@ pub(in crate::cli) fn at_start(
         report.set("KEY_GROUP_SEPARATOR", config.partitioner.into(), SettingSource::Directory);
     }
     if config.cluster.is_none() {
-        report.set_effective("CLUSTER_REPLICATION_FACTOR", "1".to_owned());
+        for name in ["CLUSTER_REPLICATION_FACTOR", "CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"] {
+            report.set_effective(name, "1".to_owned());
+        }
     }
     // Members compare this text, so equal windows must be written alike.
     let history = if settings.history.is_zero() { "off".to_owned() } else { show_duration(settings.history) };
@@ -82,6 +84,7 @@ fn mark_overridden(report: &mut SettingsReport, settings: &Settings) {
         }
     }
     adopt_replication_factor(&mut written).unwrap_or_default();
+    let show_quorum = |quorum: Option<u16>| quorum.map(|count| count.to_string()).unwrap_or_default();
     for (name, is_overridden, value) in [
         ("GC_GRACE", written.gc_grace != settings.gc_grace, show_duration(settings.gc_grace)),
         (
@@ -89,8 +92,8 @@ fn mark_overridden(report: &mut SettingsReport, settings: &Settings) {
             written.request_log_bytes != settings.request_log_bytes,
             show_size(settings.request_log_bytes),
         ),
-        ("CLUSTER_WRITE_QUORUM", written.write_quorum != settings.write_quorum, settings.write_quorum.to_string()),
-        ("CLUSTER_READ_QUORUM", written.read_quorum != settings.read_quorum, settings.read_quorum.to_string()),
+        ("CLUSTER_WRITE_QUORUM", written.quorums.write != settings.quorums.write, show_quorum(settings.quorums.write)),
+        ("CLUSTER_READ_QUORUM", written.quorums.read != settings.quorums.read, show_quorum(settings.quorums.read)),
         ("CLUSTER_VIRTUAL_NODES", written.virtual_nodes != settings.virtual_nodes, settings.virtual_nodes.to_string()),
         ("CLUSTER_REPLICATION_FACTOR", written.replication_factor != settings.replication_factor, String::new()),
         ("CLUSTER_REPLICAS", written.zone_replicas != settings.zone_replicas, String::new()),

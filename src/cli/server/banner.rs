@@ -66,9 +66,6 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
     }
     if let Some(level) = settings.default_level.name() {
         text.push_str(&format!("{:<18}{level}, instead of W and R\n", "Consistency:"));
-    } else if may_read_stale_by_default(settings, has_voted, replication) {
-        let advice = "W = R = 1 by default, so reads may be stale; -consistency quorum on all members prevents that";
-        text.push_str(&format!("{:<18}{advice}\n", "Consistency:"));
     }
     // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
@@ -97,14 +94,6 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
     }
     text.push_str(&format!("{RULE}\n"));
     text
-}
-
-/// True if keys have several replicas, or may have by a vote, and nobody has chosen W or R.
-fn may_read_stale_by_default(settings: &Settings, has_voted: bool, replication: &Replication) -> bool {
-    let may_follow_vote = has_voted || settings.join != Join::No;
-    let is_replicated = replication.replication_factor > 1 || (may_follow_vote && settings.replication_factor > 1);
-    // A restored backup brings its own quorums.
-    is_replicated && !settings.has_chosen_quorums() && (settings.write_quorum, settings.read_quorum) == (1, 1)
 }
 
 fn status_page(settings: &Settings) -> String {

@@ -69,6 +69,9 @@ fn summary(outcome: &Outcome, latencies: &Histogram<u64>) -> String {
     if let Some(rate) = outcome.run.rate_per_s {
         put(&mut lines, format_args!("  Asked for:\t{rate:.4} requests/sec\n"));
     }
+    if let Some(level) = outcome.run.settings.get("consistency").filter(|level| *level != "unset") {
+        put(&mut lines, format_args!("  Consistency:\t{level}\n"));
+    }
     let answers: u64 = total.statuses.values().sum();
     if total.body_bytes > 0 {
         put(

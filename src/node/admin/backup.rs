@@ -28,7 +28,7 @@ use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
 use crate::node::shared::backup_files::{
     Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, DownloadState, HoldStep,
-    Holder, Replication, is_download,
+    Holder, RecordedReplication, Replication, is_download,
 };
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -332,10 +332,16 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
             ConsistencyLevel::LocalQuorum => ConsistencyLevel::Quorum,
             level => level,
         };
-        let (w, r) = level.quorums(cluster.members.config.quorums(n), n);
+        let config = &cluster.members.config;
+        let (w, r) = level.quorums(config.quorums(n), n);
+        let chosen = match level {
+            ConsistencyLevel::Default => (config.chosen_quorums.write.is_some(), config.chosen_quorums.read.is_some()),
+            ConsistencyLevel::Quorum => (false, false),
+            _ => (true, true),
+        };
         plan.member = Some(member);
         plan.is_whole_store = cluster.members.peers.member_table.epoch.members().count() == 1;
-        plan.replication = Some(Replication { n, w, r });
+        plan.replication = Some(RecordedReplication { in_force: Replication { n, w, r }, chosen: Some(chosen) });
         plan.metadata_files.push((members_file::FILE, members));
         let watermarks = cluster.repair.purging.state().stored.for_backup();
         let file = watermarks.map(|watermarks| (purge_file::FILE, purge_file::encode(watermarks)));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::limits::{ANTI_ENTROPY_AGE_MIN, ANTI_ENTROPY_PAGE_ROWS, ANTI_ENTROPY_VERSIONS_MAX};
 use crate::base::member::NodeId;
 use crate::cluster::epoch::Epoch;
-use crate::cluster::quorum::scale_quorums;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::Topology;
 use crate::rt::reload::Latest;
 use crate::rt::resolve::AddressCache;
@@ -27,10 +27,8 @@ pub(crate) struct ClusterSettings {
     /// The addresses at which each member is reached, indexed by [`NodeId`]. The first address that answers is used.
     /// The resolver thread updates them.
     pub addresses: AddressCache,
-    /// W: the number of replicas that must store a write before it is acknowledged, from 1 to N.
-    pub write_quorum: u16,
-    /// R: the number of replicas that must respond to a read before it is answered, from 1 to N.
-    pub read_quorum: u16,
+    /// W and R: how many replicas must store a write, and answer a read. Each is from 1 to N.
+    pub chosen_quorums: ChosenQuorums,
     /// `NETWORK_TIMEOUT`: how long a request may take before its outcome is reported as unknown.
     pub timeout: Duration,
     /// The secrets of which peers must prove one. Those of `CLUSTER_SECRET_FILE` can be reloaded.
@@ -67,8 +65,8 @@ pub(crate) struct ReconfigOptions {
     pub waits: bool,
     /// The members that this node asks to add it to the cluster.
     pub asks: Vec<String>,
-    /// The names given with `-accept-member`: those of [`ClusterConfig::accept`], and those of members that are not in
-    /// the settings.
+    /// The names given with `-accept-member`: those of [`ClusterSettings::accept`], and those of members that are not
+    /// in the settings.
     pub accept: Vec<String>,
     /// True if this start uses the member list from the settings and discards the decided epoch (`-reform`).
     pub reforms: bool,
@@ -121,7 +119,7 @@ impl ClusterSettings {
 
     /// Returns W and R for keys with the given number of replicas.
     pub(crate) fn quorums(&self, replication_factor: u16) -> (u16, u16) {
-        scale_quorums((self.write_quorum, self.read_quorum), self.configured_replication_factor(), replication_factor)
+        self.chosen_quorums.resolve(self.configured_replication_factor(), replication_factor)
     }
 
     /// Returns the configured replication factor, which may exceed the number of members.

@@ -437,7 +437,8 @@ impl EpochState {
             headroom_bytes: self.sum(|status| status.headroom_bytes),
             disk_bytes: space.map_or(0, |space| space.total_bytes),
             is_full: self.sum(|status| status.is_full.into()) > 0,
-            quorums: (config.write_quorum, config.read_quorum),
+            // A majority fits any N, as 1 does.
+            quorums: (config.chosen_quorums.write.unwrap_or(1), config.chosen_quorums.read.unwrap_or(1)),
             zone: config.topology.members()[config.me.index()].zone.clone(),
             vote: None,
             later: (own.number > theirs.number).then_some(own),

@@ -18,6 +18,7 @@ use crate::base::checksummed;
 use crate::base::checksummed::node_format;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
 use crate::base::slices::Slices;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::http::BACKUP_BUSY_TEXT;
 use crate::rt::Rt;
 use crate::rt::disk::IoClass;
@@ -176,7 +177,7 @@ pub(crate) struct BackupLabel {
     pub files: Vec<(String, u64)>,
     /// `None` for a single node, and in backups made before 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replication: Option<Replication>,
+    pub replication: Option<RecordedReplication>,
     /// The members that `kvstore backup -allow-down` has left out. The command adds them after the download.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
@@ -207,6 +208,26 @@ pub(crate) struct Replication {
     pub r: u16,
 }
 
+/// What a backup records of N, W and R.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedReplication {
+    #[serde(flatten)]
+    pub in_force: Replication,
+    /// Whether W, and whether R, was chosen instead of being the default. Backups up to 0.17.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen: Option<(bool, bool)>,
+}
+
+impl RecordedReplication {
+    /// Returns the quorums that a restored member keeps. A 1 in a backup that does not say may be the default of its
+    /// time, so it gives way to a majority.
+    pub(crate) fn chosen_quorums(self) -> ChosenQuorums {
+        let Replication { w, r, .. } = self.in_force;
+        let (is_w_chosen, is_r_chosen) = self.chosen.unwrap_or((w > 1, r > 1));
+        ChosenQuorums { write: is_w_chosen.then_some(w), read: is_r_chosen.then_some(r) }
+    }
+}
+
 /// The content of `RESTORED`: what the cluster had decided when the backup was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restored {
@@ -216,7 +237,7 @@ pub(crate) struct Restored {
     /// The token names, as in `MEMBERS`. Versions up to 0.11.0 would ignore the whole file if `topology` had them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     places: String,
-    pub replication: Option<Replication>,
+    pub replication: Option<RecordedReplication>,
 }
 
 /// One backup as clients see it.
@@ -242,7 +263,7 @@ pub(crate) struct BackupPlan {
     pub began_ms: u64,
     /// The node's name in its cluster; `None` for a single node.
     pub member: Option<String>,
-    pub replication: Option<Replication>,
+    pub replication: Option<RecordedReplication>,
     /// The slices that the cores had yet to hand over.
     pub unsent: Box<Slices>,
     /// True if there is no other member.
@@ -406,7 +427,7 @@ impl Origin {
 
 impl Restored {
     /// Records the topology whose text is `fields`.
-    pub(crate) fn new(fields: &str, replication: Option<Replication>) -> Restored {
+    pub(crate) fn new(fields: &str, replication: Option<RecordedReplication>) -> Restored {
         let (topology, places) = fields.split_once(";places=").unwrap_or((fields, ""));
         Restored { format: FORMAT, topology: topology.to_owned(), places: places.to_owned(), replication }
     }

@@ -32,6 +32,8 @@ pub(crate) struct ClusterView {
     pub joining: bool,
     /// True if this node's default is `local_quorum` and its zone has no replica, so that it refuses that level.
     pub no_local_replicas: bool,
+    /// True if this node reaches too few replicas of most keys for its default level.
+    pub no_quorum: bool,
     /// True if this node is not a member.
     pub not_member: bool,
     /// True if this node is about to leave the cluster.
@@ -91,6 +93,7 @@ impl ClusterView {
         }
         self.joining |= other.joining;
         self.no_local_replicas |= other.no_local_replicas;
+        self.no_quorum |= other.no_quorum;
         self.not_member |= other.not_member;
         self.leaving |= other.leaving;
         self.refused |= other.refused;
@@ -114,17 +117,19 @@ impl ClusterView {
         }
     }
 
-    /// The reasons why clients should use another node instead. Unlike `status`, this ignores the problems of peers: a
-    /// peer that is down, or has a wrong member list, must not take healthy nodes out of service. But a node that
-    /// disagrees with most of the others is itself the one that is wrong.
+    /// The reasons why clients should use another node instead. Unlike `status`, this ignores the problems of a few
+    /// peers: one that is down, or has a wrong member list, must not take healthy nodes out of service. But a node that
+    /// disagrees with most of the others, or does not reach them, is itself the one to avoid.
     pub(crate) fn not_ready_reasons(&self) -> Vec<&'static str> {
         let mismatched = self.peers.iter().filter(|&&peer| peer == PeerStatus::Mismatch);
         let others = self.peers.iter().filter(|&&peer| peer != PeerStatus::Gone).count();
+        let is_mismatched = self.refused || 2 * mismatched.count() > others;
         let reasons = [
             ("not_member", self.not_member),
             ("leaving", self.leaving),
-            ("mismatch", self.refused || 2 * mismatched.count() > others),
+            ("mismatch", is_mismatched),
             ("joining", self.joining),
+            ("no_quorum", self.no_quorum && !is_mismatched && !self.joining),
             ("no_local_replicas", self.no_local_replicas),
             ("clock_skew", self.skewed),
             ("unlinked", self.unlinked),

@@ -63,6 +63,8 @@ pub(crate) struct WatchOptions {
     pub failover: Duration,
     /// The longest time between two lines.
     pub heartbeat: Duration,
+    /// True if the watch ends when this node reaches too few replicas of its keys.
+    pub needs_quorum: bool,
 }
 
 /// The parts of a core that its watches use.
@@ -123,6 +125,7 @@ struct Watch {
     /// When the client is sent its position because of a change.
     token_at: Option<Instant>,
     chooser: SourceChooser,
+    needs_quorum: bool,
     /// True if the watch sends no requests before the next tick.
     is_paused: bool,
     is_queued: bool,
@@ -186,6 +189,7 @@ impl Watches {
             forget_refusals_at: now + REFUSAL_MEMORY,
             token_at: None,
             chooser: SourceChooser::new(options.failover),
+            needs_quorum: options.needs_quorum,
             is_paused: false,
             is_queued: false,
             accounted_bytes: (0, 0),
@@ -374,6 +378,10 @@ impl Watches {
         }
         let context = self.expiry_context(core.shards);
         for watch in self.all.values_mut() {
+            if watch.quorum_failure(core).is_some() {
+                // The watch fails when it chooses its sources again.
+                watch.state.close();
+            }
             watch.tick(now, context);
             if watch.until.is_some_and(|until| until <= now) {
                 core.writable.push(watch.connection);
@@ -398,9 +406,18 @@ impl Watches {
 }
 
 impl Watch {
+    /// Returns the failure that ends the watch, if its keys may be written where this node does not see it.
+    fn quorum_failure(&self, core: &WatchContext<'_>) -> Option<Failure> {
+        let members = core.members.as_deref().filter(|_| self.needs_quorum)?;
+        members.watch_failure(self.state.keys.placement(core.shards.partitioner()).map(|hash| hash.slice()))
+    }
+
     fn choose_sources(&mut self, core: &mut WatchContext<'_>) {
         if !core.may_serve_reads() {
             return self.state.fail(Failure::Lost);
+        }
+        if let Some(failure) = self.quorum_failure(core) {
+            return self.state.fail(failure);
         }
         match self.chooser.choose(core, &self.state.keys, self.state.named_sources()) {
             Ok(Choice::Read(ids, sources)) => self.state.open(ids, sources),
@@ -436,12 +453,14 @@ impl Watch {
         let refuses_writes = response.durable.as_ref().is_some_and(|durable| durable.refuses_writes);
         cursor.is_full = refuses_writes && members.replication_factor() > 1;
         let full: Vec<NodeId> = self.state.cursors.iter().filter(|cursor| cursor.is_full).map(node_of).collect();
-        let name = full.first().map(|node| members.peers.member_table.name(*node).to_owned());
+        let spans_slices = self.state.keys.placement(core.shards.partitioner()).is_none();
+        let down = members.member_missing_for_quorum().filter(|_| spans_slices);
+        let name = full.first().copied().or(down).map(|node| members.peers.member_table.name(node).to_owned());
         if self.chooser.leaves_full(core, &self.state.keys, node, full.contains(&node)) {
             return self.state.close();
         }
         self.state.on_changes(at, response, context);
-        self.state.report_full(name);
+        self.state.report_incomplete(name);
     }
 
     fn on_failure(&mut self, core: &WatchContext<'_>, at: usize, failure: Failure) {

@@ -146,8 +146,8 @@ impl WatchState {
         }
     }
 
-    /// Tells the client that changes may be missing because `member` is full, or that no source is full any more.
-    pub(super) fn report_full(&mut self, member: Option<String>) {
+    /// Tells the client that changes may be missing because `member` is full or down, or that this has ended.
+    pub(super) fn report_incomplete(&mut self, member: Option<String>) {
         if self.phase == Phase::Changes && self.waiting_for != member {
             self.waiting_for = member;
             self.heartbeat();

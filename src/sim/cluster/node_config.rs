@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{PORT, SimCluster, address};
 use crate::cluster::epoch::Epoch;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
@@ -155,8 +156,7 @@ impl SimCluster {
             me: topology.find(&self.name(node)).expect("it is in its own list"),
             topology,
             addresses,
-            write_quorum: replication.w,
-            read_quorum: replication.r,
+            chosen_quorums: ChosenQuorums { write: Some(replication.w), read: Some(replication.r) },
             timeout: plan.timeout,
             anti_entropy: AntiEntropyConfig {
                 every: plan.repair_every,

@@ -32,7 +32,7 @@ fn commands_fail_over_when_the_first_node_is_not_a_member() {
 #[test]
 #[ignore = "long run"]
 fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
-    let mut cluster = ThreeNodes::start(&[]);
+    let mut cluster = ThreeNodes::start(&[("CLUSTER_CONSISTENCY", "one")]);
     let scratch = scratch();
     let dir = scratch.path();
     let ports = [0, 2].map(|at| cluster.port(at));
@@ -52,11 +52,10 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
     assert_eq!(attempt("del -prefix u/").stdout, b"2 keys deleted\n");
     cluster.put(2, "u/3", "v");
     cluster.kill(1);
-    let alone = attempt("del -prefix u/");
-    assert!(alone.status.success() && alone.stdout == b"1 key deleted\n", "{alone:?}");
-    assert!(alone.stderr.starts_with(b"warning: no majority"), "{alone:?}");
-    let quiet = attempt("del -q -prefix u/");
-    assert!(quiet.stderr.starts_with(b"warning: no majority"), "{quiet:?}");
-    let strict = attempt("del -consistency quorum -prefix u/");
-    assert_eq!(strict.status.code(), Some(3), "{strict:?}");
+    wait_until("no majority", || {
+        let scan = attempt("scan -r 2 none");
+        (!scan.status.success()).then_some(()).ok_or(format!("{scan:?}"))
+    });
+    attempt("del -prefix u/").exits(3);
+    assert_eq!(attempt("del -consistency one -prefix u/").exits(0).stdout, b"1 key deleted\n");
 }

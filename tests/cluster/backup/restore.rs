@@ -367,3 +367,39 @@ fn a_cluster_with_tls_and_tokens_is_backed_up() {
     });
     assert_eq!(command(&nodes[0].cwd).run("check b").exits(0).out().matches("began as the backup").count(), 2);
 }
+
+#[test]
+fn a_restore_prints_only_the_quorums_that_were_chosen() {
+    let cluster = ThreeNodes::start(&[("CLUSTER_READ_QUORUM", "1")]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    command(dir).run(&format!("backup -to b {}", cluster.port(0))).exits(0);
+    let printed = restore(dir, "b", cluster.port(0));
+    assert!(printed.contains(" CLUSTER_READ_QUORUM=1 ") && !printed.contains("WRITE_QUORUM"), "{printed}");
+}
+
+/// Up to 0.17.0, a backup and its `RESTORED` record the default of that time as if it had been chosen.
+#[test]
+#[ignore = "long run"]
+fn a_backup_that_does_not_say_what_was_chosen_brings_no_quorum_of_one_back() {
+    let cluster = ThreeNodes::start(&[("CLUSTER_CONSISTENCY", "one")]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
+    command(dir).run(&format!("cluster -at {} set virtual-nodes=16", ports[0])).exits(0);
+    command(dir).run(&format!("backup -to b {}", ports[0])).exits(0);
+    drop(cluster);
+    // The first member's backup still says that its quorums were chosen.
+    for port in &ports[1..] {
+        let path = dir.join(format!("b/localhost_{port}/BACKUP"));
+        let mut label: Value = checksummed::decode(&fs::read(&path).expect("it has one"), 1).expect("it is intact");
+        label["replication"] = json!({"n": 3, "w": 1, "r": 1});
+        fs::write(path, checksummed::encode(&label)).expect("it is ours");
+    }
+    let printed = ports.map(|port| restore(dir, "b", port));
+    assert_eq!(printed.each_ref().map(|line| line.matches("_QUORUM=1").count()), [2, 0, 0], "{printed:?}");
+    let nodes = [0, 1, 2].map(|at| start_printed(dir, &printed[at], ports[at]));
+    for (node, quorum) in nodes.iter().zip([1, 2, 2]) {
+        assert!(configuration(node).to_string().starts_with(&format!("[3,{quorum},{quorum},16,")));
+    }
+}

@@ -14,7 +14,7 @@ start_node() {
 }
 
 start_member() {
-    CLUSTER_WRITE_QUORUM=2 CLUSTER_READ_QUORUM=2 start_node "$1" -peers localhost:8081,localhost:8082,localhost:8083
+    start_node "$1" -peers localhost:8081,localhost:8082,localhost:8083
 }
 
 # stop_port PORT: stops the process that listens on this port, if there is one.

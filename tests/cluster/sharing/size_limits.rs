@@ -90,6 +90,7 @@ fn the_limit_of_a_key_group_holds_with_a_member_down_and_after_a_restart() {
     let mut cluster = ThreeNodes::start(&[
         ("PREFIX_RULES_FILE", &rules),
         ("CLUSTER_REPLICATION_FACTOR", "2"),
+        ("CLUSTER_CONSISTENCY", "one"),
         ("KEY_GROUP_SEPARATOR", "/"),
     ]);
     assert_eq!(send(cluster.node(0), "PUT /kv/a/big?w=2", &"v".repeat(2000)).status, 200);

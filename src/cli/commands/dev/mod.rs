@@ -33,8 +33,8 @@ const OTHER_CLUSTER_HINT: &str =
 pub(super) fn syntax() -> Syntax {
     Syntax {
         usage: vec![("kvstore dev [flags]", "")],
-        about: "Runs a cluster on this machine, with quorum consistency and an hour of history. If you kill a node, the \
-                others go on. Ctrl-C stops all of them, and keeps their data.",
+        about: "Runs a cluster on this machine, with an hour of history. If you kill a node, the others go on. \
+                Ctrl-C stops all of them, and keeps their data.",
         flags: vec![
             flag("nodes", "number", "3", "number of nodes"),
             flag("port", "port", "8081", "port of the first node; the others take the next ones"),
@@ -107,12 +107,8 @@ fn node_variables(nodes: u16, line: &CommandLine) -> Result<Vec<(&'static str, S
     // The nodes together take as much memory as a single node on a shared machine.
     let share = machine_limit(linux::memory().bytes) / u64::from(nodes);
     let memory = share.max(Budget::min_limit(cores, settings.shards.unwrap_or(cores as u16)));
-    let has_quorums = settings.has_chosen_quorums();
 
     let mut variables = settings.texts;
-    if !has_quorums {
-        variables.entry("CLUSTER_CONSISTENCY").or_insert("quorum".to_owned());
-    }
     variables.entry("HISTORY").or_insert("1h".to_owned());
     variables.entry("KVSTORE_CORES").or_insert(cores.to_string());
     variables.entry("MEMORY_LIMIT").or_insert(format!("{}MB", memory.div_ceil(1 << 20)));

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::cpu::CpuShortage;
 use crate::base::units::show_duration;
+use crate::cluster::quorum::TWO_REPLICAS_ADVICE;
 
 /// Returns one sentence for each finding. None of them makes a node unhealthy: members differ during a rolling update.
 pub(super) fn findings(cluster: &Value) -> Vec<String> {
@@ -23,6 +24,10 @@ pub(super) fn findings(cluster: &Value) -> Vec<String> {
         report("history", groups, "HISTORY");
     } else if let Some(groups) = differences(&members, "prefix_rules_hash") {
         report("the hash of their prefix rules", groups, "PREFIX_RULES_FILE");
+    }
+    let needs_both = cluster["w"] == 2 || cluster["r"] == 2;
+    if cluster["n"] == 2 && needs_both && cluster["local_quorum"]["default"] != true {
+        findings.push(TWO_REPLICAS_ADVICE.to_owned());
     }
     findings.extend(members.iter().filter_map(|member| slowness(&members, member)));
     findings

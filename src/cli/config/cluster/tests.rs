@@ -45,7 +45,7 @@ fn members_are_the_peers_and_this_node_in_any_spelling() {
         assert_eq!(names(&setup), want, "{list:?}");
         let cluster = setup.cluster.unwrap();
         assert_eq!((cluster.me, cluster.topology.replication_factor()), (NodeId(0), 3));
-        assert_eq!((cluster.write_quorum, cluster.read_quorum), (1, 1));
+        assert_eq!(cluster.quorums(3), (2, 2));
     }
     let second = validate_with(|settings| {
         settings.port = 8082;
@@ -79,11 +79,10 @@ fn a_node_with_remote_peers_needs_a_reachable_name() {
 #[test]
 fn an_explicit_unreachable_quorum_is_rejected() {
     for name in ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"] {
-        let with_quorum = |quorum: u32, list: &[&str]| {
+        let with_quorum = |quorum: u16, list: &[&str]| {
             validate_with(|settings| {
                 settings.peers = peers(list);
-                settings.write_quorum = quorum;
-                settings.read_quorum = quorum;
+                settings.quorums = ChosenQuorums { write: Some(quorum), read: Some(quorum) };
                 settings.sources.insert(name, Source::Environment);
             })
         };
@@ -112,8 +111,28 @@ fn n_w_and_r_are_those_of_the_environment() {
             assert!(settings.apply_environment(pairs.into_iter()).unwrap().is_empty());
         });
         let cluster = setup.unwrap().cluster.unwrap();
-        let got = (cluster.topology.replication_factor(), cluster.write_quorum, cluster.read_quorum);
-        assert_eq!(got, (usize::from(n), w, r));
+        assert_eq!((cluster.topology.replication_factor(), cluster.quorums(n)), (usize::from(n), (w, r)));
+    }
+}
+
+#[test]
+fn w_and_r_are_majorities_unless_they_are_set() {
+    for (members, variable, expected) in [
+        (1, ("CLUSTER_REPLICATION_FACTOR", "3"), (1, 1)),
+        (2, ("CLUSTER_REPLICATION_FACTOR", "3"), (2, 2)),
+        (5, ("CLUSTER_REPLICATION_FACTOR", "3"), (2, 2)),
+        (5, ("CLUSTER_REPLICATION_FACTOR", "5"), (3, 3)),
+        (3, ("CLUSTER_REPLICATION_FACTOR", "5"), (2, 2)),
+        (3, ("CLUSTER_WRITE_QUORUM", "3"), (3, 2)),
+        (3, ("CLUSTER_READ_QUORUM", "1"), (2, 1)),
+        (3, ("CLUSTER_CONSISTENCY", "one"), (1, 1)),
+    ] {
+        let setup = validate_with(|settings| {
+            settings.peers = (1..=members).map(|n| format!("localhost:808{n}")).collect();
+            settings.apply_environment([(variable.0.into(), variable.1.into())].into_iter()).unwrap();
+        });
+        let replication = setup.unwrap().replication;
+        assert_eq!((replication.write_quorum, replication.read_quorum), expected, "{members} with {variable:?}");
     }
 }
 

@@ -429,16 +429,16 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         env: "CLUSTER_WRITE_QUORUM",
         flag: None,
-        default: "1",
-        help: "number of replicas that must store a write before it is acknowledged (W)",
-        set: |settings, text| store_valid(&mut settings.write_quorum, integer(text, 1..=255)),
+        default: "",
+        help: "number of replicas that must store a write before it is acknowledged (W); by default a majority",
+        set: |settings, text| store_valid(&mut settings.quorums.write, integer(text, 1..=255).map(Some)),
     },
     Setting {
         env: "CLUSTER_READ_QUORUM",
         flag: None,
-        default: "1",
-        help: "number of replicas that must answer a read (R)",
-        set: |settings, text| store_valid(&mut settings.read_quorum, integer(text, 1..=255)),
+        default: "",
+        help: "number of replicas that must answer a read (R); by default a majority",
+        set: |settings, text| store_valid(&mut settings.quorums.read, integer(text, 1..=255).map(Some)),
     },
     Setting {
         env: "NETWORK_TIMEOUT",

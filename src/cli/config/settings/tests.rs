@@ -20,7 +20,7 @@ fn defaults_match_the_original_implementation() {
     assert_eq!(settings.keys_per_block_max, 128);
     assert_eq!(settings.wal_records_per_group_max, 512);
     assert_eq!(settings.virtual_nodes, 10);
-    assert_eq!((settings.replication_factor, settings.write_quorum, settings.read_quorum), (3, 1, 1));
+    assert_eq!((settings.replication_factor, settings.quorums.write, settings.quorums.read), (3, None, None));
     assert_eq!(settings.network_timeout, Duration::from_secs(2));
     assert_eq!(settings.batch_concurrency, 50);
     assert_eq!((settings.bloom_l0, settings.bloom_l1), (650_000, 3_000_000));

@@ -8,6 +8,7 @@ use super::{BadValue, Join, SETTINGS, Setting, Source, TokenSource};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::cli::config::tls_settings::TlsSettings;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::node::api::monitor::LoggedRequests;
 use crate::node::api::monitor::proxies::TrustedProxies;
@@ -82,8 +83,7 @@ pub(crate) struct Settings {
     /// The (member, token name) pairs. Other members have their own names.
     pub token_names: Vec<(String, String)>,
     pub replication_factor: u32,
-    pub write_quorum: u32,
-    pub read_quorum: u32,
+    pub quorums: ChosenQuorums,
     pub network_timeout: Duration,
     /// The pause between anti-entropy passes. Zero disables anti-entropy.
     pub repair_interval: Duration,
@@ -131,11 +131,6 @@ impl Settings {
             }
             Err(allowed) => Err(BadValue { setting: row.env, source, value: value.to_string(), allowed }),
         }
-    }
-
-    /// True if W or R was given.
-    pub(crate) fn has_chosen_quorums(&self) -> bool {
-        self.texts.contains_key("CLUSTER_WRITE_QUORUM") || self.texts.contains_key("CLUSTER_READ_QUORUM")
     }
 
     /// Returns the source of the setting named `env`.

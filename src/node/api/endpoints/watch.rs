@@ -78,6 +78,8 @@ impl WatchResponse {
             start,
             failover: request.failover,
             heartbeat: request.heartbeat,
+            // A long poll may have chosen a level that one replica can serve.
+            needs_quorum: deadline.is_none() || needed.count() > 1,
         };
         let tenant = tenant_of(request.authorization.as_deref());
         let id = watches.start(&mut core, request_id.token, tenant, options, deadline);

@@ -4,6 +4,7 @@
 //! Every core of a member has its own [`Membership`], and they differ only in their links. A node without a cluster has
 //! none.
 
+mod availability;
 mod bootstrap;
 pub(crate) mod epoch_file;
 mod foreign_slices;
@@ -18,9 +19,11 @@ mod rollback;
 pub(in crate::node) mod serving_state;
 mod view;
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use self::availability::Unavailable;
 use self::epoch_file::EpochFile;
 use self::foreign_slices::ForeignSlices;
 use self::hand_over::HandOver;
@@ -66,6 +69,7 @@ pub(crate) struct Membership {
     pub quorums: (u16, u16),
     /// Whether this node's zone has replicas under the current placement.
     zone_coverage: ZoneCoverage,
+    unavailable: RefCell<Unavailable>,
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
     /// The outbound links.
@@ -111,6 +115,7 @@ impl Membership {
             default_level,
             quorums: (1, 1),
             zone_coverage: ZoneCoverage::Present,
+            unavailable: RefCell::default(),
             shared: Vec::new(),
             peers,
             logger,
@@ -177,6 +182,7 @@ impl Membership {
         };
         let is_voted_and_stable = epoch.number > 0 && epoch.next.is_none();
         let advice = epoch.list.topology().ok().filter(|_| is_voted_and_stable).and_then(|list| list.balance_advice());
+        let advice = advice.into_iter().chain(self.layout_advice().map(str::to_owned));
         decided.into_iter().chain(advice.map(LogLine::Info)).chain(reform.map(LogLine::Warn)).collect()
     }
 
@@ -270,6 +276,7 @@ impl Membership {
         }
         self.quorums = self.default_quorums(placement.replication_factor());
         self.zone_coverage = placement.zone_coverage(me);
+        self.unavailable.take();
         self.placement = placement;
     }
 

@@ -113,6 +113,7 @@ impl Membership {
                 || !self.serving.has_probed_peers
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
+            no_quorum: self.is_cut_off(),
             refused: matches!(
                 self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_) | ServingState::Upgrading

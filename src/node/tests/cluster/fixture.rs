@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::member::NodeId;
+use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::NodeConfig;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
@@ -166,8 +167,7 @@ impl TestCluster {
             topology: topology.expect("valid members"),
             me: NodeId(if waits { 0 } else { node }),
             addresses: setup.address_cache.clone(),
-            write_quorum: self.quorum,
-            read_quorum: self.quorum,
+            chosen_quorums: ChosenQuorums { write: Some(self.quorum), read: Some(self.quorum) },
             timeout: NETWORK_TIMEOUT,
             anti_entropy: AntiEntropyConfig {
                 every: self.repair_every,

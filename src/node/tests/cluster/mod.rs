@@ -19,6 +19,7 @@ use crate::wire::proof::Secret;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::frame;
 
+mod availability;
 mod clocks;
 mod counters;
 mod epoch_fence;

@@ -23,7 +23,7 @@ pub(super) struct OpenRequest<'t> {
     /// The reason of the last `begin`.
     reason: Option<String>,
     /// The member that the last line has named.
-    waiting_for: Option<String>,
+    pub(super) waiting_for: Option<String>,
 }
 
 impl TestCluster {
@@ -74,7 +74,7 @@ impl OpenRequest<'_> {
         }
     }
 
-    fn response(&mut self) -> String {
+    pub(super) fn response(&mut self) -> String {
         self.cluster.world.run(&self.cluster.client, self.client.read_response(Method::Get))
     }
 }

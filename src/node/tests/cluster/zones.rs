@@ -63,7 +63,7 @@ impl TestCluster {
     }
 
     /// Drops all packets between the nodes that `is_inside` selects and the others.
-    fn cut(&self, is_inside: impl Fn(u16) -> bool) {
+    pub(super) fn cut(&self, is_inside: impl Fn(u16) -> bool) {
         for from in self.nodes() {
             for to in self.nodes().filter(|to| is_inside(*to) != is_inside(from)) {
                 self.world.partition(ip_of(from), ip_of(to));
@@ -235,9 +235,11 @@ fn a_global_default_level_takes_the_place_of_w_and_r() {
 
 #[test]
 fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
-    for (level, quorum) in
-        [(ConsistencyLevel::Default, 1), (ConsistencyLevel::LocalQuorum, 2), (ConsistencyLevel::All, 3)]
-    {
+    for (level, quorum, is_chosen) in [
+        (ConsistencyLevel::Default, 1, true),
+        (ConsistencyLevel::LocalQuorum, 2, false),
+        (ConsistencyLevel::All, 3, true),
+    ] {
         let sites = TestCluster::in_zones(&["east", "east", "west"], None, level);
         let disk = sites.world.disk(ip_of(0));
         let identity = checksummed::encode(&serde_json::json!({"format": 1}));
@@ -245,7 +247,7 @@ fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
         let response = sites.request(0, &post("/backup?name=b", ""));
         let label = disk.read_durable(Path::new("/data/backups/b/BACKUP"));
         let label = String::from_utf8(label.expect(&response)).unwrap();
-        let expected = format!(r#"{{"n":3,"w":{quorum},"r":{quorum}}}"#);
+        let expected = format!(r#"{{"n":3,"w":{quorum},"r":{quorum},"chosen":[{is_chosen},{is_chosen}]}}"#);
         assert!(label.contains(&expected), "{level:?}: {label}");
     }
 }
