@@ -52,10 +52,9 @@ an_invalid_setting_leaves_the_unit_failed() {
     eventually journal_has err 1week
 }
 
-epoll_serves_and_warnings_have_their_priority() {
-    restart_with IO_BACKEND=epoll KVSTORE_MISTYPED=1
+epoll_serves() {
+    restart_with IO_BACKEND=epoll
     has_the_key
-    eventually journal_has warning KVSTORE_MISTYPED
 }
 
 a_passing_failure_is_retried() {
@@ -132,7 +131,7 @@ for check in \
     the_package_installs_disabled_and_serves \
     a_killed_node_comes_back \
     an_invalid_setting_leaves_the_unit_failed \
-    epoll_serves_and_warnings_have_their_priority \
+    epoll_serves \
     a_passing_failure_is_retried \
     a_moved_directory_is_called_read_only_and_the_hint_works \
     the_hint_for_port_443_works \

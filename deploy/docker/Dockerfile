@@ -17,8 +17,8 @@ COPY --from=build --chown=10001:10001 /data /data
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# Requests from outside the container arrive at 0.0.0.0. Listening there needs KVSTORE_INSECURE_NO_AUTH=true or tokens,
-# a choice that is left to whoever runs the image.
+# Requests from outside the container arrive at 0.0.0.0. Listening there needs KVSTORE_INSECURE_NO_AUTH=true, or
+# tokens and TLS_MODE, a choice that is left to whoever runs the image.
 ENV KVSTORE_DIR=/data/node NET_LISTEN=0.0.0.0
 EXPOSE 8081
 # -ready: a peer that is down must not make this one unhealthy, as long as a quorum is left.

@@ -15,7 +15,8 @@ x-settings: &settings
   KVSTORE_PEERS: kv1:8081,kv2:8081,kv3:8081
   # The secret is optional while clients need no token. With CLIENT_TOKEN, a node refuses to start without it.
   CLUSTER_SECRET: ${CLUSTER_SECRET:-}
-  # The ports below can be reached from this machine only. To open them to others, set CLIENT_TOKEN instead.
+  # The ports below can be reached from this machine only. To open them to others, set CLIENT_TOKEN, ADMIN_TOKEN
+  # and TLS_MODE instead.
   KVSTORE_INSECURE_NO_AUTH: "true"
 
 services:

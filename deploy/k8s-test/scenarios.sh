@@ -20,7 +20,7 @@ begin() { # namespace
     kubectl label namespace "$namespace" pod-security.kubernetes.io/{enforce,warn}=restricted
     kubectl config set-context --current --namespace "$namespace" >/dev/null
     kubectl create secret generic kvstore --from-literal=cluster-secret="$(openssl rand -hex 32)" \
-        --from-literal=client-token="$(openssl rand -hex 32)"
+        --from-literal=client-token="$(openssl rand -hex 32)" --from-literal=admin-token="$(openssl rand -hex 32)"
     kubectl apply -f - <<END
 apiVersion: storage.k8s.io/v1
 kind: StorageClass

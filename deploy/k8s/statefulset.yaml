@@ -13,7 +13,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
-      # The variables they create begin like settings of the node, and it would warn about them.
+      # The node needs none of the variables that describe the services of its namespace.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -41,9 +41,11 @@ spec:
             # A pod sees all cores of its machine, however few it may use.
             - name: KVSTORE_CORES
               valueFrom: { resourceFieldRef: { resource: limits.cpu } }
-            # The node reads these files again when the secret changes, so both rotate without a restart.
+            # The node reads these files again when the secret changes, so they rotate without a restart.
             - { name: CLUSTER_SECRET_FILE, value: /secrets/cluster-secret }
             - { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }
+            # Only this token may change the members. `kubectl exec POD -- /kvstore cluster` sends it.
+            - { name: ADMIN_TOKEN_FILE, value: /tokens/admin-token }
           envFrom: [{ configMapRef: { name: kvstore-settings } }]
           # Whole cores, and requests equal to limits: a core that is taken away for 100 ms holds up all its clients.
           # Only then does kubelet's CPU manager policy `static` give a pod CPUs of its own. Without that policy
@@ -79,7 +81,7 @@ spec:
         - name: tokens
           secret:
             secretName: kvstore
-            items: [{ key: client-token, path: client-token }]
+            items: [{ key: client-token, path: client-token }, { key: admin-token, path: admin-token }]
             # 288 is mode 0440: the node refuses a file of tokens that everybody may read.
             defaultMode: 288
   volumeClaimTemplates:

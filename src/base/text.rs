@@ -1,7 +1,8 @@
-//! Pure. Decodes text files in the forms that editors save: UTF-8 or UTF-16, with or without a byte-order mark, and
-//! with the line endings of any system.
+//! Pure. Decodes text files in the forms that editors save: UTF-8, or UTF-16 with its byte-order mark, and with the
+//! line endings of any system.
 
-use std::borrow::Cow;
+/// Completes a sentence about a line that is not [intact](is_intact).
+pub(crate) const NOT_TEXT: &str = "is not valid text; save the file as UTF-8";
 
 /// The decoded content of a text file.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,29 +13,16 @@ pub(crate) struct Text {
     pub is_damaged: bool,
 }
 
-/// Decodes UTF-8 or UTF-16. UTF-16 is recognised by its byte-order mark or, because settings files begin with ASCII, by
-/// a zero among the first two bytes.
+/// Decodes the encoding that the byte-order mark names, or UTF-8 if there is none.
 #[must_use]
 pub(crate) fn decode(bytes: &[u8]) -> Text {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => utf_16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => utf_16(bytes, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes),
-    };
-    // Valid UTF-8 may contain U+FFFD itself, so the character alone does not prove a decoding error.
-    let is_damaged = text.contains('\u{fffd}') && std::str::from_utf8(bytes).is_err();
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let (text, _, is_damaged) = encoding_rs::UTF_8.decode(bytes);
     Text { text: text.replace("\r\n", "\n").replace('\r', "\n"), is_damaged }
 }
 
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Cow<'static, str> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
-    let mut units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    // A trailing odd byte is an incomplete code unit.
-    units.extend(odd.iter().map(|_| 0xfffd));
-    String::from_utf16_lossy(&units).into()
+/// True if a part of a decoded file has neither a replacement for invalid bytes nor a zero byte.
+pub(crate) fn is_intact(part: &str) -> bool {
+    !part.contains([char::REPLACEMENT_CHARACTER, '\0'])
 }
 
 #[cfg(test)]
@@ -54,8 +42,6 @@ mod tests {
             [b"\xef\xbb\xbf", dos.as_bytes()].concat(),
             [b"\xff\xfe", &little[..]].concat(),
             [b"\xfe\xff", &big[..]].concat(),
-            little,
-            big,
         ] {
             let read = decode(&bytes);
             assert_eq!((&*read.text, read.is_damaged), (EXPECTED, false), "{bytes:?}");

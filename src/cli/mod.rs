@@ -166,7 +166,9 @@ fn dispatch() -> Result<ExitCode, StartError> {
         return Ok(ExitCode::SUCCESS);
     }
     config::exit_code::requested()?;
-    let (mut settings, mut warnings) = load_settings(&args).map_err(StartError::caused_by_settings)?;
+    let (mut settings, dir_warning) = load_settings(&args).map_err(StartError::caused_by_settings)?;
+    config::combinations::check(&settings).map_err(StartError::caused_by_settings)?;
+    let mut warnings = Vec::from_iter(dir_warning);
     warnings.extend(config::paths::check_data_dir(&settings).map_err(|bad| invalid_setting(bad).caused_by_settings())?);
     warnings.extend(backups::start::prepare(&mut settings)?);
     server::serve::run_node(&settings, &warnings)

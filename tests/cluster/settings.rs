@@ -70,10 +70,9 @@ fn a_mistyped_exemption_and_a_lost_setting_destroy_nothing() {
     };
     write_rules("prefix=a/b/ ttl=none");
     let node = Node::start(dir.path(), &[RULES, ("GC_GRACE", "2000h")], &["-cores", "1"]);
-    write_rules("prefix=a/b/* ttl=none");
+    write_rules("prefix=a/bb/ ttl=none");
     wait_for_log(&node, "prefix rules were read again");
     assert!(!expires(&node));
-    wait_for_log(&node, "rules:2 has a prefix with *");
     node.kill();
 
     let node = Node::start(dir.path(), &[RULES], &["-cores", "1"]);

@@ -89,7 +89,7 @@ fn settings_in_the_files_are_settings_of_the_program() {
         "k8s/statefulset.yaml",
     ] {
         let text = file(name);
-        let prefixes = ["KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "TLS_", "IO_", "POD_"];
+        let prefixes = ["KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "ADMIN_", "TLS_", "IO_", "POD_"];
         let named = words(&text).filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)));
         let unknown = |word: &&str| !SETTINGS.iter().any(|row| row.env == *word) && !OTHERS.contains(word);
         let unknown: Vec<&str> = named.filter(unknown).collect();
@@ -170,13 +170,35 @@ fn kubernetes_mounts_the_token_as_a_file_that_rotates() {
         for line in [
             "- { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }",
             "- { name: tokens, mountPath: /tokens, readOnly: true }",
-            "items: [{ key: client-token, path: client-token }]",
             &format!("defaultMode: {}", 0o440),
             "fsGroup: 10001",
         ] {
             assert!(text.lines().any(|written| written.trim() == line), "{name}: {line}");
         }
+        assert!(text.contains("{ key: client-token, path: client-token }"), "{name}");
         assert!(words(&text).all(|word| word != "CLIENT_TOKEN"), "{name}");
+    }
+}
+
+/// Without the first, a pod does not start. Without the second, nobody could scale the cluster.
+#[test]
+fn kubernetes_chooses_a_tls_mode_and_mounts_an_admin_token() {
+    assert!(file("k8s/kustomization.yaml").contains("- TLS_MODE=off\n"));
+    let pod = file("k8s/statefulset.yaml");
+    assert!(pod.contains("{ name: ADMIN_TOKEN_FILE, value: /tokens/admin-token }"));
+    assert!(pod.contains("{ key: admin-token, path: admin-token }"));
+    for name in ["README.md", "k8s-test/scenarios.sh"] {
+        assert!(file(name).contains("--from-literal=admin-token="), "{name}");
+    }
+}
+
+/// The nodes behind a proxy may be on loopback, and then need no token.
+#[test]
+fn the_proxies_listen_only_on_loopback() {
+    for (name, directive) in [("proxy/nginx.conf", "listen "), ("proxy/haproxy.cfg", "bind ")] {
+        let text = file(name);
+        let addresses: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix(directive)).collect();
+        assert!(matches!(addresses[..], ["127.0.0.1:8080" | "127.0.0.1:8080;"]), "{name}: {addresses:?}");
     }
 }
 

@@ -80,22 +80,13 @@ fn a_start_with_another_separator_is_refused() {
 }
 
 #[test]
-fn a_separator_that_looks_like_a_comment_counts_for_a_new_directory() {
+fn a_separator_that_looks_like_a_comment_never_vanishes() {
     let setting = [("KEY_GROUP_SEPARATOR", "#")];
     let new = scratch();
     fs::write(new.path().join("my.env"), "KEY_GROUP_SEPARATOR=#\n").expect("a scratch file");
     Node::start(new.path(), &setting, &[]).kill();
     expect(new.path(), "check data", 0, "data has the group separator \"#\"");
     expect(new.path(), &format!("-env-file my.env -dir other -port {}", free_port()), 1, "put it in quotes");
-
-    // Release 0.10.0 ignored this setting, and its directories must still open.
-    let old = scratch();
-    Node::start(old.path(), &[], &[]).kill();
-    let mut node = Node::start(old.path(), &setting, &[]);
-    assert!(node.has_printed("is ignored, because"), "{}", node.printed());
-    node.kill();
-    fs::write(old.path().join(".env"), "KEY_GROUP_SEPARATOR= \n").expect("a scratch file");
-    Node::start(old.path(), &[], &[]);
 }
 
 #[test]

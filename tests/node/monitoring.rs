@@ -42,7 +42,8 @@ fn requests() -> Vec<(&'static str, &'static str, &'static str, Value)> {
 /// Starts a node and pipelines all requests. Also returns the statuses of their responses.
 fn serve_requests(cwd: &Path, level: &str) -> (Node, Vec<Value>) {
     write(&cwd.join("tokens"), &format!("{BILLING} name=billing\n{SHOP} prefix=s/ name=shop\n"), 0o600);
-    let node = Node::start(cwd, &[("CLIENT_TOKEN_FILE", "tokens"), ("REQUEST_LOG", level)], &["-shards", "2"]);
+    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("ADMIN_TOKEN", BILLING), ("REQUEST_LOG", level)];
+    let node = Node::start(cwd, &settings, &["-shards", "2"]);
     let all: String = requests().iter().map(|(line, token, body, _)| request(line, token, body)).collect();
     let mut client = node.connect();
     client.send(all.as_bytes()).expect("the node reads");

@@ -222,15 +222,6 @@ fn status_asks_the_nodes_in_kvstore_url_unless_it_is_a_health_check() {
 }
 
 #[test]
-fn a_node_under_a_lock_does_not_warn_of_its_fencing_token() {
-    let dir = scratch();
-    let variables = [("KVSTORE_FENCE", "1"), ("KVSTORE_UNKNOWN", "1")];
-    let mut node = Node::start(dir.path(), &variables, &["-cores", "1"]);
-    assert!(node.has_printed("unknown setting KVSTORE_UNKNOWN"));
-    assert!(!node.printed().contains("KVSTORE_FENCE"));
-}
-
-#[test]
 fn status_does_not_mention_purging_before_it_is_overdue() {
     let dir = scratch();
     let peer = format!("localhost:{}", free_port());

@@ -33,14 +33,15 @@ fn only_invalid_settings_get_the_requested_exit_code() {
 fn errors_and_warnings_have_priorities_only_for_journald() {
     let dir = scratch();
     assert!(Node::start(dir.path(), &[], &["-cores", "1"]).stop().success());
+    std::fs::rename(dir.path().join("data"), dir.path().join("'data'")).expect("a scratch directory");
     let path = dir.path().join("stderr");
     for (inode_offset, expected) in [(0, ["<4>2", "<3>error:", "<3>hint:"]), (1, ["2", "error:", "hint:"])] {
         let file = File::create(&path).expect("a scratch directory");
         let metadata = file.metadata().expect("it is open");
         let mut node = command(dir.path());
         node.env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino() + inode_offset));
-        // The unknown setting causes a warning, and the changed number of shards an error.
-        node.env("KVSTORE_UNKNOWN", "1").args(["-dir", "data", "-port", &free_port().to_string(), "-shards", "7"]);
+        // The name of the directory causes a warning, and the changed number of shards an error.
+        node.args(["-dir", "'data'", "-port", &free_port().to_string(), "-shards", "7"]);
         assert_eq!(finish(node.stderr(file).spawn().expect("it runs")).status.code(), Some(1));
         let printed = std::fs::read_to_string(&path).expect("text");
         for start in expected {

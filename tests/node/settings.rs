@@ -21,16 +21,12 @@ fn start_in(cwd: &Path, dir: &str) -> Node {
 }
 
 #[test]
-fn stating_the_limits_of_the_disk_with_and_without_the_scheduler() {
-    for (schedules, limit) in [("true", 2850), ("false", 0)] {
-        let dir = scratch();
-        let settings = [("KVSTORE_DIR", "d"), ("DISK_LIMITS", "3000,125MB"), ("DISK_SCHEDULER", schedules)];
-        let node = Node::start(dir.path(), &settings, &["-cores", "2"]);
-        let metrics: serde_json::Value = serde_json::from_slice(&node.request("GET /metrics", "", "").body).unwrap();
-        assert_eq!(metrics["disk_limit"], limit);
-        assert_eq!(node.printed().contains("DISK_LIMITS is ignored"), limit == 0);
-        assert!(node.stop().success());
-    }
+fn stating_the_limits_of_the_disk() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[("DISK_LIMITS", "3000,125MB")], &["-cores", "2"]);
+    let metrics: serde_json::Value = serde_json::from_slice(&node.request("GET /metrics", "", "").body).unwrap();
+    assert_eq!(metrics["disk_limit"], 2850);
+    assert!(node.stop().success());
 }
 
 #[test]
@@ -106,8 +102,7 @@ fn starting_in_the_folder_of_another_program() {
     );
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let printed = node.printed();
-    let warning = "WARN .env: 3 lines are about no setting of kvstore (ignored), the first at 1\n";
-    assert!(printed.contains(warning), "{printed}");
+    assert!(!printed.contains("WARN"), "{printed}");
     assert!(!printed.contains("MIIE") && !printed.contains("q7aX"), "{printed}");
     assert!(node.stop().success());
 }
@@ -138,17 +133,35 @@ fn saving_the_settings_as_other_editors_do() {
 }
 
 #[test]
-fn naming_the_peers_after_the_cluster() {
+fn making_a_mistake_that_would_leave_the_node_open_or_alone() {
+    const TOKEN: &str = "0123456789abcdef";
     let dir = scratch();
-    let peers = [("CLUSTER_PEERS", "a:1,b:1"), ("CLUSTER_NAME", "x")];
-    let node = Node::start(dir.path(), &peers, &["-cores", "1"]);
-    let printed = node.printed();
-    for line in [
-        "WARN environment: unknown setting CLUSTER_PEERS (ignored); did you mean KVSTORE_PEERS?\n",
-        "WARN environment: unknown setting CLUSTER_NAME (ignored)\n",
+    for (settings, error, hint) in [
+        (&[("CLUSTER_PEERS", "localhost:1")][..], "environment: unknown setting CLUSTER_PEERS", "mean KVSTORE_PEERS?"),
+        (&[("CLIENT_TOKENS", TOKEN)], "environment: unknown setting CLIENT_TOKENS", "mean CLIENT_TOKEN?"),
+        (&[("CLIENT_TOKEN", "")], "CLIENT_TOKEN (environment) is empty", "give it a value"),
+        (&[("TLS_CERT_FILE", "node.pem")], "TLS_CERT_FILE (environment) is set and", "set TLS_MODE"),
+        (&[("CLIENT_TOKEN", TOKEN), ("NET_LISTEN", "0.0.0.0")], "in clear text", "TLS_MODE=off"),
     ] {
-        assert!(printed.contains(line), "{line}{printed}");
+        let mut node = command(dir.path());
+        node.env("INVALID_SETTING_EXIT_CODE", "78").envs(settings.iter().copied());
+        let (found, advice) = refused(&output(&mut node), 78);
+        assert!(found.contains(error) && advice.contains(hint), "{found}; {advice}");
     }
+    assert!(!dir.path().join("data").exists(), "a refused start touches nothing");
+}
+
+#[test]
+fn running_in_a_pod_beside_a_service_named_kvstore() {
+    let dir = scratch();
+    let variables = [
+        ("KVSTORE_SERVICE_HOST", "10.0.0.1"),
+        ("KVSTORE_PORT", "tcp://10.0.0.1:8081"),
+        ("KVSTORE_PORT_8081_TCP_PORT", "8081"),
+        ("CLUSTER_NAME", "production"),
+    ];
+    let node = Node::start(dir.path(), &variables, &["-cores", "1"]);
+    assert!(!node.printed().contains("WARN"), "{}", node.printed());
     assert!(node.stop().success());
 }
 

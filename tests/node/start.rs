@@ -81,12 +81,12 @@ fn flag_beats_environment_beats_file() {
     let dir = scratch();
     std::fs::write(
         dir.path().join(".env"),
-        "NET_PORT=1\nMEMTABLE_SIZE=33554432   # 32MB\nexport CLUSTER_VIRTUAL_NODES=\"20\"\r\nMAX_LO_FILES=4\n",
+        "NET_PORT=1\nMEMTABLE_SIZE=33554432   # 32MB\nexport CLUSTER_VIRTUAL_NODES=\"20\"\r\n",
     )
     .expect("scratch is writable");
     let node = Node::start(
         dir.path(),
-        &[("NET_PORT", "2"), ("CLUSTER_VIRTUAL_NODES", "30 # inline"), ("MEMTABLE_SIZE", ""), ("KVSTORE_DRI", "x")],
+        &[("NET_PORT", "2"), ("CLUSTER_VIRTUAL_NODES", "30 # inline"), ("MEMTABLE_SIZE", "")],
         &["--cores=1"],
     );
     let printed = node.printed();
@@ -97,14 +97,6 @@ fn flag_beats_environment_beats_file() {
     ] {
         assert!(printed.contains(&line), "{line}{printed}");
     }
-    assert!(
-        printed.contains("WARN .env:4: unknown setting MAX_LO_FILES (ignored); did you mean MAX_L0_FILES?\n"),
-        "{printed}"
-    );
-    assert!(
-        printed.contains("WARN environment: unknown setting KVSTORE_DRI (ignored); did you mean KVSTORE_DIR?\n"),
-        "{printed}"
-    );
     assert!(node.stop().success());
 }
 
@@ -165,6 +157,7 @@ fn bad_settings_are_named_with_their_source() {
             "host:port",
         ),
         ("", ("NET_LISTEN", "0.0.0.0"), "NET_LISTEN (environment): 0.0.0.0 is reachable", "-insecure-no-auth"),
+        ("\nMAX_LO_FILES=4\n", ("X", ""), ".env:2: unknown setting MAX_LO_FILES", "did you mean MAX_L0_FILES?"),
         ("NET_PORT\n", ("X", ""), ".env:1: there is no '='", "-env-file"),
         ("", ("KVSTORE_CORES", "1000"), "KVSTORE_CORES (environment): 1000 cores", "fewer cores"),
     ] {

@@ -13,6 +13,7 @@ use crate::node::real_clients::{is_installed, runs};
 use crate::node::start::refused;
 use crate::process::{Node, Run, WAIT_TIMEOUT, command, output, scratch};
 use crate::test_ca::{Authority, replace, settings};
+use crate::three_nodes::wait_until;
 
 fn start(dir: &Path, mode: &str) -> (Authority, Node) {
     let authority = Authority::new();
@@ -80,7 +81,6 @@ fn commands_use_tls_and_explain_failures() {
     let (_, node) = start(dir.path(), "require");
     let other = dir.path().join("other");
     let (_, plain) = start(&other, "off");
-    assert!(plain.printed().contains("nothing is encrypted"));
     let port = node.port.to_string();
     let url = format!("https://localhost:{port}");
     let large = "-workload mixed -keys 1 -value-size 4000000 -verify -n 4 -c 1";
@@ -251,7 +251,13 @@ fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
         put(&mut stream);
         stream.conn.peer_certificates().unwrap()[0].clone()
     };
-    let metrics = |node: &Node| node.connect().get("/metrics").unwrap().text();
+    // Core 0 sets the gauges, and another core may answer before it has.
+    let wait_for_gauges = |node: &Node, gauges: &str| {
+        wait_until(gauges, || {
+            let metrics = node.connect().get("/metrics").unwrap().text();
+            metrics.contains(gauges).then_some(()).ok_or(metrics)
+        });
+    };
     let first = shown();
     let mut kept = authority.connect(port);
     put(&mut kept);
@@ -266,11 +272,11 @@ fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
         });
         authority.issue(dir.path(), "localhost", 1999);
         assert!(node.has_printed("WARN the certificates stay as they were: TLS_CERT_FILE"));
-        assert!(metrics(&node).contains(r#""certificate_end":64060588800,"reload_failed":1"#));
+        wait_for_gauges(&node, r#""certificate_end":64060588800,"reload_failed":1"#);
         assert_eq!(shown(), first);
         authority.issue(dir.path(), "localhost", 3000);
         assert!(node.has_printed("certificates were read again"));
-        assert!(metrics(&node).contains(r#""certificate_end":32503680000,"reload_failed":0"#));
+        wait_for_gauges(&node, r#""certificate_end":32503680000,"reload_failed":0"#);
         // Several connections are made, because every core must serve the new certificate.
         assert!((0..12).all(|_| shown() != first));
     });

@@ -11,6 +11,7 @@ use crate::client::{self, Answer, Connection};
 use crate::node::start::refused;
 use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
 use crate::test_ca::replace;
+use crate::three_nodes::wait_until;
 
 const OLD: &str = "the-old-token-of-all-clients";
 const NEW: &str = "the-new-token-of-all-clients";
@@ -65,28 +66,74 @@ fn each_request_of_a_connection_is_authenticated_separately() {
     assert!(node.stop().success());
 }
 
+/// Waits until the node has logged the outcome of `count` readings of its token files.
+fn wait_for_reloads(node: &Node, count: usize) {
+    wait_until("reloaded", || {
+        let printed = node.printed();
+        let reloads = printed.matches("tokens were read again").count() + printed.matches("WARN the tokens").count();
+        (reloads >= count).then_some(()).ok_or(printed)
+    });
+}
+
 #[test]
-fn revocation_affects_open_connections_and_a_bad_token_file_changes_nothing() {
+fn a_token_that_is_no_longer_listed_is_refused_on_open_connections_whatever_else_the_file_holds() {
     let dir = scratch();
-    let mut node = start_with_tokens(dir.path(), &[]);
+    let node = start_with_tokens(dir.path(), &[]);
     // There are enough connections for every core to get some.
     let mut clients = [(); 12].map(|()| node.connect());
-    let mut expect = |token, status| {
+    let steps = [
+        (format!("# {OLD}\n{NEW} # since May\n"), [401, 200]),
+        (format!("bad\n{OLD}\n{NEW}\n"), [200, 200]),
+        // The error is the same as before.
+        (format!("bad\n{OLD}\n"), [200, 401]),
+        (format!("{OLD} prefx=a/\n{NEW}\n"), [401, 200]),
+        (String::new(), [401, 401]),
+    ];
+    for (count, (text, [old, new])) in (1..).zip(steps) {
+        replace(&dir.path().join("tokens"), &text);
+        wait_for_reloads(&node, count);
         for client in &mut clients {
-            client.send(request("GET /scan", token, "").as_bytes()).expect("it is open");
-            assert_eq!(next(client).status, status, "{token}");
+            for (token, status) in [(OLD, old), (NEW, new), (READER, 200)] {
+                client.send(request("GET /scan", token, "").as_bytes()).expect("it is open");
+                assert_eq!(next(client).status, status, "{token} with {text:?}");
+            }
         }
-    };
-    let third = "the-third-token-of-all-clients";
-    replace(&dir.path().join("tokens"), "");
-    assert!(node.has_printed("the tokens stay as they were: CLIENT_TOKEN_FILE: tokens holds no"));
-    expect(OLD, 200);
-    expect(third, 401);
-    replace(&dir.path().join("tokens"), third);
-    assert!(node.has_printed("tokens were read again"));
-    expect(OLD, 401);
-    expect(third, 200);
-    expect(READER, 200);
+    }
+}
+
+fn status(node: &Node, line: &str, token: &str) -> u16 {
+    node.request(line, &format!("Authorization: Bearer {token}"), "").status
+}
+
+#[test]
+fn a_file_that_cannot_be_read_changes_nothing_and_empty_files_let_nobody_in() {
+    let dir = scratch();
+    let [tokens, admins] = ["tokens", "admins"].map(|name| dir.path().join(name));
+    replace(&tokens, OLD);
+    replace(&admins, NEW);
+    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("ADMIN_TOKEN_FILE", "admins")];
+    let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
+    std::fs::remove_file(&tokens).expect("it is ours");
+    wait_for_reloads(&node, 1);
+    replace(&admins, "");
+    wait_for_reloads(&node, 2);
+    assert_eq!([OLD, NEW].map(|token| status(&node, "GET /scan", token)), [200, 401]);
+    assert_eq!(status(&node, "GET /config", OLD), 403);
+    replace(&tokens, "# nobody\n");
+    wait_for_reloads(&node, 3);
+    assert_eq!(status(&node, "GET /scan", OLD), 401);
+    assert_eq!(node.request("GET /scan", "", "").status, 401);
+}
+
+#[test]
+fn without_an_admin_token_a_write_token_maintains_the_node_but_cannot_change_the_cluster() {
+    let dir = scratch();
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
+    for (line, expected) in
+        [("POST /cluster", 403), ("DELETE /cluster", 403), ("POST /compact", 200), ("GET /config", 200)]
+    {
+        assert_eq!(status(&node, line, OLD), expected, "{line}");
+    }
 }
 
 #[test]
@@ -132,6 +179,7 @@ fn a_large_body_behind_a_bad_token_is_not_waited_for() {
 fn tokens_are_shown_to_nobody() {
     let dir = scratch();
     // No -insecure-no-auth: with a token the node may listen on an open address.
+    std::fs::write(dir.path().join(".env"), "TLS_MODE=off").expect("scratch is writable");
     let node = start_with_tokens(dir.path(), &["-cores", "1", "-listen", "0.0.0.0"]);
     let mut client = node.connect();
     for token in [OLD, READER, "a-token-that-is-wrong"] {
@@ -153,37 +201,19 @@ fn tokens_are_shown_to_nobody() {
 }
 
 #[test]
-fn a_prefix_without_its_token_is_still_a_token_and_causes_a_warning_at_each_load() {
-    const FORGOTTEN: &str = "prefix=hush/hush/";
-    let dir = scratch();
-    let file = dir.path().join("tokens");
-    replace(&file, FORGOTTEN);
-    let settings = [("CLIENT_TOKEN_FILE", "tokens")];
-    let mut node = Node::start(dir.path(), &settings, &["-cores", "1"]);
-    assert!(node.has_printed("tokens:1 looks like a prefix"));
-    let mut client = node.connect();
-    let put = request("PUT /kv/a", FORGOTTEN, "1");
-    client.send(put.as_bytes()).expect("it is open");
-    assert_eq!(next(&mut client).status, 200);
-    replace(&file, format!("{NEW}\n{FORGOTTEN}\n"));
-    assert!(node.has_printed("tokens:2 looks like a prefix"));
-    let printed = node.printed();
-    assert_eq!(printed.matches("looks like").count(), 2, "{printed}");
-    assert!(!printed.contains("hush"), "{printed}");
-}
-
-#[test]
 fn a_token_that_would_not_protect_is_refused_at_the_start() {
     let dir = scratch();
     write(&dir.path().join("open"), OLD, 0o644);
     write(&dir.path().join("short"), &format!("{OLD}\nhush"), 0o600);
-    write(&dir.path().join("empty"), "\n", 0o600);
+    write(&dir.path().join("empty"), "####################\n", 0o600);
+    write(&dir.path().join("prefix"), "prefix=hush/hush/", 0o600);
     for (settings, error, hint) in [
         (&[("CLIENT_TOKEN", "hush")][..], "CLIENT_TOKEN (environment): its value", "16 to 1024"),
         (&[("CLIENT_TOKEN", "# hush")], "CLIENT_TOKEN (environment): its value", "begin with #"),
         (&[("CLIENT_TOKEN_FILE", "open")], "open cannot be used: with mode 644", "chmod 600 open"),
         (&[("CLIENT_TOKEN_FILE", "none")], "CLIENT_TOKEN_FILE: none does not exist", "openssl"),
         (&[("CLIENT_TOKEN_FILE", "short")], "CLIENT_TOKEN_FILE: short:2 is not", "16 to"),
+        (&[("CLIENT_TOKEN_FILE", "prefix")], "prefix:1 is not a token", "follow the token"),
         (&[("CLIENT_TOKEN_FILE", "empty")], "empty holds no token", "openssl"),
         (
             &[("CLIENT_TOKEN_FILE", "short"), ("CLIENT_TOKEN", OLD)],

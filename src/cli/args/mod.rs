@@ -7,7 +7,7 @@ mod overview;
 pub(super) mod parser;
 pub(super) mod shell;
 pub(super) mod subcommand;
-pub(super) mod suggest;
+mod suggest;
 pub(crate) mod url;
 
 use std::ops::Range;
@@ -15,10 +15,11 @@ use std::ops::Range;
 use self::flag::{Flag, HELP, Operands, Syntax, flag, switch};
 use self::parser::ArgError;
 use self::subcommand::nearest_command;
-use self::suggest::{flag_for_synonym, nearest_setting};
+use self::suggest::flag_for_synonym;
 use super::StartError;
 use super::config::join::join_hint;
 use super::config::settings::{SETTINGS, Setting};
+use crate::cli::config::names::nearest_setting;
 
 pub(super) use self::parser::{describe_error, normalize_flags};
 

@@ -86,7 +86,9 @@ fn explain(error: Error) -> StartError {
         ("", _) if error.kind == Kind::Unknown => return StartError::new(error.message, if_unknown),
         ("", _) => return error.into(),
         ("bad_order", _) => return StartError::usage(message, "kvstore cluster -help"),
-        (_, Some(401 | 403)) => "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send",
+        (_, Some(401 | 403)) => {
+            "a change needs ADMIN_TOKEN, both here and on the nodes; CLIENT_TOKEN only shows the members"
+        }
         _ => "kvstore cluster shows the members and what they are doing",
     };
     StartError::new(message, hint)

@@ -21,6 +21,15 @@ pub(super) fn peers(value: &str) -> Result<Vec<String>, String> {
         .collect()
 }
 
+/// Parses a single `host:port`, or nothing.
+pub(super) fn one_peer(value: &str) -> Result<Option<String>, String> {
+    match peers(value).as_deref() {
+        Ok([]) => Ok(None),
+        Ok([peer]) => Ok(Some(peer.clone())),
+        _ => Err("one host:port, without http://".to_owned()),
+    }
+}
+
 /// Parses `host:port=zone` entries into (member, zone) pairs.
 pub(super) fn zones(value: &str) -> Result<Vec<(String, String)>, String> {
     let is_zone_byte = |b: u8| b.is_ascii_graphic() && !b",;=".contains(&b);

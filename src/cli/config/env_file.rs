@@ -22,9 +22,9 @@ pub(crate) struct Assignment {
     pub line: usize,
     pub key: String,
     pub value: String,
-    /// True if a `#` directly follows the `=`. The value is then parsed as empty, which may not be what the user
-    /// intended.
-    pub begins_with_hash: bool,
+    /// The text after the `=`, if it is parsed as empty but may be meant as a value. It then begins with `#`, or is a
+    /// separator for which [`is_mistakable`] holds.
+    pub needs_quotes: Option<String>,
 }
 
 /// A line that cannot be parsed, and the reason.
@@ -50,8 +50,6 @@ pub(in crate::cli) struct ParsedFile {
     pub(super) assignments: Vec<Assignment>,
     /// The malformed lines, each with its text before the `=`, or with all its text if it has no `=`.
     pub(super) malformed: Vec<(Malformed, String)>,
-    /// The line of the last `KEY_GROUP_SEPARATOR`, if its value is only a comment or white space.
-    pub(super) mistakable_separator: Option<usize>,
 }
 
 /// Returns all assignments in file order, or the first malformed line.
@@ -80,10 +78,6 @@ pub(super) fn parse_lenient(text: &str, is_setting: impl Fn(&str) -> bool) -> Pa
             match parse_assignment(line, &rest[start..], &is_setting) {
                 Ok((assignment, bytes)) => {
                     consumed = start + bytes;
-                    if assignment.key == GROUP_SEPARATOR {
-                        let raw = first.split_once('=').map_or("", |(_, raw)| raw.trim_end_matches('\r'));
-                        parsed.mistakable_separator = is_mistakable(raw).then_some(line);
-                    }
                     parsed.assignments.push(assignment);
                 }
                 Err(why) => {
@@ -123,7 +117,10 @@ fn parse_assignment(
     if more.any(|line| is_setting(name_before_equals(line))) {
         return Err(NOT_CLOSED);
     }
-    let assignment = Assignment { line, key: key.to_string(), value, begins_with_hash: raw.starts_with('#') };
+    let written = &first[head.len() + 1..];
+    let is_ambiguous = written.starts_with('#') || key == GROUP_SEPARATOR && is_mistakable(written);
+    let needs_quotes = is_ambiguous.then(|| written.to_owned());
+    let assignment = Assignment { line, key: key.to_string(), value, needs_quotes };
     Ok((assignment, head.len() + 1 + blank + bytes))
 }
 
@@ -193,7 +190,7 @@ pub(super) fn unquoted(raw: &str) -> Option<String> {
 /// Strips the inline comment and the surrounding white space from an unquoted value. This is also applied to
 /// environment variables, because `docker --env-file` and systemd do not remove inline comments.
 #[must_use]
-pub(crate) fn plain_value(raw: &str) -> &str {
+pub(super) fn plain_value(raw: &str) -> &str {
     let comment = raw.char_indices().find(|&(at, c)| c == '#' && (at == 0 || raw[..at].ends_with(char::is_whitespace)));
     match comment {
         Some((at, _)) => raw[..at].trim(),

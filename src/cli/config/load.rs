@@ -1,28 +1,27 @@
 //! Loads the settings from `.env`, the environment and the flags, in order of increasing precedence.
 //!
-//! A `.env` that is found in the working directory may belong to another program. Therefore only a line about a kvstore
-//! setting can cause an error. Lines whose names resemble no setting are counted but not printed, because they may be
-//! part of a secret. A file named by `-env-file` is meant for kvstore, so every line of it is validated.
+//! A `.env` that is found in the working directory may belong to another program. Therefore only the lines that are
+//! [meant for kvstore](super::names) can cause an error. In a file that `-env-file` names, all lines are.
 
 use std::path::Path;
 
 use super::Settings;
-use super::env_file::{self, ParsedFile};
+use super::env_file;
+use super::names::{check_environment, is_known, is_misspelt, unknown_setting};
 use super::paths::{SHELL_EXPANSION_HINT, resolve_data_dir, shell_expand};
 use super::settings::{SETTINGS, Setting, Source};
 use super::zones::adopt_replication_factor;
 use crate::base::text;
 use crate::cli::args::Args;
-use crate::cli::args::suggest::is_misspelt;
 use crate::cli::{StartError, invalid_setting};
 use crate::rt::blocking_fs;
 
-/// Loads the settings, and returns them with any warnings about their sources.
-pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Vec<String>), StartError> {
+/// Loads the settings, and returns them with a warning if the data directory has a misleading name.
+pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Option<String>), StartError> {
     let mut settings = Settings::defaults();
-    let mut warnings = read_file(args.env_file.as_deref(), &mut settings)?;
-    let env_warnings = settings.apply_environment(std::env::vars_os()).map_err(invalid_setting)?;
-    warnings.extend(env_warnings);
+    read_file(args.env_file.as_deref(), &mut settings)?;
+    check_environment(std::env::vars_os())?;
+    settings.apply_environment(std::env::vars_os()).map_err(invalid_setting)?;
     for (flag, value) in &args.values {
         let row = SETTINGS.iter().find(|row| row.flag == Some(flag)).expect("args are read from the same table");
         match settings.apply(row, value, Source::Flag(flag)) {
@@ -38,8 +37,7 @@ pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Vec<String
         names.iter().any(|name| name == "NODE" || name == "NODE.bak")
     };
     let dir_warning = resolve_data_dir(&mut settings, env_var, holds_data).map_err(invalid_setting)?;
-    warnings.extend(dir_warning);
-    Ok((settings, warnings))
+    Ok((settings, dir_warning))
 }
 
 /// Returns an environment variable, if it is set and is valid UTF-8.
@@ -47,8 +45,8 @@ pub(super) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Applies the file `named`, or else `.env` if that exists. Returns the warnings.
-fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>, StartError> {
+/// Applies the file `named`, or else `.env` if that exists.
+fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<(), StartError> {
     let path = named.unwrap_or(".env");
     let bytes = blocking_fs::read_small(Path::new(path)).map_err(|error| {
         StartError::new(
@@ -58,7 +56,7 @@ fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>
     })?;
     let Some(bytes) = bytes else {
         if named.is_none() {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let hint = match shell_expand(path, env_var) {
             Some(intended) => format!("name {intended}: {SHELL_EXPANSION_HINT}"),
@@ -69,69 +67,52 @@ fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>
     apply_bytes(path, &bytes, named.is_some(), settings)
 }
 
-/// Applies the content of an env file, and returns the warnings. `is_named` is true if `-env-file` named the file.
+/// Applies the content of an env file. `is_named` is true if `-env-file` named the file.
 pub(in crate::cli) fn apply_bytes(
     path: &str,
     bytes: &[u8],
     is_named: bool,
     settings: &mut Settings,
-) -> Result<Vec<String>, StartError> {
-    let text = text::decode(bytes);
-    let mut parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
-    let damaged = parsed.assignments.iter().find(|assignment| {
-        let is_setting = Setting::named(&assignment.key).is_some();
-        text.is_damaged && is_setting && assignment.value.contains('\u{fffd}')
-    });
-    if let Some(damaged) = damaged {
-        return Err(StartError::new(
-            format!("{path}:{}: {} is not valid UTF-8", damaged.line, damaged.key),
-            "save the file as UTF-8, or name another one with -env-file",
-        ));
-    }
-    let unrelated = (!is_named).then(|| remove_unrelated_lines(&mut parsed)).flatten();
-    if let Some((bad, _)) = parsed.malformed.first() {
-        return Err(StartError::new(
-            format!("{path}:{}: {}", bad.line, bad.why),
+) -> Result<(), StartError> {
+    let bad_line = |line: usize, why: &str| {
+        StartError::new(
+            format!("{path}:{line}: {why}"),
             "lines are NAME=value; name another file with -env-file (/dev/null for none)",
-        ));
+        )
+    };
+    let text = text::decode(bytes);
+    // No program can have a zero byte in a variable, and it would hide the names of our settings.
+    if let Some(at) = text.text.lines().position(|line| line.contains('\0')) {
+        return Err(bad_line(at + 1, &format!("the line {}", text::NOT_TEXT)));
     }
-    let mut warnings = settings.apply_file(path, &parsed.assignments).map_err(invalid_setting)?;
-    settings.mistakable_separator =
-        parsed.mistakable_separator.map(|line| Source::File { path: path.to_owned(), line });
-    warnings.extend(unrelated.map(|(count, line)| {
-        let lines = if count == 1 { "line is" } else { "lines are" };
-        format!("{path}: {count} {lines} about no setting of kvstore (ignored), the first at {line}")
-    }));
-    Ok(warnings)
+    let parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
+    if let Some((bad, _)) = parsed.malformed.iter().find(|(_, head)| is_named || mentions_setting(head)) {
+        return Err(bad_line(bad.line, bad.why));
+    }
+    for assignment in &parsed.assignments {
+        let (name, line) = (&assignment.key, assignment.line);
+        if is_named && !is_known(name) || is_misspelt(name, &assignment.value) {
+            return Err(unknown_setting(&Source::File { path: path.to_owned(), line }, name));
+        }
+        if text.is_damaged && Setting::named(name).is_some() && !text::is_intact(&assignment.value) {
+            return Err(bad_line(line, &format!("{name} {}", text::NOT_TEXT)));
+        }
+    }
+    settings.apply_file(path, &parsed.assignments).map_err(invalid_setting)
 }
 
-/// Removes the lines that do not concern a kvstore setting. If there were any, returns their count and the first line
-/// number.
-fn remove_unrelated_lines(parsed: &mut ParsedFile) -> Option<(usize, usize)> {
-    let mut unrelated = Vec::new();
-    let mut keep = |is_relevant: bool, line: usize| {
-        if !is_relevant {
-            unrelated.push(line);
-        }
-        is_relevant
-    };
-    parsed.assignments.retain(|assignment| {
-        let is_relevant =
-            Setting::named(&assignment.key).is_some() || is_misspelt(&assignment.key.to_ascii_uppercase());
-        keep(is_relevant, assignment.line)
-    });
-    parsed.malformed.retain(|(bad, head)| {
-        let mut words = head.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        keep(words.any(|word| Setting::named(word).is_some()), bad.line)
-    });
-    unrelated.iter().min().map(|first| (unrelated.len(), *first))
+/// True if `head`, the part of a malformed line before any `=`, is meant for kvstore. Lower case may be prose.
+fn mentions_setting(head: &str) -> bool {
+    let is_ours = |name: &str| Setting::named(name).is_some() || is_misspelt(name, "");
+    let mut words = head.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    is_ours(head.trim()) || words.any(|word| !word.contains(char::is_lowercase) && is_ours(word))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn apply_default_file(text: &str) -> (Settings, Result<Vec<String>, StartError>) {
+    fn apply_default_file(text: &str) -> (Settings, Result<(), StartError>) {
         let mut settings = Settings::defaults();
         let result = apply_bytes(".env", text.as_bytes(), false, &mut settings);
         (settings, result)
@@ -141,10 +122,10 @@ mod tests {
         GREETING=\"\\d\"\nspring.port: 1\nOPEN='x\nIEpAIBAAKCAQEA7==\nNET_PORT=8082\n";
 
     #[test]
-    fn another_programs_env_file_is_tolerated_and_not_printed() {
+    fn another_programs_env_file_is_tolerated() {
         let (settings, result) = apply_default_file(FOREIGN_ENV_FILE);
         assert_eq!(settings.port, 8082);
-        assert_eq!(result.unwrap(), [".env: 5 lines are about no setting of kvstore (ignored), the first at 1"]);
+        assert_eq!(result, Ok(()));
     }
 
     #[test]
@@ -157,7 +138,15 @@ mod tests {
 
     #[test]
     fn a_malformed_line_about_a_setting_is_always_an_error() {
-        for line in ["NET_PORT", "NET_PORT: 8082", "set NET_PORT=8082", "\"NET_PORT=8082\"", "KVSTORE_DIR=\"./data"] {
+        for line in [
+            "NET_PORT",
+            "NET_PORT: 8082",
+            "set NET_PORT=8082",
+            "\"NET_PORT=8082\"",
+            "KVSTORE_DIR=\"./data",
+            "CLIENT-TOKEN=x",
+            "CLIENT_TOKENS: x",
+        ] {
             let (_, result) = apply_default_file(&format!("A=1\n{line}\nB=2\n"));
             let bad = result.expect_err(line);
             assert!(bad.error.starts_with(".env:2: "), "{line}: {bad:?}");
@@ -170,8 +159,16 @@ mod tests {
         let comment = b"# caf\xe9\nNET_PORT=8082\n";
         apply_bytes(".env", comment, true, &mut settings).unwrap();
         assert_eq!(settings.port, 8082);
+        apply_bytes(".env", b"GREETING=caf\xe9\ncaf\xe9=1", false, &mut settings).unwrap();
         let bad = apply_bytes(".env", b"\nKVSTORE_DIR=caf\xe9", false, &mut settings);
-        let bad = bad.unwrap_err();
-        assert_eq!(bad.error, ".env:2: KVSTORE_DIR is not valid UTF-8");
+        assert_eq!(bad.unwrap_err().error, format!(".env:2: KVSTORE_DIR {}", text::NOT_TEXT));
+    }
+
+    /// Otherwise the line would pass for that of another program, and the node would serve without its token.
+    #[test]
+    fn utf_16_without_its_mark_is_refused() {
+        let bytes: Vec<u8> = "CLIENT_TOKEN=0123456789abcdef".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let bad = apply_bytes(".env", &bytes, false, &mut Settings::defaults());
+        assert_eq!(bad.unwrap_err().error, format!(".env:1: the line {}", text::NOT_TEXT));
     }
 }

@@ -17,6 +17,8 @@ use crate::store::format::compress::Compression;
 pub(super) const GENERATE_TOKEN_HINT: &str = "openssl rand -hex 32 makes one";
 /// The length of the longest path that the kernel accepts.
 const PATH_BYTES_MAX: usize = 4095;
+/// A token that contains one of these was meant as a token with a limit or a name.
+const RESERVED_IN_TOKENS: [&str; 7] = ["prefix=", "prefix:", "prefixes=", "prefixes:", "name=", "name:", "rate="];
 /// The lowest limits of a disk that may be stated. The scheduler would exceed lower ones, because it charges a transfer
 /// at most 100 ms, and background transfers have up to 512 KiB.
 const DISK_OPERATIONS_MIN: u64 = 25;
@@ -127,15 +129,30 @@ pub(super) fn disk_limits(value: &str) -> Result<Option<DiskLimits>, String> {
     Ok(Some(DiskLimits { operations_per_second, bytes_per_second }))
 }
 
-/// Validates a token, which must be long enough and usable in an HTTP header.
+/// Validates a token, which must be long enough and usable in an HTTP header. It must not read as a comment or as one
+/// of the words that follow a token in a file, because those are easy to guess.
 pub(super) fn token(text: &str) -> Result<String, String> {
     let lengths = CLIENT_TOKEN_BYTES_MIN..=CLIENT_TOKEN_BYTES_MAX;
-    if lengths.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Ok(text.to_string());
+    if !lengths.contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(format!(
+            "{CLIENT_TOKEN_BYTES_MIN} to {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters without spaces; {GENERATE_TOKEN_HINT}"
+        ));
     }
-    Err(format!(
-        "{CLIENT_TOKEN_BYTES_MIN} to {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters without spaces; {GENERATE_TOKEN_HINT}"
-    ))
+    let word = text.trim_start_matches(['"', '\'']).to_ascii_lowercase();
+    if word.starts_with('#') || !word.contains(char::is_alphanumeric) {
+        return Err(format!("a token that has letters or digits, and does not begin with #; {GENERATE_TOKEN_HINT}"));
+    }
+    // Base64 ends with `=`.
+    let before_equals = word.trim_end_matches(['=', '"', '\'']).split_once('=').map(|(name, _)| name);
+    let is_assignment = before_equals.is_some_and(|name| name.chars().all(|c| c.is_alphabetic() || "-_".contains(c)));
+    if is_assignment || RESERVED_IN_TOKENS.iter().any(|reserved| word.contains(reserved)) {
+        return Err(format!(
+            "a token that is not of the form WORD=VALUE, and contains none of {}; in a token file, such words follow \
+             the token after a space",
+            RESERVED_IN_TOKENS.join(" ")
+        ));
+    }
+    Ok(text.to_string())
 }
 
 /// Parses the name of a consistency level.
@@ -164,7 +181,7 @@ mod tests {
         const GOOD: &str = "0123456789abcdef";
         let longest = "x".repeat(1024);
         let longer = "x".repeat(1025);
-        for good in [GOOD, "#$%&/()=?*'_:;><", &longest] {
+        for good in [GOOD, "a#$%&/()=?*'_:;><", &longest] {
             assert_eq!(token(good).as_deref(), Ok(good));
         }
         for bad in ["", &GOOD[1..], "0123456789 abcdef", "0123456789abcde\u{e9}", &longer] {

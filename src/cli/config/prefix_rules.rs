@@ -1,11 +1,11 @@
-//! Loads `PREFIX_RULES_FILE`. Errors quote no part of the file, because the setting may name a token file by mistake.
+//! Loads `PREFIX_RULES_FILE`. Errors quote no value, because the setting may name a token file by mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use super::Settings;
-use super::tokens::{parse_prefix, prefix_warning};
+use super::words::{parse_prefix, unknown_word, words_of};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::history::windows::{WINDOW_FORMS, Windows, parse_window};
 use crate::base::limits::{PREFIX_RULES_MAX, SIZE_LIMITS_MAX};
@@ -47,22 +47,6 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
     Ok(Some(rules))
 }
 
-/// Returns a warning for each line of the file whose prefix has a character that was probably meant as syntax.
-pub(in crate::cli) fn prefix_warnings(path: &str) -> Vec<String> {
-    let bytes = blocking_fs::read_small(Path::new(path)).ok().flatten().unwrap_or_default();
-    let mut warnings = Vec::new();
-    for (number, line) in (1..).zip(text::decode(&bytes).text.lines()) {
-        if let Some(warning) = words_of(line).find_map(prefix_warning) {
-            warnings.push(format!("PREFIX_RULES_FILE: {path}:{number} {warning}"));
-        }
-    }
-    warnings
-}
-
-fn words_of(line: &str) -> impl Iterator<Item = &str> + Clone {
-    line.split_whitespace().take_while(|word| !word.starts_with('#'))
-}
-
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.
 fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize, String)> {
     let mut prefixes = BTreeSet::new();
@@ -70,11 +54,11 @@ fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize,
     let mut size_limits = BTreeMap::new();
     let mut windows = BTreeMap::new();
     for (number, line) in (1..).zip(text::decode(bytes).text.lines()) {
-        let words = words_of(line);
-        if words.clone().next().is_none() {
+        let words = words_of(line).map_err(|why| (number, why))?;
+        if words.is_empty() {
             continue;
         }
-        let Line { prefix, rule, max_bytes, history } = parse_line(words).map_err(|why| (number, why))?;
+        let Line { prefix, rule, max_bytes, history } = parse_line(&words).map_err(|why| (number, why))?;
         if !prefixes.insert(prefix.clone()) {
             return Err((number, "repeats the prefix of an earlier line".to_owned()));
         }
@@ -91,7 +75,7 @@ fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize,
     Ok(PrefixRules::new(&rules).with_size_limits(size_limits).with_history(Windows::new(default_history, &windows)))
 }
 
-fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> {
+fn parse_line(words: &[&str]) -> Result<Line, String> {
     let mut prefix = None;
     let mut ttl = None;
     let mut level = None;
@@ -101,12 +85,12 @@ fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> 
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or_default();
         let is_repeated = match name {
-            "prefix" => prefix.replace(parse_prefix(word)?).is_some(),
+            "prefix" => prefix.replace(parse_prefix(value)?).is_some(),
             "ttl" => ttl.replace(value).is_some(),
             "consistency" => level.replace(value).is_some(),
             "max-size" => max_bytes.replace(parse_max_size(value)?).is_some(),
             "history" => history.replace(parse_window(value).ok_or_else(bad_history)?).is_some(),
-            _ => return Err("has another word than prefix=, ttl=, consistency=, history= and max-size=".to_owned()),
+            _ => return Err(unknown_word(word, &["prefix=", "ttl=", "consistency=", "history=", "max-size="])),
         };
         if is_repeated {
             return Err(format!("has {name}= twice"));
@@ -135,14 +119,6 @@ mod tests {
 
     fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
         super::parse(bytes, Duration::ZERO)
-    }
-
-    #[test]
-    fn punctuation_in_a_prefix_gets_a_warning_unless_it_is_encoded() {
-        for (prefix, encoded) in [("a/*", "%2A"), ("a/,", "%2C"), ("a/;b/", "%3B"), ("“a/”", "%E2%80%9C")] {
-            assert!(prefix_warning(&format!("prefix={prefix}")).unwrap().contains(encoded));
-            assert_eq!(prefix_warning(&format!("prefix=a:{encoded}")), None);
-        }
     }
 
     #[test]
@@ -180,16 +156,18 @@ mod tests {
             ("prefix=b max-size=0", "bad max-size"),
             ("prefix=b max-size=1.5GB", "bad max-size"),
             ("prefix=b max-size=99999999999TB", "bad max-size"),
-            ("prefix=b max-size=10 GB", "another word"),
+            ("prefix=b max-size=10 GB", "unknown word"),
             ("prefix=b max-size=1 max-size=2", "max-size= twice"),
             ("prefix=b history=7", "bad history"),
             ("prefix=b", "neither"),
-            ("prefix=b,ttl=1", "neither"),
+            ("prefix=b,ttl=1", "%2C"),
+            ("prefix=b/* ttl=1", "no wildcards"),
+            ("prefix=b tll=1", "\"tll\"; did you mean ttl=?"),
             ("ttl=1", "no prefix"),
             ("prefix= ttl=1", "empty"),
             ("prefix=\"b\" ttl=1", "quotes"),
             ("prefix=b prefix=c ttl=1", "prefix= twice"),
-            ("prefix=b ttl=30 d", "another word"),
+            ("prefix=b ttl=30 d", "unknown word"),
             ("prefix=b ttl=keep", "bad ttl"),
             ("prefix=b consistency=2", "another consistency"),
         ] {

@@ -46,8 +46,8 @@ fn parse(bytes: &[u8]) -> Result<Vec<Secret>, (usize, String)> {
             None if plain.starts_with(['"', '\'']) => return Err((number, "has no closing quote".to_owned())),
             text => text.unwrap_or_else(|| plain.to_owned()),
         };
-        if text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
-            return Err((number, "is not text".to_owned()));
+        if !text::is_intact(&text) {
+            return Err((number, text::NOT_TEXT.to_owned()));
         }
         let secret = Secret::new(text.as_bytes());
         all.push(secret.map_err(|_| (number, format!("is shorter than {SECRET_BYTES_MIN} bytes")))?);
@@ -70,7 +70,7 @@ mod tests {
         for (rest, line, part) in [
             (&b"short # with a long comment"[..], 4, "shorter"),
             (b"\"0123456789abcde\" # old", 4, "shorter"),
-            (b"0123456789abcdef\xff", 4, "not text"),
+            (b"0123456789abcdef\xff", 4, text::NOT_TEXT),
             (b"\"0123456789abcdef", 4, "closing quote"),
             (many.as_bytes(), 3 + CLUSTER_SECRETS_MAX, "limit"),
         ] {

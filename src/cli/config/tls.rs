@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Once;
 
-use super::Settings;
 use super::load::env_var;
 use super::{local_node, tokens};
 use crate::base::limits::CERTIFICATE_EXPIRY_WARNING;
@@ -116,12 +115,6 @@ pub(in crate::cli) fn hint(error: &io::Error) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-/// Returns a warning if a certificate is configured but TLS is off.
-pub(in crate::cli) fn unused_certificate_warning(settings: &Settings) -> Option<&'static str> {
-    let is_unused = settings.tls.mode == Mode::Off && settings.tls.certificate.is_some();
-    is_unused.then_some("TLS_CERT_FILE is set and TLS_MODE is off: nothing is encrypted")
 }
 
 /// Returns a warning if the certificate chain expires soon or has expired. Its text changes once a day. `expires_at`

@@ -1,7 +1,7 @@
 //! The operator's log: one line per event, written to `node.log` in the data directory and to the terminal.
 //!
 //! ```text
-//! 2026-11-23T23:02:19.123Z WARN .env:1: unknown setting ...
+//! 2026-11-23T23:02:19.123Z WARN slow request: ...
 //! ```
 //!
 //! A line may contain untrusted text, so control characters are escaped. A client therefore cannot forge a log line or

@@ -4,6 +4,8 @@
 //! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
 //! old credentials stay in use and every poll retries, because a certificate may become valid later. The four kinds
 //! of files are reloaded independently.
+//!
+//! Tokens are the exception: whatever can be read takes effect, so that a bad line cannot keep a revoked token alive.
 
 use super::log::Log;
 use super::retained::Retained;
@@ -11,8 +13,10 @@ use crate::base::limits::RELOAD_INTERVAL;
 use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
+use crate::cli::config::tokens::TokenFiles;
 use crate::cli::config::{prefix_rules, secrets, tls, tokens};
 use crate::node::Credentials;
+use crate::node::api::auth::tokens::Tokens;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::peer::config::ClusterSettings;
 use crate::rt::reload;
@@ -40,8 +44,8 @@ pub(in crate::cli) struct Reloader {
     loaded_rules: Option<PrefixRules>,
     latest: Reloaded,
     latest_secrets: Option<Latest<Secrets>>,
-    /// The warnings about the tokens in use that have not been logged yet.
-    token_warnings: Vec<String>,
+    /// The text from which the tokens in use were parsed.
+    token_files: TokenFiles,
     /// The last warning about the certificate's expiry, kept so that it is not repeated.
     expiry_warning: Option<String>,
 }
@@ -70,7 +74,7 @@ impl Reloader {
         let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
         let rules = FileGroup::new(&[&settings.prefix_rules_file]);
-        let (first_tokens, token_warnings) = tokens::load_for_node(settings)?;
+        let (first_tokens, token_files) = tokens::load_for_node(settings)?;
         let first = Credentials { tokens: first_tokens, tls: tls::load_for_node(tls, member)?, is_stale: false };
         let loaded_rules = prefix_rules::load(settings)?;
         Ok(Reloader {
@@ -83,17 +87,13 @@ impl Reloader {
             latest_secrets,
             latest: Reloaded { credentials: Latest::new(first), prefix_rules: loaded_rules.clone().map(Latest::new) },
             loaded_rules,
-            token_warnings,
+            token_files,
             expiry_warning: None,
         })
     }
 
     /// Starts polling the files and expiring the retained values, if there are any.
     pub(super) fn start(mut self, mut retained: Retained, log: &Log) -> Result<Reloaded, StartError> {
-        if let Some(warning) = tls::unused_certificate_warning(&self.settings) {
-            log.warn(warning);
-        }
-        self.log_token_warnings(log);
         self.publish_rules(&mut retained, log);
         let latest = self.latest.clone();
         let log = log.clone();
@@ -112,10 +112,19 @@ impl Reloader {
         [&self.tokens, &self.certificates, &self.rules, &self.secrets]
     }
 
-    fn log_token_warnings(&mut self, log: &Log) {
-        for warning in self.token_warnings.drain(..) {
-            log.warn(&warning);
+    /// Reads the token files if that is due, and replaces `tokens` if their text has changed. Returns the outcome,
+    /// unless it is the error of the last poll again.
+    fn poll_tokens(&mut self, tokens: &mut Tokens) -> Option<Result<(), String>> {
+        let mut files = self.token_files.clone();
+        let mut errors = self.tokens.read_if_due(|| files.read(&self.settings))?;
+        let listed = files.tokens(&self.settings, &mut errors);
+        // New tokens begin with a full allowance for their rates, so a mere retry must not replace them.
+        if files != self.token_files {
+            self.token_files = files;
+            *tokens = listed;
+            self.tokens.last_error = None;
         }
+        self.tokens.record(errors.into_iter().next().map_or(Ok(()), Err))
     }
 
     /// Passes the loaded prefix rules to the cores, together with the retained ones.
@@ -124,9 +133,6 @@ impl Reloader {
         else {
             return;
         };
-        for warning in self.rules.paths.iter().flat_map(|path| prefix_rules::prefix_warnings(path)) {
-            log.warn(&warning);
-        }
         let remaining = new.by_prefix();
         let mut lost = latest.get().by_prefix();
         lost.retain(|prefix, _| !remaining.contains_key(prefix));
@@ -142,10 +148,10 @@ impl Reloader {
 
     /// Reloads the files that have changed, and warns if the certificate expires soon.
     fn poll(&mut self, retained: &mut Retained, log: &Log) {
+        const UNCHANGED: &str = "stay as they were";
         let mut next = self.latest.credentials.get();
-        let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
+        let tokens = self.poll_tokens(&mut next.tokens);
         let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
-        let tokens = tokens.map(|read| read.map(|loaded| (next.tokens, self.token_warnings) = loaded));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
         let rules = rules.map(|read| read.map(|loaded| self.loaded_rules = loaded));
         if retained.expire(&self.settings) || rules == Some(Ok(())) {
@@ -153,22 +159,21 @@ impl Reloader {
         }
         let secrets = self.secrets.poll(|| secrets::load(&self.settings));
         let outcomes = [
-            ("prefix rules", rules),
-            ("cluster secrets", secrets.map(|read| publish(read, self.latest_secrets.as_ref()))),
-            ("tokens", tokens),
-            ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded))),
+            ("prefix rules", rules, UNCHANGED),
+            ("cluster secrets", secrets.map(|read| publish(read, self.latest_secrets.as_ref())), UNCHANGED),
+            ("tokens", tokens, "of bad lines are refused, and those of a file that cannot be read stay as they were"),
+            ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded)), UNCHANGED),
         ];
         next.is_stale = self.groups().iter().any(|group| group.last_error.is_some());
-        for (what, outcome) in outcomes {
+        for (what, outcome, after_error) in outcomes {
             let Some(outcome) = outcome else { continue };
             // Publish before logging, so that the change is in effect by the time the log line appears.
             self.latest.credentials.set(next.clone());
             match outcome {
                 Ok(()) => log.notice(&format!("{what} were read again")),
-                Err(why) => log.warn(&format!("the {what} stay as they were: {why}")),
+                Err(why) => log.warn(&format!("the {what} {after_error}: {why}")),
             }
         }
-        self.log_token_warnings(log);
         let expiry_warning = next.tls.and_then(|tls| tls::expiry_warning(tls.expiry(), wall_ms() / 1000));
         if let Some(warning) = expiry_warning.as_ref().filter(|_| expiry_warning != self.expiry_warning) {
             log.warn(warning);
@@ -185,18 +190,30 @@ impl FileGroup {
         FileGroup { last_read: last_polled.clone(), last_polled, paths, last_error: None }
     }
 
-    /// Calls `read` if the files have changed and are stable again, or if the last read failed. Returns the new
-    /// content, or an error that differs from the previous one; otherwise `None`.
+    /// Reads the files if that is due. Returns the new content, or an error that differs from the previous one.
     fn poll<T>(&mut self, read: impl FnOnce() -> Result<T, StartError>) -> Option<Result<T, String>> {
+        let outcome = self.read_if_due(read)?;
+        self.record(outcome)
+    }
+
+    /// Calls `read` if the files have changed and are stable again, or if the last read failed. Its result is dropped
+    /// if they change meanwhile.
+    fn read_if_due<T>(&mut self, read: impl FnOnce() -> T) -> Option<T> {
         let before = std::mem::replace(&mut self.last_polled, metadata_of(&self.paths));
         if self.last_polled != before || self.last_polled == self.last_read && self.last_error.is_none() {
             return None;
         }
-        let outcome = read().map_err(|bad| format!("{}; {}", bad.error, bad.hint));
+        let outcome = read();
         if metadata_of(&self.paths) != before {
             return None;
         }
         self.last_read = before;
+        Some(outcome)
+    }
+
+    /// Records the outcome of a read, and returns it unless it repeats the previous error.
+    fn record<T>(&mut self, outcome: Result<T, StartError>) -> Option<Result<T, String>> {
+        let outcome = outcome.map_err(|bad| format!("{}; {}", bad.error, bad.hint));
         let previous_error = std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
         (previous_error.is_none() || previous_error != self.last_error).then_some(outcome)
     }

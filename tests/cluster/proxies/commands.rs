@@ -3,7 +3,7 @@
 use super::proxy::{Program, Proxy};
 use crate::process::{Node, Run, has_room_for_history, scratch};
 
-const PLAIN_NGINX: &str = "server { listen 8080; location / { proxy_pass http://127.0.0.1:8081; } }";
+const PLAIN_NGINX: &str = "server { listen 127.0.0.1:8080; location / { proxy_pass http://127.0.0.1:8081; } }";
 
 #[test]
 #[ignore = "long run"]

@@ -52,14 +52,14 @@ fn a_proxy_closes_its_connection_to_the_node_when_its_client_leaves() {
 }
 
 #[test]
-fn a_forwarded_write_is_not_refused_when_its_client_closes_its_sending_side() {
+fn a_forwarded_write_gets_no_answer_of_the_proxy_when_its_client_closes_its_sending_side() {
     for program in Program::installed() {
         let (proxy, events) = proxy_of_slow_nodes(program);
         let mut client = send(proxy.port, "PUT /kv/a", "", b"1").expect("the proxy listens");
         assert_eq!(events.recv_timeout(PATIENCE), Ok("arrived"), "{program:?}");
         client.finish_sending().expect("the connection is open");
         let status = client.answer().map(|answer| answer.status);
-        // Caddy 2.6 answers a client that has left with an empty 200, and 499 is the usual status for one.
-        assert!(!matches!(status, Ok(400..499)), "{program:?}: {status:?}");
+        // The node has not answered, so the write may or may not be stored.
+        assert!(status.is_err(), "{program:?}: {status:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Clusters behind nginx, haproxy and Caddy, each started with its file from `deploy/proxy`.
+//! Clusters behind nginx and haproxy, each started with its file from `deploy/proxy`.
 
 mod clients;
 mod commands;

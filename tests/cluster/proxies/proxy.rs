@@ -1,4 +1,4 @@
-//! Starts a proxy with its shipped file. Only addresses are changed, so that it listens on a free loopback port.
+//! Starts a proxy with its shipped file. Only the ports are changed.
 
 use std::fs::File;
 use std::path::Path;
@@ -14,14 +14,13 @@ use crate::three_nodes::{ports, wait_until};
 pub(super) enum Program {
     Nginx,
     Haproxy,
-    Caddy,
 }
 
 impl Program {
     /// The programs that are installed. Prints a line for each of the others.
     #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
     pub(super) fn installed() -> Vec<Program> {
-        let all = [Program::Nginx, Program::Haproxy, Program::Caddy];
+        let all = [Program::Nginx, Program::Haproxy];
         let is_installed = |program: &Program| {
             let found = Command::new(program.name()).arg("-v").output().is_ok();
             if !found {
@@ -36,7 +35,6 @@ impl Program {
         match self {
             Program::Nginx => "nginx",
             Program::Haproxy => "haproxy",
-            Program::Caddy => "caddy",
         }
     }
 
@@ -44,7 +42,6 @@ impl Program {
         match self {
             Program::Nginx => include_str!("../../../deploy/proxy/nginx.conf"),
             Program::Haproxy => include_str!("../../../deploy/proxy/haproxy.cfg"),
-            Program::Caddy => include_str!("../../../deploy/proxy/Caddyfile"),
         }
     }
 
@@ -53,11 +50,10 @@ impl Program {
         let write = |name: &str, text: &str| {
             std::fs::write(dir.join(name), text).expect("the scratch directory is writable");
         };
-        let on_loopback = text.replace(":{proxy}", "{proxy}");
-        let on_loopback = on_loopback.replace("{proxy}", &format!("127.0.0.1:{port}"));
+        let text = text.replace("{proxy}", &port.to_string());
         match self {
             Program::Nginx => {
-                write("kvstore.conf", &on_loopback);
+                write("kvstore.conf", &text);
                 // This replaces the nginx.conf of a distribution, so that nginx uses only files in `dir`.
                 let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
                 let paths = kinds.map(|kind| format!("{kind}_temp_path {kind};\n")).concat();
@@ -69,14 +65,8 @@ impl Program {
                 "-p ./ -e stderr -c nginx.conf"
             }
             Program::Haproxy => {
-                write("haproxy.cfg", &on_loopback);
+                write("haproxy.cfg", &text);
                 "-db -f haproxy.cfg"
-            }
-            Program::Caddy => {
-                let options = "{\n\tadmin off\n\tauto_https off\n\tdefault_bind 127.0.0.1\n}\n";
-                let text = text.replace("{proxy}", &port.to_string());
-                write("Caddyfile", &format!("{options}{text}"));
-                "run --adapter caddyfile --config Caddyfile"
             }
         }
     }

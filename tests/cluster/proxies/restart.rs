@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use super::proxy::{Program, Proxy};
+use super::proxy::Proxy;
 use super::routes::{CASES, prepare};
 use super::{HOST, cluster, ports_of, send, send_expecting_response, wait_until_ready};
 use crate::process::WAIT_TIMEOUT;
@@ -114,13 +114,8 @@ fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
             };
             let stored = || send_expecting_response(nodes.port(1), &format!("GET {key}"), "", b"");
             let what = format!("{:?}: {key}", proxy.program);
-            if through("PUT", &value) == Some(200) {
-                assert!(stored().body == value, "{what}");
-            } else {
-                // Caddy 2.6 discards the body when it cannot connect, so its second attempt fails.
-                let found = (proxy.program, stored().status);
-                assert_eq!(found, (Program::Caddy, 404), "{what}");
-            }
+            assert_eq!(through("PUT", &value), Some(200), "{what}");
+            assert!(stored().body == value, "{what}");
             assert_eq!(through("DELETE", b""), Some(200), "{what}");
             for _ in 0..2 {
                 assert_eq!(through("GET", b""), Some(404), "{what}");

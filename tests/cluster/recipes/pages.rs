@@ -32,10 +32,9 @@ pub(super) const PAGES: &[Page] = &[
         recipe("cluster remove", Stubbed(KUBERNETES)),
         recipe("cluster replace", Stubbed(KUBERNETES)),
         recipe("k8s-test/cluster.sh", NotRun("needs root and the programs of Kubernetes, and takes 40 minutes")),
-        recipe("nginx -s reload", NotRun("has three alternatives, whose files the tests in `proxies` run")),
+        recipe("nginx -s reload", NotRun("has two alternatives, whose files the tests in `proxies` run")),
         Recipe {
             needs: "prometheus",
-            edits: &[("--config.file", "--web.listen-address 127.0.0.1:9090 --config.file")],
             ..recipe("prometheus --config.file", Serves("Server is ready"))
         },
     ]),
@@ -122,7 +121,7 @@ pub(super) const PAGES: &[Page] = &[
         recipe("-dir ./data/node3\n", NODE),
         Recipe {
             prepare: "for last in 1 2 3; do ip address add 10.0.0.$last dev lo; done
-                      umask 077; openssl rand -hex 32 >kvstore.secret; openssl rand -hex 32 >kvstore.token",
+                      umask 077; for name in secret token admin-token; do openssl rand -hex 32 >kvstore.$name; done",
             edits: &[("/etc/", "./"), ("/var/lib/", "./data/")],
             ..recipe("-advertise 10.0.0.1", NODE)
         },

@@ -19,19 +19,19 @@ CLUSTER_ZONES='a:1=x,b:2=y'
 CLUSTER_REPLICAS=x:2,y:1
 NET_LISTEN=localhost,[::1],127.0.0.1
 NET_HOST_NAMES=bücher.example,a.
-CORS_ORIGINS=https://bücher.example:443,http://[::1]:80
-NET_PROT=1"#;
+CORS_ORIGINS=https://bücher.example:443,http://[::1]:80"#;
 const TOKEN_LINES: &str =
     "0123456789abcdef0123456789abcdef name=ci rate=5 prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
 const RULE_LINES: &str =
     "# comment\nprefix=a%25/ ttl=30d consistency=quorum max-size=1GB\r\nprefix=a%25/b ttl=none history=7d # comment\n";
 
 fn in_both_encodings(text: &str) -> Vec<Vec<u8>> {
-    vec![text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+    vec![text.into(), format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()]
 }
 
 fn setting_seeds() -> Vec<Vec<u8>> {
     let mut seeds = in_both_encodings(SETTING_LINES);
+    seeds.push("NET_PROT=1".into());
     seeds.extend(SETTING_LINES.lines().map(Vec::from));
     seeds.extend(SETTINGS.iter().map(|setting| format!("{}={}", setting.env, setting.default).into_bytes()));
     seeds
@@ -41,7 +41,7 @@ fn setting_seeds() -> Vec<Vec<u8>> {
 fn settings(input: &[u8]) {
     let [named, found] = [true, false].map(|is_named| {
         let mut settings = Settings::defaults();
-        load::apply_bytes(".env", input, is_named, &mut settings).map(|_| settings)
+        load::apply_bytes(".env", input, is_named, &mut settings).map(|()| settings)
     });
     if named.is_ok() {
         assert_eq!(named, found);

@@ -16,6 +16,7 @@ use crate::cli::args::flag::{Operands, Syntax, flag};
 use crate::cli::args::parser::CommandLine;
 use crate::cli::backups::member_list::MemberList;
 use crate::cli::config::Settings;
+use crate::cli::config::names::check_environment;
 use crate::cli::config::parse::{integer, path};
 use crate::cli::config::settings::{Setting, Source, groups};
 use crate::cli::{StartError, help_if_requested, invalid_setting};
@@ -92,6 +93,7 @@ fn ignored_variables() -> Vec<&'static str> {
 
 /// Returns the settings of the flags and the environment, and the defaults of this command for the others.
 fn node_variables(nodes: u16, line: &CommandLine) -> Result<Vec<(&'static str, String)>, StartError> {
+    check_environment(std::env::vars_os())?;
     let ignored = ignored_variables();
     let inherited = std::env::vars_os().filter(|(name, _)| ignored.iter().all(|other| name != other));
     let mut settings = Settings::defaults();

@@ -108,7 +108,7 @@ fn n_w_and_r_are_those_of_the_environment() {
             settings.peers = (1..=5).map(|n| format!("localhost:808{n}")).collect();
             let pairs = [("CLUSTER_REPLICATION_FACTOR", n), ("CLUSTER_WRITE_QUORUM", w), ("CLUSTER_READ_QUORUM", r)];
             let pairs = pairs.map(|(name, number): (_, u16)| (name.into(), number.to_string().into()));
-            assert!(settings.apply_environment(pairs.into_iter()).unwrap().is_empty());
+            settings.apply_environment(pairs.into_iter()).unwrap();
         });
         let cluster = setup.unwrap().cluster.unwrap();
         assert_eq!((cluster.topology.replication_factor(), cluster.quorums(n)), (usize::from(n), (w, r)));

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use super::addresses::{addresses, host_names, origins, peers, token_names, trusted_proxies, zones};
+use super::addresses::{addresses, host_names, one_peer, origins, peers, token_names, trusted_proxies, zones};
 use super::join::join;
 use super::parse::{
     blob_threshold, boolean, compression, consistency, disk_limits, duration, integer, io_backend, logged_requests,
@@ -98,7 +98,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: Some("advertise"),
         default: "",
         help: "this node's host:port as the other members list it in -peers; default: its entry in -peers, or localhost:port",
-        set: |settings, text| store_valid(&mut settings.advertise, peers(text).map(|list| list.into_iter().next())),
+        set: |settings, text| store_valid(&mut settings.advertise, one_peer(text)),
     },
     Setting {
         env: "KVSTORE_ACCEPT_MEMBER",
@@ -176,7 +176,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "ADMIN_TOKEN",
         flag: None,
         default: "",
-        help: "token that allows reads, writes and membership changes; if unset, CLIENT_TOKEN allows these changes",
+        help: "token that allows reads, writes and membership changes; with CLIENT_TOKEN, these changes need it",
         set: |settings, text| store_valid(&mut settings.admin_token.value, token(text).map(Some)),
     },
     Setting {
@@ -239,7 +239,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "NET_LISTEN",
         flag: Some("listen"),
         default: "localhost",
-        help: "addresses to listen on, separated by commas; non-loopback ones need CLIENT_TOKEN or -insecure-no-auth",
+        help: "addresses to listen on, separated by commas; non-loopback ones need CLIENT_TOKEN and TLS_MODE, or -insecure-no-auth",
         set: |settings, text| store_valid(&mut settings.listen, addresses(text)),
     },
     Setting {

@@ -59,6 +59,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
                 "[::z]:80",
             ],
         ),
+        ("KVSTORE_ADVERTISE", &["a", "a:1,b:1"]),
         ("KVSTORE_DIR", &[""]),
         ("NET_LISTEN", &["", "example.com", "127.0.0.1:8081", "::1,x"]),
         ("NET_HOST_NAMES", &["a:1", "a b", "a/b"]),

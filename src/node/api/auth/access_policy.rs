@@ -74,7 +74,7 @@ impl AccessPolicy {
     #[cold]
     fn fields_for_browser(&self, origin: Option<&[u8]>, fields: &[u8]) -> Option<&'static str> {
         let page = fields::values(fields, "Referer").next().map(origin_of);
-        if !self.tokens.is_empty() || self.allows_origin(origin.or(page)) {
+        if self.tokens.is_required() || self.allows_origin(origin.or(page)) {
             self.cors_fields(origin)
         } else if self.origins.is_empty() {
             Some("Cross-Origin-Resource-Policy: same-site\r\n")

@@ -26,8 +26,10 @@ pub(crate) enum Right {
     Read,
     /// The right to write and to read.
     Write,
-    /// The right to change the cluster's membership, and to write. If no token has this right, tokens with `Write` have
-    /// it.
+    /// The right to start compactions and repairs, and to read the settings. The write tokens of a node without
+    /// `ADMIN_TOKEN` have it.
+    Maintain,
+    /// The right to change the cluster's membership.
     Admin,
 }
 
@@ -54,7 +56,7 @@ impl BadToken {
             BadToken::NotAdmin => (
                 Status::Forbidden,
                 "not_admin_token",
-                "this token may not change the cluster or read its settings: send the one in ADMIN_TOKEN",
+                "this request needs the admin token: set ADMIN_TOKEN on the nodes, and send that one",
             ),
             BadToken::Scoped => (
                 Status::Forbidden,
@@ -81,9 +83,14 @@ pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
     token.map_or(Tenant::default(), |token| Tenant(KeyHash::of(&Sha256::digest(token)).fingerprint()))
 }
 
-/// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
+/// The digests of the configured tokens, with their rights. By default none is required, and every client may do
+/// everything.
 #[derive(Clone, Default)]
-pub(crate) struct Tokens(Vec<Grant>);
+pub(crate) struct Tokens {
+    grants: Vec<Grant>,
+    /// True if clients need a token, even when all have been revoked.
+    is_required: bool,
+}
 
 /// What the clients with one token may do.
 #[derive(Clone)]
@@ -102,39 +109,45 @@ pub(crate) struct Grant {
 }
 
 impl Tokens {
-    /// Grants `right` to every client that presents `token`, for the keys in `scope` or else for all. A token that has a
-    /// scope must be added only once.
+    /// Returns a list that lets nobody in until a token is added.
+    pub(crate) fn required() -> Tokens {
+        Tokens { grants: Vec::new(), is_required: true }
+    }
+
+    /// Grants `right` to every client that presents `token`, for the keys in `scope` or else for all. A token that has
+    /// a scope must be added only once.
     pub(crate) fn add(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.push(Grant {
+        self.is_required = true;
+        self.grants.push(Grant {
             digest,
             right,
             scope,
             name: String::new(),
             rate: None,
             may_back_up: false,
-            index: self.0.len(),
+            index: self.grants.len(),
         });
     }
 
     /// Returns the grants of a token that has been added.
     pub(crate) fn grants_mut(&mut self, token: &str) -> impl Iterator<Item = &mut Grant> {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.iter_mut().filter(move |grant| grant.digest == digest)
+        self.grants.iter_mut().filter(move |grant| grant.digest == digest)
     }
 
     /// Returns the name under which the metrics show each token. They leave out one with neither a name nor a rate.
-    pub(in crate::node) fn metric_names(&self) -> impl Iterator<Item = Option<&str>> {
-        self.0.iter().map(|grant| (!grant.name.is_empty() || grant.rate.is_some()).then_some(&*grant.name))
+    pub(crate) fn metric_names(&self) -> impl Iterator<Item = Option<&str>> {
+        self.grants.iter().map(|grant| (!grant.name.is_empty() || grant.rate.is_some()).then_some(&*grant.name))
     }
 
-    pub(in crate::node::api) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(in crate::node::api) fn is_required(&self) -> bool {
+        self.is_required
     }
 
     /// Returns true if the client has presented a configured token.
     pub(in crate::node::api) fn knows(&self, authorization: Option<&[u8]>) -> bool {
-        !self.0.is_empty() && self.authorize(authorization, Right::Read).is_ok()
+        self.is_required && self.authorize(authorization, Right::Read).is_ok()
     }
 
     /// Checks whether a request with this `Authorization` field has the right it needs. Returns the scope to which
@@ -155,7 +168,7 @@ impl Tokens {
         needed: Right,
         known: &mut Option<&'t Grant>,
     ) -> Result<Option<&'t Scope>, BadToken> {
-        if self.0.is_empty() { Ok(None) } else { self.find_grant(authorization, needed, known) }
+        if self.is_required { self.find_grant(authorization, needed, known) } else { Ok(None) }
     }
 
     fn find_grant<'t>(
@@ -168,7 +181,7 @@ impl Tokens {
         let digest = CtOutput::new(Sha256::digest(presented));
         let mut found = None;
         let mut scope = None;
-        for grant in &self.0 {
+        for grant in &self.grants {
             if grant.digest == digest {
                 found = found.max(Some(grant.right));
                 scope = scope.or(grant.scope.as_ref());
@@ -177,11 +190,10 @@ impl Tokens {
         }
         match found {
             None => Err(BadToken::Unknown),
-            Some(_) if needed == Right::Admin && scope.is_some() => Err(BadToken::Scoped),
+            Some(_) if needed >= Right::Maintain && scope.is_some() => Err(BadToken::Scoped),
             Some(right) if right >= needed => Ok(scope),
             Some(Right::Read) => Err(BadToken::ReadOnly),
-            Some(_) if self.0.iter().any(|token| token.right == Right::Admin) => Err(BadToken::NotAdmin),
-            Some(_) => Ok(scope),
+            Some(_) => Err(BadToken::NotAdmin),
         }
     }
 }
@@ -189,7 +201,7 @@ impl Tokens {
 /// Prints how many tokens there are, and nothing about them.
 impl std::fmt::Debug for Tokens {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Tokens({})", self.0.len())
+        write!(f, "Tokens({})", self.grants.len())
     }
 }
 
@@ -231,13 +243,14 @@ mod tests {
     }
 
     #[test]
-    fn write_tokens_have_admin_rights_unless_an_admin_token_exists() {
+    fn only_an_admin_token_changes_the_cluster() {
         let authorize = |tokens: &Tokens, token: &str, needed| {
             let field = format!("Bearer {token}");
             tokens.authorize(Some(field.as_bytes()), needed).map(|scope| scope.cloned())
         };
         let mut tokens = tokens();
-        assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(None));
+        tokens.add("the application", Right::Maintain, None);
+        assert_eq!(authorize(&tokens, "the application", Right::Admin), Err(BadToken::NotAdmin));
         assert_eq!(authorize(&tokens, READ, Right::Admin), Err(BadToken::ReadOnly));
         tokens.add("the operator", Right::Admin, None);
         assert_eq!(authorize(&tokens, ALL, Right::Admin), Err(BadToken::NotAdmin));
@@ -252,6 +265,12 @@ mod tests {
         for field in [None, Some(&b"Bearer x"[..])] {
             assert_eq!(Tokens::default().authorize(field, Right::Write), Ok(None));
         }
+    }
+
+    #[test]
+    fn with_all_tokens_revoked_no_request_is_allowed() {
+        assert_eq!(Tokens::required().authorize(None, Right::Read), Err(BadToken::Missing));
+        assert_eq!(Tokens::required().authorize(Some(b"Bearer x"), Right::Read), Err(BadToken::Unknown));
     }
 
     #[test]

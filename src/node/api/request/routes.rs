@@ -98,7 +98,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/repair", Target::Repair, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/top", Target::Top, READS, READER),
-    route(b"/config", Target::Config, READS, Some(Right::Admin)),
+    route(b"/config", Target::Config, READS, Some(Right::Maintain)),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
     // A browser has no token until the status page has prompted for one.
     route(b"/ui", Target::Page, READS, None),
@@ -249,8 +249,8 @@ pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method
         (Some(Target::TerraformState), Method::Lock | Method::Unlock)
         | (Some(Target::Bytes | Target::TerraformState), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
-        (Some(Target::Cluster), Method::Post | Method::Delete)
-        | (Some(Target::Compact | Target::Repair), Method::Post) => Some(Right::Admin),
+        (Some(Target::Cluster), Method::Post | Method::Delete) => Some(Right::Admin),
+        (Some(Target::Compact | Target::Repair), Method::Post) => Some(Right::Maintain),
         _ => route.map_or(READER, |route| route.required_right),
     }
 }

@@ -246,9 +246,9 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST", "/backup/hold", Some(Right::Write)),
     ("POST", "/backup/download", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
-    ("POST", "/compact", Some(Right::Admin)),
-    ("GET", "/config", Some(Right::Admin)),
-    ("POST", "/repair", Some(Right::Admin)),
+    ("POST", "/compact", Some(Right::Maintain)),
+    ("GET", "/config", Some(Right::Maintain)),
+    ("POST", "/repair", Some(Right::Maintain)),
 ];
 
 #[test]
@@ -283,6 +283,7 @@ fn every_route_requires_its_right() {
     let clients = [
         ("Bearer a-token-that-reads", Right::Read),
         ("Bearer a-token-that-writes", Right::Write),
+        ("Bearer a-token-that-maintains", Right::Maintain),
         ("Bearer a-token-of-operators", Right::Admin),
     ];
     let mut policy = AccessPolicy::default();

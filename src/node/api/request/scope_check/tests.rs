@@ -79,7 +79,7 @@ fn outcome(line: &str, body: &str, token: &str, right: Right) -> &'static str {
     let mut policy = AccessPolicy::default();
     let prefixes = vec!["app1/".to_owned(), "b".to_owned()];
     policy.tokens.add(SCOPED, right, Some(Scope { prefixes }));
-    policy.tokens.add(UNSCOPED, Right::Write, None);
+    policy.tokens.add(UNSCOPED, Right::Admin, None);
     let length = body.len();
     let bytes = format!(
         "{line} HTTP/1.1\r\nHost: h\r\nDepth: 0\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"
