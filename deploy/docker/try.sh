@@ -35,7 +35,7 @@ start() { # name, options and arguments
 
 until_well() { # node
     local tries=0
-    until "${engine[@]}" exec "$net-$1" /kvstore status -q "$net-1" "$net-2" "$net-3" 2>/dev/null; do
+    until "${engine[@]}" exec "$net-$1" /kvstore status -q -url "$net-1,$net-2,$net-3" 2>/dev/null; do
         [ $((++tries)) -lt 100 ] || { "${engine[@]}" logs "$net-$1" | tail -n 20 >&2; exit 1; }
         sleep 0.3
     done

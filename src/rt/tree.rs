@@ -4,8 +4,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// An exclusive lock on a directory, held until this is dropped or the process ends.
@@ -39,26 +38,6 @@ pub(crate) fn file_len(path: &Path) -> io::Result<u64> {
 /// Opens a file or a pipe for reading.
 pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
     File::open(path)
-}
-
-/// What standard input is connected to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StandardInput {
-    /// A terminal, `/dev/null` or an empty file.
-    Nothing,
-    /// A pipe or a socket.
-    Pipe,
-    /// A file with content.
-    File,
-}
-
-pub(crate) fn standard_input() -> StandardInput {
-    let input = io::stdin().as_fd().try_clone_to_owned();
-    match input.and_then(|input| File::from(input).metadata()) {
-        Ok(metadata) if metadata.file_type().is_fifo() || metadata.file_type().is_socket() => StandardInput::Pipe,
-        Ok(metadata) if metadata.len() > 0 => StandardInput::File,
-        _ => StandardInput::Nothing,
-    }
 }
 
 /// A file that is being written.

@@ -236,9 +236,10 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
         row["ends"].as_u64().expect("an end")
     };
     let input = format!("{export}{{\"key\":\"old\",\"value\":\"\",\"ends\":1000000000000}}\n");
-    for (flags, b, counts) in
-        [("-partial", "2", "1 ended, 0 present"), ("-partial -if absent", "mine", "1 ended, 1 present")]
-    {
+    for (flags, b, counts) in [
+        ("-partial", "2", "deleted the keys of rows that had expired: 1"),
+        ("-partial -if absent", "mine", "1 ended, 1 present"),
+    ] {
         test_node.run_ok("del a");
         test_node.run_ok("put b mine");
         let reported = test_node.run_with_input(&format!("import {flags}"), &input);

@@ -79,6 +79,7 @@ export interface Row {
   readonly version: string;
   /** The time that was left when the row was read, rounded up, or undefined if it does not expire. */
   readonly ttlSeconds: number | undefined;
+  /** Throws a TypeError if the value is not UTF-8, as does `json`. */
   text(): string;
   json(): unknown;
 }

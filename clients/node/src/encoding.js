@@ -1,10 +1,12 @@
 // Checks and encodes the arguments of calls, and decodes rows.
 
-import { types } from "node:util";
+import { TextDecoder, types } from "node:util";
 
 /** @import * as api from "./api.js" */
 /** @import { Answer } from "./node.js" */
 /** @typedef {{ key: string, version: string, value?: string, base64?: string, ends?: number }} Line */
+
+const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** @implements {api.Row} */
 export class Row {
@@ -19,7 +21,7 @@ export class Row {
   }
 
   text() {
-    return this.value.toString();
+    return UTF8.decode(this.value);
   }
 
   json() {

@@ -5,6 +5,9 @@ use crate::cli::config::Settings;
 use crate::load::template::Template;
 use crate::remote::HTTPS;
 
+pub(in crate::cli) const ADDRESS_RULE: &str =
+    "the address of a node has a port or a scheme, as in db1:8081 or https://db1";
+
 /// `http://host:port/path?query`.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) struct Url {
@@ -95,6 +98,31 @@ pub(in crate::cli) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartEr
     if nodes.is_empty() { Err(StartError::usage("no node is named", hint)) } else { Ok(nodes) }
 }
 
+/// True if `text` begins with a scheme or with a host and a port, or is a port alone.
+pub(in crate::cli) fn is_address(text: &str) -> bool {
+    let (authority, path) = text.split_at(text.find(['/', '?']).unwrap_or(text.len()));
+    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    match authority.rsplit_once(':') {
+        Some((_, port)) => is_port(port) || port.is_empty() && path.starts_with("//"),
+        None => is_port(text),
+    }
+}
+
+/// True if an operand of a command names nodes. A word that could be a host's name does not, because it may as well be
+/// a prefix or a file, and the command would send its token there.
+pub(in crate::cli) fn is_address_list(operand: &str) -> bool {
+    operand.trim_matches(',').split(',').map(str::trim).all(is_address)
+}
+
+/// Refuses an operand that does not name nodes.
+pub(in crate::cli) fn check_address_list(operand: &str) -> Result<(), StartError> {
+    if is_address_list(operand) { Ok(()) } else { Err(not_an_address(operand)) }
+}
+
+pub(in crate::cli) fn not_an_address(operand: &str) -> StartError {
+    StartError::usage(format!("{operand:?} is not an address"), ADDRESS_RULE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,6 +132,16 @@ mod tests {
         let url = url("localhost:8081/get?key=http://x").expect("a URL");
         assert_eq!(url.authority, "localhost:8081");
         assert!(super::url("ftp://localhost/").is_err());
+    }
+
+    #[test]
+    fn an_operand_names_nodes_only_with_a_port_or_a_scheme() {
+        for operand in ["db1:8081", "8081", "[::1]:1", "https://db1", "db1:1/", "a:1, b:2,"] {
+            assert!(is_address_list(operand), "{operand}");
+        }
+        for operand in ["", "users", "user:", "app/", "2026/", "[::1]", "a:1,b", "./a:1", "rows.csv", "host:/backups"] {
+            assert!(!is_address_list(operand), "{operand}");
+        }
     }
 
     #[test]

@@ -91,7 +91,11 @@ fn read(file: &str) -> Result<Report, StartError> {
     let bytes = blocking_fs::read_within(Path::new(file), REPORT_BYTES_MAX);
     let bytes = bytes.map_err(|error| refused(error.to_string()))?;
     let bytes = bytes.ok_or_else(|| refused("there is no such file".to_owned()))?;
-    json::read(text::decode(&bytes).text.as_bytes()).map_err(refused)
+    let report = text::decode(&bytes);
+    if report.is_damaged {
+        return Err(refused("it is not valid text".to_owned()));
+    }
+    json::read(report.text.as_bytes()).map_err(refused)
 }
 
 #[cfg(test)]

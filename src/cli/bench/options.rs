@@ -6,7 +6,7 @@ use super::flags::{self, FLAGS, HELP_HINT, RATE_MAX, RawFlags, THREADS_MAX, inva
 use super::reports::Reports;
 use super::request::{consistency, fields, ttl, work, workload};
 use crate::cli::StartError;
-use crate::cli::args::url::{Url, parse_node_list, url};
+use crate::cli::args::url::{Url, check_address_list, is_address, not_an_address, parse_node_list, url};
 use crate::cli::args::{describe_error, normalize_flags};
 use crate::load::plan::{LoadPlan, MGET_WORKLOAD, QUEUE_WORKLOAD, Workload};
 use crate::load::template::Template;
@@ -59,6 +59,11 @@ pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
     let split = |list: &String| parse_node_list(list).unwrap_or_else(|_| vec![list.clone()]);
     let mut texts = Vec::new();
     for operand in raw.all("operands") {
+        if parse_node_list(operand).is_ok() {
+            check_address_list(operand)?;
+        } else if url(operand).is_ok() && !is_address(operand) {
+            return Err(not_an_address(operand));
+        }
         // A single operand keeps the default port of a URL, as with other load generators.
         texts.extend(if operand.contains(',') { split(operand) } else { vec![operand.clone()] });
     }
@@ -293,16 +298,16 @@ mod tests {
         assert_eq!(options.plan.duration, Some(Duration::from_secs(10)));
         assert_eq!((options.plan.requests, options.plan.rate), (None, Some(20.0)));
         assert_eq!((options.plan.keep_alive, options.plan.timeout), (false, Duration::from_secs(3)));
-        let options = run(&["-a", "u:p", "-H", "X-A: 1", "-H=X-B:2", "-T", "text/html", "h"]);
+        let options = run(&["-a", "u:p", "-H", "X-A: 1", "-H=X-B:2", "-T", "text/html", "http://h"]);
         assert_eq!(options.plan.fields, "X-A: 1\r\nX-B: 2\r\nContent-Type: text/html\r\nAuthorization: Basic dTpw\r\n");
         assert_eq!(options.urls[0].authority, "h:80");
-        assert!(options.authorized && !run(&["-H", "X: authorization:", "h"]).authorized);
+        assert!(options.authorized && !run(&["-H", "X: authorization:", "h:1"]).authorized);
         assert_eq!(run(&["-n", "3", "h:1"]).plan.connections, 3, "more would be idle");
     }
 
     #[test]
     fn a_header_is_sent_once_and_may_have_placeholders() {
-        let options = run(&["-T", "a/b", "-H", "content-type: c/d", "-duration", "2s", "h"]);
+        let options = run(&["-T", "a/b", "-H", "content-type: c/d", "-duration", "2s", "h:1"]);
         assert_eq!(options.plan.fields, "content-type: c/d\r\n");
         assert_eq!(options.plan.duration, Some(Duration::from_secs(2)));
         let options = run(&["-m", "post", "-H", "X-Id: {{uuid}}", "-H", "X: 1", "HTTP://h"]);
@@ -318,13 +323,13 @@ mod tests {
     fn flags_that_have_an_effect_are_accepted() {
         for words in [
             &["-keys", "9", "-dist", "sequential", "http://h/{{key}}"][..],
-            &["-keys", "9", "-H", "X: {{key}}", "h"],
-            &["-keys", "9", "-d", "{{key}}", "h"],
+            &["-keys", "9", "-H", "X: {{key}}", "h:1"],
+            &["-keys", "9", "-d", "{{key}}", "h:1"],
             &["-keys", "9", "-value-size", "9", "-load", "http://h/get?key=bench:00000001"],
-            &["-read-ratio", "9", "-workload", "mixed", "h"],
-            &["-read-ratio", "9", "-ttl", "1h", "-values", "json", "-workload", "mget", "h"],
-            &["-ttl", "1h", "-load", "-workload", "get", "h"],
-            &["-verify=false", "h"],
+            &["-read-ratio", "9", "-workload", "mixed", "h:1"],
+            &["-read-ratio", "9", "-ttl", "1h", "-values", "json", "-workload", "mget", "h:1"],
+            &["-ttl", "1h", "-load", "-workload", "get", "h:1"],
+            &["-verify=false", "h:1"],
         ] {
             run(words);
         }

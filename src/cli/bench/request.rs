@@ -147,21 +147,20 @@ fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError
 /// Converts a file to a body template. The file is sent byte for byte, apart from its placeholders. Only JSON is
 /// re-encoded, because it must be UTF-8 without a byte-order mark (RFC 8259 8.1), and some editors save it otherwise.
 fn body_of_file(bytes: &[u8]) -> Result<Template, &'static str> {
-    let is_utf_16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-        || matches!(bytes, [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..]);
-    if !is_utf_16 && !bytes.starts_with("\u{feff}".as_bytes()) {
-        return Ok(Template::of_file(bytes));
+    let unchanged = Template::of_file(bytes);
+    if encoding_rs::Encoding::for_bom(bytes).is_none() {
+        return Ok(unchanged);
     }
     let read = text::decode(bytes);
     let inside = read.text.trim();
     let is_json = inside.starts_with(['{', '[']) && inside.ends_with(['}', ']']);
-    let template = Template::of_file(read.text.as_bytes());
+    let decoded = Template::of_file(read.text.as_bytes());
     if is_json && !read.is_damaged {
-        Ok(template)
-    } else if is_utf_16 && template.has_placeholders() {
+        Ok(decoded)
+    } else if decoded.has_placeholders() && !unchanged.has_placeholders() {
         Err("{{..}} in UTF-16 cannot be filled in: save the file as UTF-8")
     } else {
-        Ok(Template::of_file(bytes))
+        Ok(unchanged)
     }
 }
 

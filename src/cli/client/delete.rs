@@ -9,11 +9,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::failure::{explain, prepend_hint};
-use super::pages::{Pages, Range};
+use super::pages::{Pages, Range, key_lines};
 use super::{confirm, not_done, print};
 use crate::base::limits::IMPORT_BATCH_ROWS;
-use crate::cli::StartError;
-use crate::cli::server::log::escape;
+use crate::cli::{StartError, print_to};
 use crate::http::Method;
 use crate::http::client::put_query_value;
 use crate::remote::client::{Client, Error, Kind, Options, WriteOptions, put_parameter};
@@ -115,11 +114,11 @@ pub(super) fn prefix(options: Options, range: &Range, mode: DeleteMode) -> Resul
 }
 
 fn print_dry_run(keys: &[String], quiet: bool) -> Result<(), StartError> {
-    let mut text: String = keys.iter().map(|key| escape(key) + "\n").collect();
+    print(key_lines(keys).as_bytes())?;
     if !quiet {
-        text += &format!("{} would be deleted\n", count_text(keys.len() as u64));
+        print_to(&mut std::io::stderr(), &format!("{} would be deleted\n", count_text(keys.len() as u64)));
     }
-    print(text.as_bytes()).map(drop)
+    Ok(())
 }
 
 /// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.

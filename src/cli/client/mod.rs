@@ -41,16 +41,14 @@ mod watch;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
-use std::path::Path;
 use std::process::ExitCode;
 
 use self::flags::{Action, Invocation};
-use self::pages::{Page, Pages};
+use self::pages::{Page, Pages, key_lines};
 use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::version::Version;
 use crate::remote::client::{Client, Kind, Options, key_target};
-use crate::rt::tree::{self, StandardInput};
 
 const DONE: u8 = 0;
 const NOT_FOUND: u8 = 1;
@@ -148,7 +146,7 @@ pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
 
 /// Runs a command with the arguments after its name.
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
-    let invocation = flags::parse(command, argv, is_input_file);
+    let invocation = flags::parse(command, argv);
     let (action, options, hint) = match invocation.map_err(|error| flags::with_right_form(error, command, argv))? {
         Invocation::Help => {
             print(syntax::syntax(command).help().as_bytes())?;
@@ -165,18 +163,6 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
         Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
         done => done.map(ExitCode::from),
     }
-}
-
-/// True if an argument of `import` that could be a host is the file to read. In `kvstore import db1 < db1` it is a
-/// host. Scripts also inherit unrelated pipes from ssh or CI, so with a pipe it is a host only if no other node is
-/// named.
-fn is_input_file(path: &Path, has_other_node: bool) -> bool {
-    let is_input_free = match tree::standard_input() {
-        StandardInput::Nothing => true,
-        StandardInput::Pipe => has_other_node,
-        StandardInput::File => false,
-    };
-    is_input_free && tree::file_len(path).is_ok()
 }
 
 /// Performs the action and returns the exit code.
@@ -322,8 +308,7 @@ fn confirm(question: &str) -> bool {
 /// Prints the rows of a scan or, if `keys` is true, only its keys and common prefixes.
 fn print_pages(nodes: &mut Client, mut pages: Pages, keys: bool) -> Result<(), StartError> {
     while let Some(page) = pages.next(nodes)? {
-        let text =
-            if keys { page.keys()?.into_iter().map(|key| key + "\n").collect() } else { page.without_versions()? };
+        let text = if keys { key_lines(&page.keys()?) } else { page.without_versions()? };
         if !print(text.as_bytes())? {
             return Ok(());
         }

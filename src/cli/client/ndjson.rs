@@ -72,6 +72,10 @@ pub(super) struct RowFields {
 
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
+/// The error for bytes that cannot be decoded.
+pub(super) const NOT_TEXT: &str =
+    "not UTF-8; unpack the file if it is compressed, or else save it as UTF-8 or CSV UTF-8";
+
 const EXPECTED: &str = r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
 const EXPECTED_RECORD: &str = "expected JSON objects, each beginning on a new line";
 
@@ -91,34 +95,18 @@ pub(super) fn append_line(input: &mut impl BufRead, text: &mut Vec<u8>) -> io::R
     Ok(read > 0)
 }
 
-/// Rejects a file whose first bytes show that it is UTF-16 or compressed.
-pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
-    match beginning {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..] => {
-            Err("the file is UTF-16; iconv -f UTF-16 -t UTF-8 converts it")
-        }
-        [0x1f, 0x8b, ..] => Err("the file is compressed; zcat unpacks it"),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Err("the file is compressed; zstdcat unpacks it"),
-        [0xfd, b'7', b'z', b'X', b'Z', ..] => Err("the file is compressed; xzcat unpacks it"),
-        [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => Err("the file is compressed; bzcat unpacks it"),
-        [b'P', b'K', 3, 4, ..] => Err("the file is a workbook or a zip archive; save it as CSV UTF-8"),
-        _ => Ok(()),
-    }
-}
-
 /// Returns the JSON object in `line` with its text, or `None` if the line is blank. `expected` ends an error.
 fn parse_object<'a, T: DeserializeOwned>(
     line: &'a [u8],
     expected: &'static str,
 ) -> Result<Option<(T, &'a str)>, Cow<'static, str>> {
     let text = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_end();
-    check_encoding(text.trim_ascii_start())?;
-    match text.trim_ascii_start() {
+    let text = str::from_utf8(text).map_err(|_| NOT_TEXT)?;
+    match text.trim_ascii_start().as_bytes() {
         [] => return Ok(None),
         [b'{', ..] => {}
         _ => return Err(expected.into()),
     }
-    let text = str::from_utf8(text).map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
     let object = serde_json::from_str(text).map_err(|error| {
         let why = error.to_string().replace("line 1 column", "column").replace(" at line ", " at its line ");
         format!("{why}; {expected}")
@@ -250,8 +238,8 @@ mod tests {
     #[test]
     fn ambiguous_and_malformed_lines_are_rejected() {
         for (line, why) in [
-            (&b"\xff\xfe{\0"[..], "UTF-16"),
-            (b"{\"key\":\"\xe9\",\"value\":\"\"}", "not UTF-8 at byte 9"),
+            (&b"\xff\xfe{\0"[..], "not UTF-8"),
+            (b"{\"key\":\"\xe9\",\"value\":\"\"}", "not UTF-8"),
             (b"key,value", "one in each line"),
             (br#"{"key":"a"}"#, "expected"),
             (br#"{"key":"a","value":1}"#, "expected a string"),

@@ -7,6 +7,7 @@ use super::ndjson;
 use crate::base::limits::TARGET_BYTES_MAX;
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
+use crate::node::api::response::json::put_line_string;
 use crate::remote::client::{Client, Error, key_target, put_parameter};
 use crate::remote::connection::Response;
 
@@ -191,6 +192,22 @@ impl Page {
 pub(super) fn fix_time(nodes: &mut Client, range: &Range) -> Result<Version, Error> {
     Pages::new(range, Some(1), true).next(nodes)?;
     nodes.read_time()
+}
+
+/// Returns a line for each key. A key that could pass for others or control a terminal is written as a JSON string, and
+/// so is one that begins like such a string.
+pub(super) fn key_lines(keys: &[String]) -> String {
+    let is_unsafe = |c: char| c.is_control() && c != '\t' || matches!(c, '\u{2028}' | '\u{2029}');
+    let mut text = Vec::new();
+    for key in keys {
+        if key.starts_with('"') || key.contains(is_unsafe) {
+            put_line_string(&mut text, key.as_bytes());
+        } else {
+            text.extend_from_slice(key.as_bytes());
+        }
+        text.push(b'\n');
+    }
+    String::from_utf8(text).expect("keys and their escapes are UTF-8")
 }
 
 pub(super) fn malformed_page() -> Error {

@@ -162,7 +162,10 @@ fn scan() -> Syntax {
                 that is not text is printed in the field \"base64\" instead of \"value\".",
         flags: vec![
             PREFIX,
-            switch("keys", "print only the keys, one per line, unescaped"),
+            switch(
+                "keys",
+                "print only the keys, one per line; one with a line break or a leading quote as a JSON string",
+            ),
             switch("count", "print only the number of keys"),
             flag("limit", "number", "", "print at most this many keys"),
             START,
@@ -177,7 +180,7 @@ fn scan() -> Syntax {
 fn ls() -> Syntax {
     Syntax {
         usage: vec![("kvstore ls [flags] [PREFIX]", "")],
-        about: "Prints one level of keys in byte order, one per line, unescaped. Keys that contain the delimiter after \
+        about: "Prints one level of keys in byte order, one per line, as scan -keys does. Keys that contain the delimiter after \
                 PREFIX are printed once, up to and including the delimiter: kvstore ls a/ prints a/b/ for a/b/1 and \
                 a/b/2.",
         flags: vec![
@@ -446,6 +449,10 @@ fn import() -> Syntax {
             flag("ttl", "duration", "", "rows without an expiry of their own expire after this time, such as 12h"),
             flag("skip", "number", "", "skip this many lines of NDJSON, or this many rows of another format"),
             switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
+            switch(
+                "force",
+                "accept probable mistakes: a -key that is not unique, CSV rows that look like a header or like several rows, and CSV columns that look like an expiry, which are left out",
+            ),
             flag("w", "number", "", "number of replicas that must store each write [a majority]"),
             CONSISTENCY,
         ],

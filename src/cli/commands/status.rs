@@ -150,6 +150,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
 fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     let hint = "kvstore status -help";
     let line = syntax().parse(argv, hint)?;
+    line.text_operands().into_iter().try_for_each(url::check_address_list)?;
     let mut authorities = Vec::new();
     for list in line.texts("url").into_iter().chain(line.text_operands()) {
         authorities.extend(url::parse_node_list(list)?);

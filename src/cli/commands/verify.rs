@@ -26,7 +26,7 @@ use crate::checker::live;
 use crate::checker::live::observations::Observations;
 use crate::checker::live::{Convergence, Node, Plan, Workloads, Zones, is_checkable, summary};
 use crate::cli::args::flag::{Syntax, flag, switch};
-use crate::cli::args::url::parse_node_list;
+use crate::cli::args::url::{check_address_list, parse_node_list};
 use crate::cli::config::parse::consistency;
 use crate::cli::config::{tls, tokens};
 use crate::cli::server::log::escape;
@@ -244,6 +244,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
     };
     let level = level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
     let conditions = line.is_on("conditions")?;
+    line.text_operands().into_iter().try_for_each(check_address_list)?;
     let mut authorities = Vec::new();
     for list in line.text_operands().into_iter().chain(line.texts("url")) {
         authorities.extend(parse_node_list(list).map_err(|bad| refused(bad.error))?);

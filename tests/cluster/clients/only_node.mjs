@@ -43,6 +43,14 @@ async function stub(t, answer) {
 
 const refusal = (status, error) => (response) => response.writeHead(status).end(JSON.stringify({ error }));
 
+test("a value is text only if it is UTF-8", async () => {
+  await kv.batch({ "own/bytes": Uint8Array.of(0x22, 0xff, 0x22), "own/marked": "\ufeffa" });
+  const row = await kv.get("own/bytes");
+  assert.throws(() => row.text(), TypeError);
+  assert.throws(() => row.json(), TypeError);
+  assert.equal((await kv.get("own/marked")).text(), "\ufeffa");
+});
+
 test("gets of one tick are merged, with the results of single gets", async (t) => {
   await kv.batch({ "own/bytes": Uint8Array.of(0xcd, 0xcc), "own/json": '{"a":"é"}', "own/empty": "" });
   const keys = ["own/bytes", "own/json", "own/empty", "own/absent", "own/bytes"];

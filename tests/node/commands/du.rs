@@ -50,13 +50,14 @@ fn du_prints_the_largest_prefixes_or_keys_first() {
 fn a_dry_run_names_the_keys_and_deletes_none() {
     let dir = scratch();
     let node = node_with_keys(dir.path());
-    for (flags, want) in [
-        ("-prefix a/b", "a/b/1\na/b/2\n2 keys would be deleted\n"),
-        ("-prefix b -yes -r 1", "b::c\n1 key would be deleted\n"),
-        ("-prefix é -q", "é\\n\\u{2028}/x\n"),
-        ("-prefix none", "0 keys would be deleted\n"),
+    for (flags, keys, summary) in [
+        ("-prefix a/b", "a/b/1\na/b/2\n", "2 keys would be deleted\n"),
+        ("-prefix b -yes -r 1", "b::c\n", "1 key would be deleted\n"),
+        ("-prefix é -q", "\"é\\n\\u2028/x\"\n", ""),
+        ("-prefix none", "", "0 keys would be deleted\n"),
     ] {
-        assert_eq!(printed(&node.run(&format!("del -dry-run {flags}")), 0), want);
+        let run = node.run(&format!("del -dry-run {flags}")).exits(0);
+        assert_eq!([run.out(), run.err()], [keys, summary]);
     }
     refused(&node.run("del -dry-run a"), 2);
     assert_eq!(printed(&node.run("scan"), 0).lines().count(), 6);

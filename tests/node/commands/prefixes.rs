@@ -41,7 +41,7 @@ fn del_keeps_to_a_range_on_the_node_in_its_own_listing_and_in_a_dry_run() {
     for number in 1..=6 {
         run_cli(&format!("put e&{number} v"));
     }
-    assert_eq!(run_cli("del -prefix e -start e&2 -end e&3 -dry-run"), "e&2\ne&3\n2 keys would be deleted\n");
+    assert_eq!(run_cli("del -prefix e -start e&2 -end e&3 -dry-run -q"), "e&2\ne&3\n");
     assert_eq!(run_cli("del -prefix e -start e&2 -end e&3"), "2 keys deleted\n");
     assert_eq!(run_cli("del -prefix e -start e&5 -end e&5 -r 1"), "1 key deleted\n");
     for (line, error) in [
@@ -147,8 +147,21 @@ fn del_names_the_level_of_its_listing_so_that_no_rule_lowers_it() {
     ] {
         let mut script = vec![("GET /cluster", 200, status)];
         script.extend(scans.into_iter().map(|scan| (scan, 200, page)));
-        let run = run_with_responses("del -timeout 60s -dry-run -prefix p/", &script);
-        assert_eq!(printed(&run, 0), "p/1\n1 key would be deleted\n");
+        let run = run_with_responses("del -timeout 60s -dry-run -q -prefix p/", &script);
+        assert_eq!(printed(&run, 0), "p/1\n");
+    }
+}
+
+#[test]
+fn no_line_of_a_listing_reads_as_another_key() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    for key in ["%22a%22", "b%20%5Cn%09c", "c%0D", "tmp%0Ausers", "z%E2%80%A8"] {
+        assert_eq!(node.request(&format!("PUT /kv/{key}"), "", "").status, 200);
+    }
+    let lines = [r#""\"a\"""#, "b \\n\tc", r#""c\r""#, r#""tmp\nusers""#, r#""z\u2028""#];
+    for command in ["scan -keys", "ls"] {
+        assert_eq!(printed(&node.run(command), 0), lines.join("\n") + "\n");
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{TestNode, rows};
 use crate::node::commands::{printed, url};
 use crate::node::start::refused;
-use crate::process::{command, command_of, finish, output};
+use crate::process::{command, finish};
 use crate::three_nodes::wait_until;
 
 /// Imports the input into an empty node, and returns the rows that it has then.
@@ -41,11 +41,48 @@ fn arrays_batches_objects_and_csv_give_the_same_rows() {
     ] {
         assert_eq!(imported(&test_node, flags, &input), format!("{one}\n{two}\n"), "{input}");
     }
-    let noted = test_node.run_with_input("import", "key,note,value\nk2,unused,\n");
+    let noted = test_node.run_with_input("import", "key,note,value,friends,bottles\nk2,unused,,,\n");
     assert!(noted.stderr.starts_with(b"warning: the column \"note\""), "{noted:?}");
     assert_eq!(imported(&test_node, "", "[]"), format!("{two}\n"));
     for (flags, empty) in [("", "[]"), ("", "{\"items\":[]}"), ("", "key,value\n"), ("-format object", "{}")] {
         assert_eq!(imported(&test_node, flags, empty), "");
+    }
+}
+
+#[test]
+fn a_streamed_scan_of_any_bytes_is_imported_exactly() {
+    let test_node = TestNode::new();
+    for (key, length) in [("k1", 1), ("k2", 3 << 20)] {
+        assert_eq!(test_node.0.request(&format!("PUT /kv/{key}"), "", vec![0xff; length]).status, 200);
+    }
+    let rows = test_node.run_ok("scan");
+    let scan = test_node.0.request("GET /scan", "", "");
+    assert_eq!(scan.field("transfer-encoding"), Some("chunked"));
+    test_node.run_ok("del -prefix k");
+    assert!(imported(&test_node, "-format object", &scan.text()) == rows);
+    test_node.run_with_input("import", r#"{"k":{"base64":"/w=="}}"#).exits(3).says("-format object");
+}
+
+#[test]
+fn utf16_is_read_by_its_mark_and_no_byte_is_replaced() {
+    let test_node = TestNode::new();
+    let import = |bytes: &[u8]| {
+        std::fs::write(test_node.1.path().join("file"), bytes).expect("a scratch file");
+        test_node.run_with_input("import file", "")
+    };
+    for text in ["key\tvalue\r\nk\té#\r\n", r#"{"key":"k","value":"é#"}"#, r#"[{"key":"k","value":"é#"}]"#] {
+        let utf16 = |last: u16| {
+            let units = text.encode_utf16().map(|unit| if unit == u16::from(b'#') { last } else { unit });
+            [0xfeff].into_iter().chain(units).flat_map(u16::to_le_bytes).collect::<Vec<u8>>()
+        };
+        let latin1: Vec<u8> = text.chars().map(|letter| letter as u8).collect();
+        for undecodable in [utf16(0xd800), latin1] {
+            import(&undecodable).exits(3).says("not UTF-8");
+        }
+        assert_eq!(test_node.run_ok("scan"), "");
+        import(&utf16(0xfffd)).exits(0);
+        assert_eq!(test_node.run_ok("get k"), "é\u{fffd}");
+        test_node.run_ok("del k");
     }
 }
 
@@ -122,6 +159,9 @@ fn a_bad_csv_row_is_named_and_can_be_skipped() {
     let cases = [
         ("-format csv", String::new(), "the file is empty"),
         ("", "key,value,Expires\n".to_owned(), "line 1, column 3: the column expires"),
+        ("", "key,value,expires_at\n".to_owned(), "the column expires_at"),
+        ("", "key,value,TTL (s)\n".to_owned(), "the column ttl (s)"),
+        ("", "key,value,validUntil\n".to_owned(), "the column validuntil"),
         ("", "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(), "line 5, column 3: "),
         ("", "key,value\nk,1\nb\n".to_owned(), "line 3, column 2: the row has too few"),
         ("", "key,value\nk,\"1\nb,2\n".to_owned(), "line 2, column 2: a quote is not closed"),
@@ -172,8 +212,7 @@ fn records_are_stored_whole_under_the_key_in_one_field() {
 fn a_refusal_has_only_the_hints_that_apply() {
     let test_node = TestNode::new();
     for (input, expected) in [
-        (&b"\x1f\x8b\x08\0"[..], &[][..]),
-        (b"\xff\xfe{\0\"\0", &[]),
+        (&b"\x1f\x8b\x08,\0"[..], &["-skip"][..]),
         (b"{\"id\":1}\n{\"id\":2}\n", &["-key"]),
         (b"{\"a\":\"1\"}", &["-key", "-format object"]),
         (b"[{\"id\":1}]", &["-key", "-skip"]),
@@ -228,13 +267,8 @@ fn a_file_name_is_not_taken_for_a_node() {
     }
     assert_eq!(imported(&test_node, "rows.CSV", ""), one);
     assert_eq!(imported(&test_node, "-", "key,value\nk,1\n"), one);
-    // A script may have inherited a pipe that has nothing to do with the import.
-    for line in [format!("{node} dump"), format!("dump -url {node}")] {
-        let script = format!("true | \"$0\" import {line}");
-        let mut shell = command_of("sh", test_node.1.path());
-        output(shell.args(["-c", &script, env!("CARGO_BIN_EXE_kvstore")])).exits(0);
-    }
-    // When stdin is redirected, an argument that is both a port and a file name is taken as the node.
+    assert_eq!(imported(&test_node, &format!("dump -url {node}"), "key,value\nk,2\n"), one);
+    // An argument that is both a port and a file name is taken as the node.
     let port = test_node.0.port.to_string();
     std::fs::write(test_node.1.path().join(&port), "key,value\nk,2\n").expect("a scratch file");
     assert_eq!(imported(&test_node, &port, "key,value\nk,1\n"), one);
@@ -242,6 +276,11 @@ fn a_file_name_is_not_taken_for_a_node() {
         (format!("import {node} none.json"), "No such file"),
         (format!("import {node} rows.CSV ./dump"), "one FILE"),
         (format!("export {node} all.ndjson"), "> FILE"),
+        ("export localhost".to_owned(), "-prefix PREFIX"),
+        ("import localhost".to_owned(), "a port or a scheme"),
+        ("status localhost".to_owned(), "not an address"),
+        ("verify localhost".to_owned(), "not an address"),
+        ("bench localhost/get?key=a".to_owned(), "not an address"),
         (format!("backup nightly {node} /mnt/safe"), "-to DIR"),
     ] {
         let (error, hint) = refused(&test_node.run_with_input(&line, ""), 2);
@@ -251,17 +290,24 @@ fn a_file_name_is_not_taken_for_a_node() {
 }
 
 #[test]
-fn a_file_that_may_be_misread_gets_a_warning_with_the_cause() {
+fn a_file_that_would_lose_rows_is_refused_unless_it_is_forced() {
     let test_node = TestNode::new();
     let quotes = "id\ttext\n1\t\"Wait\n2\tplain\n3\t5\"\n4\tlast\n";
-    for (input, warning) in [
+    let ragged = format!("id,text\n1,\"Wait\n{}2\n3,5\"\n", "2,plain\n".repeat(97));
+    for (input, cause) in [
         (quotes, "use -format tsv"),
         (&quotes.replace('\t', ","), "lines 2 to 4 look like rows"),
-        ("Sorted by,id\nid,name\n1,Ann\n", "line 2 looks like a header"),
-        ("id,name\n1,a\n2,b\n2,c\n1,d\n2,e\n", "such as \"k2\", is repeated in 3 of them"),
+        (&ragged, "lines 2 to 101 look like rows"),
+        ("Sorted by,id\nid,name\n1,Ann\n", "line 2, column 1: this looks like a header"),
+        ("id,name\n1,Ann\nID,Name\n2,Bob\n", "line 3, column 1: this looks like a header"),
+        ("id,name\n1,a\n2,b\n2,c\n1,d\n2,e\n", "the key \"k2\": an earlier record"),
     ] {
-        test_node.run_with_input("import -key id -prefix k", input).exits(0).says(warning);
+        test_node.run_with_input("import -key id -prefix k", input).exits(3).says(cause);
+        test_node.run_with_input("import -key id -prefix k -force", input).exits(0);
     }
+    test_node.run_ok("del -prefix k");
+    let address = "key,value\nk,1\nk,\"1 Main St\nSpringfield, IL\"\n";
+    assert_eq!(imported(&test_node, "", address), "{\"key\":\"k\",\"value\":\"1 Main St\\nSpringfield, IL\"}\n");
     test_node.run_with_input("import -format tsv", "\"key\"\t\"value\"\n").exits(0).says("the header is in quotes");
     for (format, input) in [("csv", "id,text\n1,\"two\nlines\"\n"), ("tsv", quotes)] {
         let notes = test_node.run_with_input(&format!("import -key id -format {format}"), input).exits(0).err();
@@ -323,7 +369,7 @@ fn an_expiry_means_the_same_as_in_a_batch() {
         (row["value"].clone(), row["ends"].is_u64())
     };
     test_node.run_ok("put k old");
-    for ends in ["0", "0,\"ttl\":600", "1", "-1", "NOW", "NOW000", "\"NOW000\"", "NOW000000"] {
+    for ends in ["0", "0,\"ttl\":600", "1", "1000000000000", "-1", "NOW", "NOW000", "\"NOW000\"", "NOW000000"] {
         let ends = ends.replace("NOW", &seconds.to_string());
         let body = format!(r#"{{"items":[{{"key":"k","value":"new","ends":{ends}}}]}}"#);
         let is_accepted = test_node.0.request("POST /batch", "", &body).status == 200;
@@ -331,7 +377,6 @@ fn an_expiry_means_the_same_as_in_a_batch() {
         let run = test_node.run_with_input("import -q", &body).exits(if is_accepted { 0 } else { 3 });
         assert_eq!((run.stderr.is_empty(), value_and_expiry()), (is_accepted, expected), "{ends}");
     }
-    test_node.run_with_input("import -q -key id", "id,n\n1,a\n1,b\n").exits(0).says("is not unique");
 }
 
 #[test]

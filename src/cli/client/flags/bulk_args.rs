@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 
 use super::{RawFlags, ttl};
 use crate::cli::StartError;
+use crate::cli::args::url::{ADDRESS_RULE, check_address_list, is_address_list};
 use crate::cli::backups::stream;
 use crate::cli::client::backup::{Backup, Target};
 use crate::cli::client::export::Export;
+use crate::cli::client::failure::prepend_hint;
 use crate::cli::client::import::{Format, Import, InputOptions, RecordKey};
 use crate::cli::config::parse::integer;
 use crate::node::shared::backup_files::BackupName;
@@ -22,42 +24,26 @@ fn path_of(word: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(word))
 }
 
-/// True if the argument looks like a file name and cannot name a node.
-fn is_file_name(word: &[u8]) -> bool {
-    const EXTENSIONS: [&str; 8] = [".json", ".ndjson", ".jsonl", ".csv", ".tsv", ".txt", ".gz", ".xlsx"];
-    let word = String::from_utf8_lossy(word).to_ascii_lowercase();
-    let is_path =
-        word.starts_with(['/', '.']) || word.trim_end_matches('/').contains('/') && !word.contains([':', ',']);
-    !word.contains("://") && (is_path || EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
+/// True if an operand of `import` names the input rather than nodes.
+pub(super) fn is_input(word: &[u8]) -> bool {
+    !is_address_list(&String::from_utf8_lossy(word))
 }
 
-/// True if an argument of `import` names the input rather than a node.
-pub(super) fn is_input(word: &[u8], raw: &RawFlags) -> bool {
-    let is_input_if = |word: &[u8], has_other_node| {
-        word == b"-" || is_file_name(word) || (raw.is_input_file)(path_of(word), has_other_node)
-    };
-    // A word with a port is a node, even if a file has been named after it.
-    let has_port = word.contains(&b':') || word.iter().all(u8::is_ascii_digit);
-    let is_other_node = |other: &Vec<u8>| other != word && !is_input_if(other, true);
-    let has_other_node = raw.bytes("url").is_some() || raw.positionals().iter().any(is_other_node);
-    is_input_if(word, has_other_node && !has_port)
-}
-
-/// Refuses a file name where a node is expected. `hint` says how the command takes a file.
-fn check_no_file(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
-    match words.iter().find(|word| is_file_name(word)) {
-        Some(word) => Err(StartError::usage(format!("{:?} names a file, not a node", path_of(word)), hint)),
-        None => Ok(()),
+/// Refuses operands that do not name nodes. `hint` says how the command takes what they may be instead.
+fn check_addresses(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
+    for word in words {
+        check_address_list(&String::from_utf8_lossy(word)).map_err(|error| prepend_hint(hint, error))?;
     }
+    Ok(())
 }
 
 pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
     let mut inputs = raw.positionals();
-    inputs.retain(|word| is_input(word, raw));
+    inputs.retain(|word| is_input(word));
     let file = match &inputs[..] {
         [word] if word != b"-" => Some(path_of(word).to_owned()),
         [] | [_] => None,
-        _ => return Err(raw.usage_error("import reads one FILE")),
+        _ => return Err(StartError::usage("import reads one FILE", ADDRESS_RULE)),
     };
     let absent = |text: &str| match text {
         "absent" => Ok(()),
@@ -68,6 +54,7 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
         record_key: record_key(raw)?,
         skip: raw.value("skip", |text| integer(text, 0..=u64::MAX))?.unwrap_or(0),
         partial: raw.is_on("partial")?,
+        force: raw.is_on("force")?,
     };
     if input.record_key.is_some() && input.format.is_some_and(|format| !format.can_hold_records()) {
         return Err(raw.usage_error("-key goes with the formats ndjson, array, csv and tsv"));
@@ -110,7 +97,7 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
         Err(raw.usage_error("-keep-stale, -partial and -as-of-backup go with -dir"))
     } else {
         let hint = "kvstore export URL > FILE writes a file, -prefix PREFIX selects keys, and -dir DIR reads a backup";
-        check_no_file(&raw.positionals(), hint).map(|()| export)
+        check_addresses(&raw.positionals(), hint).map(|()| export)
     }
 }
 
@@ -121,7 +108,7 @@ pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags) -> Result<Backup, S
         None => Err(raw.usage_error("backup needs a NAME, or -to DIR, or -list")),
     };
     let after_first = raw.positionals().into_iter().skip(1).collect::<Vec<_>>();
-    check_no_file(&after_first, "kvstore backup -to DIR URL stores a backup in a directory")?;
+    check_addresses(&after_first, "kvstore backup -to DIR URL stores a backup in a directory")?;
     let allow_down = raw.is_on("allow-down")?;
     match (raw.is_on("list")?, raw.is_on("rm")?, target(raw)?) {
         (true, true, _) => Err(raw.usage_error("backup takes -list or -rm, not both")),

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use super::{Action, RawFlags};
+use super::Action;
 use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::client::Command;
@@ -41,12 +41,12 @@ fn right_form(command: Command, argv: &[OsString]) -> Option<String> {
     Some(hint.to_owned())
 }
 
-pub(super) fn hint(action: &Action, raw: &RawFlags) -> Option<String> {
+pub(super) fn hint(action: &Action) -> Option<String> {
     match action {
         Action::Put { value: Some(value), .. } if value == b"-" => {
             Some("the value is the text \"-\"; to read standard input, leave out VALUE".to_owned())
         }
-        Action::Export(export) => prefix_as_node(raw).or_else(|| wildcard(&export.range.prefix)),
+        Action::Export(export) => wildcard(&export.range.prefix),
         Action::Delete(keys, _) => keys.iter().find_map(|key| wildcard(key)),
         Action::DeletePrefix(range, _) => wildcard(&range.prefix),
         Action::Scan { range, .. } | Action::Count { range, .. } | Action::List { range, .. } => {
@@ -57,11 +57,6 @@ pub(super) fn hint(action: &Action, raw: &RawFlags) -> Option<String> {
         Action::Watch(watch) => wildcard(&watch.prefix),
         _ => None,
     }
-}
-
-fn prefix_as_node(raw: &RawFlags) -> Option<String> {
-    let word = raw.positionals().into_iter().find(|word| word.ends_with(b"/") && !word.contains(&b':'))?;
-    Some(format!("{0} names a node here; for the keys that begin with it, use -prefix {0}", quoted(&word)))
 }
 
 fn wildcard(word: &[u8]) -> Option<String> {

@@ -8,7 +8,6 @@ mod update_args;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::time::Duration;
 
 pub(super) use self::mistakes::with_right_form;
@@ -31,7 +30,7 @@ use crate::base::limits::{KEY_BYTES_MAX, TOP_ENTRIES_MAX};
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
-use crate::cli::args::url::parse_node_list;
+use crate::cli::args::url::{check_address_list, parse_node_list};
 use crate::cli::config::parse::{consistency, duration, integer};
 use crate::node::api::request::watch_query::parse_failover;
 use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
@@ -113,13 +112,8 @@ pub(super) enum Action {
 
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
-/// Parses the arguments after the command's name. `is_input_file` tells whether an argument that could be a host name
-/// is the file to import, given whether another argument names a node.
-pub(super) fn parse(
-    command: Command,
-    argv: &[OsString],
-    is_input_file: fn(&Path, bool) -> bool,
-) -> Result<Invocation, StartError> {
+/// Parses the arguments after the command's name.
+pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Invocation, StartError> {
     let dash = match command {
         Command::Export
         | Command::Import
@@ -138,14 +132,14 @@ pub(super) fn parse(
         Command::Lock => update_args::split_off_command(argv),
         _ => (argv, &[][..]),
     };
-    let raw = RawFlags { program: program.to_vec(), line: syntax(command).parse(argv, &hint)?, is_input_file };
+    let raw = RawFlags { program: program.to_vec(), line: syntax(command).parse(argv, &hint)? };
     if raw.is_on("help")? {
         return Ok(Invocation::Help);
     }
     raw.line.check_single_values()?;
     let action = parse_action(command, &raw)?;
     let options = parse_common_options(&action, &raw)?;
-    let hint = mistakes::hint(&action, &raw);
+    let hint = mistakes::hint(&action);
     Ok(Invocation::Run(action, options, hint))
 }
 
@@ -154,7 +148,6 @@ struct RawFlags {
     line: CommandLine,
     /// The program that `lock` runs, with its arguments.
     program: Vec<OsString>,
-    is_input_file: fn(&Path, bool) -> bool,
 }
 
 impl RawFlags {
@@ -410,14 +403,17 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<Options, Star
         Action::Backup(_) => 1,
         _ => usize::MAX,
     };
-    let urls: Vec<_> = raw
-        .positionals()
-        .into_iter()
-        .skip(first)
-        .filter(|word| !matches!(action, Action::Import(_)) || !bulk_args::is_input(word, raw))
-        .chain(raw.bytes("url"))
-        .chain(matches!(action, Action::Members(_)).then(|| raw.bytes("at")).flatten())
-        .collect();
+    let mut urls: Vec<_> = raw.positionals().into_iter().skip(first).collect();
+    if matches!(action, Action::Import(_)) {
+        urls.retain(|word| !bulk_args::is_input(word));
+    }
+    for operand in &urls {
+        check_address_list(&String::from_utf8_lossy(operand))?;
+    }
+    urls.extend(raw.bytes("url"));
+    if matches!(action, Action::Members(_)) {
+        urls.extend(raw.bytes("at"));
+    }
     Ok(Options {
         nodes: if urls.is_empty() { Vec::new() } else { parse_node_list(&String::from_utf8_lossy(&urls.join(&b',')))? },
         w: raw.value("w", replica_count)?,
@@ -444,7 +440,7 @@ mod tests {
         let mut words = line.split(' ').map(OsString::from);
         let word = words.next().unwrap();
         let command = Command::from_name(&word).unwrap();
-        parse(command, &words.collect::<Vec<_>>(), |_, _| false)
+        parse(command, &words.collect::<Vec<_>>())
     }
 
     fn action_of(line: &str) -> Action {
@@ -486,14 +482,10 @@ mod tests {
             Ok(Invocation::Run(_, _, hint)) => hint,
             other => panic!("{line}: {other:?}"),
         };
-        for line in
-            ["export app/", "del k app/*", "del -prefix app/*", "scan app/*", "watch app/*", "export -prefix app/*"]
-        {
+        for line in ["del k app/*", "del -prefix app/*", "scan app/*", "watch app/*", "export -prefix app/*"] {
             assert!(hint(line).expect(line).ends_with("use -prefix \"app/\""), "{line}");
         }
-        for line in
-            ["export db1", "export db1:8081/", "export http://db1/", "del a*b", "put k *", "put - v", "scan app/"]
-        {
+        for line in ["export db1:8081/", "export http://db1/", "del a*b", "put k *", "put - v", "scan app/"] {
             assert_eq!(hint(line), None, "{line}");
         }
     }
@@ -501,7 +493,7 @@ mod tests {
     #[test]
     fn keys_and_values_are_bytes() {
         let odd = OsString::from_vec(vec![0xff, b'=', b'-']);
-        let invocation = parse(Command::Put, &[odd.clone(), odd.clone()], |_, _| false).unwrap();
+        let invocation = parse(Command::Put, &[odd.clone(), odd.clone()]).unwrap();
         let bytes = odd.into_vec();
         let Invocation::Run(Action::Put { key, value, .. }, ..) = invocation else {
             panic!("{invocation:?}");
@@ -528,6 +520,14 @@ mod tests {
         };
         assert_eq!(options, want);
         assert_eq!(parsed("get -h"), Ok(Invocation::Help));
+    }
+
+    #[test]
+    fn a_word_is_not_taken_for_a_host() {
+        for line in ["export users", "export app/", "compact db1:1,db2", "backup -list daily", "backup -to dir daily"] {
+            assert!(parsed(line).expect_err(line).error.ends_with("is not an address"), "{line}");
+        }
+        assert!(parsed("import db1 rows.csv").unwrap_err().error.contains("one FILE"));
     }
 
     #[test]

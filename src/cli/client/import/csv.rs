@@ -9,12 +9,16 @@ use serde_json::json;
 use super::records::{KEY_HINT, RecordKey};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_HEADER_ROWS_MAX, IMPORT_LINE_BYTES_MAX};
-use crate::cli::client::ndjson::{ExportLine, Row, RowFields};
+use crate::cli::client::ndjson::{ExportLine, NOT_TEXT, Row, RowFields};
 
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
-/// Columns that are rejected instead of ignored, because ignoring them would keep rows that were meant to expire or be
-/// deleted.
-const MISLEADING: [&str; 6] = ["expires", "expiry", "expire", "ttl_seconds", "delete", "deleted"];
+/// A word that begins with one of these marks a column that says when a row ends. Leaving it out would keep rows that
+/// were meant to expire or be deleted.
+const LIFETIME_STEMS: [&str; 7] = ["expir", "ttl", "pttl", "ends", "until", "lifetime", "delet"];
+/// The fewest lines that are refused as rows which a stray quote has joined. Values of two lines often look like rows.
+const JOINED_LINES_MIN: usize = 3;
+/// The share of those lines that must have the width of a row.
+const JOINED_ROWS_PERCENT_MIN: usize = 90;
 const TSV_HINT: &str = "if quotes are ordinary text in this file, use -format tsv";
 
 /// A sentinel record that is appended to the input. The `csv` crate accepts a quote that is never closed, and the
@@ -128,6 +132,21 @@ fn column_name(cell: &[u8]) -> String {
     String::from_utf8_lossy(cell).trim().trim_matches('"').to_owned()
 }
 
+/// True if the name of a column, such as `expires_at` or `validUntil`, speaks of an expiry or a deletion.
+fn concerns_lifetime(name: &str) -> bool {
+    let mut words = String::new();
+    let mut is_after_lower_case = false;
+    for letter in name.chars() {
+        if is_after_lower_case && letter.is_uppercase() {
+            words.push(' ');
+        }
+        is_after_lower_case = letter.is_lowercase();
+        words.extend(letter.to_lowercase());
+    }
+    let mut words = words.split(|letter: char| !letter.is_alphabetic());
+    words.any(|word| LIFETIME_STEMS.iter().any(|stem| word.starts_with(stem)))
+}
+
 /// True if a header has a column `name`, which is in lower case.
 fn has_column(header: &ByteRecord, name: &str) -> bool {
     header.iter().any(|cell| column_name(cell).to_lowercase() == name)
@@ -211,6 +230,8 @@ pub(super) struct CsvParser<'a, R> {
     reader: Reader<Recorder<Chain<R, &'static [u8]>>>,
     layout: Layout,
     record_key: Option<&'a RecordKey>,
+    /// True if rows and columns that are probably mistakes are accepted.
+    is_forced: bool,
     record: ByteRecord,
     /// The bytes of `record` in the input, with any blank lines before it.
     record_bytes: Vec<u8>,
@@ -222,6 +243,7 @@ pub(super) struct CsvParser<'a, R> {
     /// The index of the column that has the key.
     key_column: usize,
     header_line: u64,
+    has_read_row: bool,
     /// Each of these warnings is given once.
     has_warned_of_header: bool,
     has_warned_of_quotes: bool,
@@ -233,6 +255,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
         input: R,
         layout: Layout,
         record_key: Option<&'a RecordKey>,
+        is_forced: bool,
         warn: Box<dyn Fn(&str)>,
     ) -> CsvParser<'a, R> {
         let recorder = Recorder { input: input.chain(END_RECORD), pending: VecDeque::new(), offset: 0 };
@@ -240,6 +263,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
             reader: reader(recorder, layout.dialect),
             layout,
             record_key,
+            is_forced,
             record: ByteRecord::new(),
             record_bytes: Vec::new(),
             first_line: 0,
@@ -247,6 +271,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
             columns: Vec::new(),
             key_column: 0,
             header_line: 0,
+            has_read_row: false,
             has_warned_of_header: false,
             has_warned_of_quotes: false,
             warn,
@@ -312,8 +337,10 @@ impl<'a, R: Read> CsvParser<'a, R> {
         for (index, cell) in self.record.iter().enumerate() {
             let name = column_name(cell).to_lowercase();
             let is_imported = COLUMNS.contains(&&*name);
-            if MISLEADING.contains(&&*name) {
-                let why = format!("the column {name} is not supported; an expiry is called ttl or ends");
+            if !is_imported && !self.is_forced && concerns_lifetime(&column_name(cell)) {
+                let why = format!(
+                    "the column {name} is not supported; an expiry is called ttl or ends, and -force leaves it out"
+                );
                 return Err(self.parse_error(index, why));
             }
             if is_imported && self.columns.iter().any(|column| column.name == name) {
@@ -350,9 +377,23 @@ impl<'a, R: Read> CsvParser<'a, R> {
         Ok(())
     }
 
-    /// Warns if the current record is probably not what its author meant.
-    fn warn_of_misreading(&mut self, is_valid: bool) {
+    /// Refuses the current record if it is probably not what its author meant, and warns if it may not be.
+    fn check_misreading(&mut self) -> Result<(), ParseError> {
         let CsvParser { first_line, last_line, header_line, .. } = *self;
+        if self.is_header() {
+            let why = format!(
+                "this looks like a header, but line {header_line} was taken for that; remove the title or the second \
+                 header, or import it as a row with -force"
+            );
+            return Err(self.parse_error(0, why));
+        }
+        if first_line < last_line && self.has_joined_rows(JOINED_LINES_MIN) {
+            let why = format!(
+                "lines {first_line} to {last_line} look like rows, but quotes join them into one; remove a stray \
+                 quote, or import them as one row with -force"
+            );
+            return Err(self.parse_error(0, self.layout.dialect.with_hint(&why)));
+        }
         if !self.has_warned_of_header && self.looks_like_header() {
             self.has_warned_of_header = true;
             (self.warn)(&format!(
@@ -360,33 +401,51 @@ impl<'a, R: Read> CsvParser<'a, R> {
                  for the header; if that is a title, remove it"
             ));
         }
-        if is_valid && !self.has_warned_of_quotes && first_line < last_line && self.looks_like_several_rows() {
+        if !self.has_warned_of_quotes && first_line < last_line && self.looks_like_several_rows() {
             self.has_warned_of_quotes = true;
             let text = format!("lines {first_line} to {last_line} look like rows, but quotes join them into one");
             (self.warn)(&self.layout.dialect.with_hint(&text));
         }
+        Ok(())
     }
 
-    /// True for the real header below a title, and for the header of a file that was appended.
+    /// True for the real header right below a title, and for the header of a file that was appended.
+    fn is_header(&self) -> bool {
+        let mut cells = self.record.iter().zip(&self.columns);
+        let repeats_header = self.columns.len() > 1
+            && self.is_key_name()
+            && cells.all(|(cell, column)| column_name(cell).to_lowercase() == column.name.to_lowercase());
+        repeats_header || !self.has_read_row && has_needed_columns(&self.record, self.record_key)
+    }
+
+    /// True if the key of the current record is the name of its column.
+    fn is_key_name(&self) -> bool {
+        let key_name = self.columns[self.key_column].name.as_bytes();
+        self.record.get(self.key_column).is_some_and(|cell| cell.eq_ignore_ascii_case(key_name))
+    }
+
+    /// True for a record that may be a header, but may as well be a row that has the name of a column as a value.
     fn looks_like_header(&self) -> bool {
         let is_near_top = self.first_line <= self.header_line + IMPORT_HEADER_ROWS_MAX as u64;
-        let key_name = self.columns[self.key_column].name.as_bytes();
-        let repeats_name = self.record.get(self.key_column).is_some_and(|cell| cell.eq_ignore_ascii_case(key_name));
-        (is_near_top || repeats_name) && has_needed_columns(&self.record, self.record_key)
+        (is_near_top || self.is_key_name()) && has_needed_columns(&self.record, self.record_key)
     }
 
-    /// True if a field has a tab that would separate fields, or if each line of the record has the width of a row.
+    /// True if a field has a tab that would separate fields, or if the lines of the record have the width of a row.
     fn looks_like_several_rows(&self) -> bool {
+        self.layout.dialect.delimiter == b'\t' && self.record.as_slice().contains(&b'\t') || self.has_joined_rows(2)
+    }
+
+    /// True if the record has at least `lines_min` lines that are not empty, and nearly all have the width of a row.
+    fn has_joined_rows(&self, lines_min: usize) -> bool {
         let delimiter = self.layout.dialect.delimiter;
-        if delimiter == b'\t' && self.record.as_slice().contains(&delimiter) {
-            return true;
-        }
-        let mut lines = self.record_bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
-        lines.all(|line| line.split(|byte| *byte == delimiter).count() == self.columns.len())
+        let lines = self.record_bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
+        let widths: Vec<usize> = lines.map(|line| line.split(|byte| *byte == delimiter).count()).collect();
+        let rows = widths.iter().filter(|width| **width == self.columns.len()).count();
+        widths.len() >= lines_min && rows * 100 >= widths.len() * JOINED_ROWS_PERCENT_MIN
     }
 
     fn utf8<'c>(&self, index: usize, cell: &'c [u8]) -> Result<&'c str, ParseError> {
-        str::from_utf8(cell).map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))
+        str::from_utf8(cell).map_err(|_| self.parse_error(index, NOT_TEXT))
     }
 
     /// Returns the imported fields of the current record, each with its index and its column.
@@ -472,8 +531,11 @@ impl<R: Read> Parser for CsvParser<'_, R> {
             }
             if has_header {
                 let bytes = self.record.as_slice().len() + self.record.len();
-                let content = self.record_key.map_or_else(|| self.read_row(), |key| self.record_row(key));
-                self.warn_of_misreading(content.is_ok());
+                let mut content = self.record_key.map_or_else(|| self.read_row(), |key| self.record_row(key));
+                if !self.is_forced {
+                    content = content.and_then(|row| self.check_misreading().map(|()| row));
+                }
+                self.has_read_row = true;
                 // The names of the columns make the value of a record longer than its line.
                 let bytes = match &content {
                     Ok(ExportLine::Row(Row { value: Some(value), .. })) => bytes.max(value.len()),

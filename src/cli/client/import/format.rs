@@ -3,13 +3,12 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use super::csv::{CsvParser, Dialect, Layout};
+use super::decoder::Decoded;
 use super::json::{self, JsonParser, Shape};
 use super::ndjson::NdjsonRows;
 use super::records::RecordKey;
 use super::rows::{CountedRows, Rows};
 use crate::cli::StartError;
-use crate::cli::client::ndjson;
-use crate::cli::client::ndjson::BYTE_ORDER_MARK;
 
 /// The most bytes that are examined to detect the format.
 const SAMPLE_BYTES: usize = 4096;
@@ -25,6 +24,8 @@ pub(in crate::cli::client) struct InputOptions {
     pub(in crate::cli::client) skip: u64,
     /// Accept an export whose end marker is missing or has the wrong row count.
     pub(in crate::cli::client) partial: bool,
+    /// Accept what is probably a mistake: repeated keys of records, and suspicious rows and columns of CSV.
+    pub(in crate::cli::client) force: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,14 +98,14 @@ impl InputOptions {
     }
 }
 
-/// Returns the first bytes, without a byte-order mark. It waits for no more than it needs, because a pipe may be slow.
+/// Returns the first bytes. It waits for no more than it needs, because a pipe may be slow.
 fn read_sample(input: &mut impl Read, options: &InputOptions) -> io::Result<Vec<u8>> {
     let mut buffer = [0; SAMPLE_BYTES];
     let mut length = 0;
     loop {
         let read = input.read(&mut buffer[length..])?;
         length += read;
-        let sample = buffer[..length].strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffer[..length]);
+        let sample = &buffer[..length];
         if read == 0 || length == SAMPLE_BYTES || options.is_settled_by(sample) {
             return Ok(sample.to_vec());
         }
@@ -113,24 +114,23 @@ fn read_sample(input: &mut impl Read, options: &InputOptions) -> io::Result<Vec<
 
 /// Returns the rows of `input`.
 pub(super) fn open<'a>(
-    mut input: impl Read + 'a,
+    input: impl Read + 'a,
     options: &'a InputOptions,
     warn: Box<dyn Fn(&str)>,
 ) -> Result<Box<dyn Rows + 'a>, StartError> {
-    let refused = |error: String| StartError::new(error, "nothing was stored");
-    let sample =
-        read_sample(&mut input, options).map_err(|error| refused(format!("the input cannot be read: {error}")))?;
-    ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
+    let mut input = Decoded::new(input);
+    let sample = read_sample(&mut input, options)
+        .map_err(|error| StartError::new(format!("the input cannot be read: {error}"), "nothing was stored"))?;
     let key = options.record_key.as_ref();
     let detected = if key.is_some() { Format::detect_records(&sample) } else { Format::detect(&sample) };
     let layout = Layout::of(&sample, options.dialects(), key).unwrap_or(Layout::plain(options.dialects()[0]));
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
-    let InputOptions { skip, partial, .. } = *options;
+    let InputOptions { skip, partial, force, .. } = *options;
     Ok(match options.format.unwrap_or(detected) {
         Format::Ndjson => Box::new(NdjsonRows::new(input, key, skip, partial)),
         Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape, key), skip, partial)),
         Format::Csv | Format::Tsv => {
-            Box::new(CountedRows::new(CsvParser::new(input, layout, key, warn), skip, partial))
+            Box::new(CountedRows::new(CsvParser::new(input, layout, key, force, warn), skip, partial))
         }
     })
 }

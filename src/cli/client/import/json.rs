@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::foreign::conversion_hint;
 use super::json_text::Position;
-use super::records::{ENTRIES_HINT, KEY_HINT, RecordKey, is_record};
+use super::records::{Bytes, ENTRIES_HINT, KEY_HINT, RecordKey, is_record};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_LINE_BYTES_MAX};
-use crate::cli::client::ndjson::{Expiry, ExportLine, RowFields};
+use crate::cli::client::ndjson::{Expiry, ExportLine, NOT_TEXT, RowFields};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) enum Shape {
@@ -21,7 +21,7 @@ pub(in crate::cli::client) enum Shape {
     Array,
     /// `{"items":[{"key":"a","value":"1"}]}`, the body of `/batch`.
     Batch,
-    /// `{"a":"1"}`, the response of `/scan`.
+    /// `{"a":"1","b":{"base64":"/w=="}}`, the response of `/scan`.
     Object,
 }
 
@@ -153,7 +153,7 @@ impl Span {
             let text = error.to_string();
             let why = match str::from_utf8(&self.text) {
                 Ok(_) => text.rsplit_once(" at line ").map_or(&*text, |parts| parts.0),
-                Err(_) => "not UTF-8",
+                Err(_) => NOT_TEXT,
             };
             ParseError {
                 line: self.line + line - 1,
@@ -163,12 +163,16 @@ impl Span {
         })
     }
 
-    /// Parses this span as the value of a key in a plain object.
-    fn text_value(&self) -> Result<String, ParseError> {
-        if self.text.starts_with(b"{") {
-            return Err(self.parse_error(format!("the value is not a text; {ENTRIES_HINT}")));
+    /// Parses this span as the value of `key` in a plain object.
+    fn member(&self, key: String) -> Result<RowFields, ParseError> {
+        let fields = RowFields { key: Some(key), ..RowFields::default() };
+        if !self.text.starts_with(b"{") {
+            return Ok(RowFields { value: Some(self.parse()?), ..fields });
         }
-        self.parse()
+        match self.parse() {
+            Ok(Bytes { base64 }) => Ok(RowFields { base64: Some(base64), ..fields }),
+            Err(_) => Err(self.parse_error(format!("the value is not a text; {ENTRIES_HINT}"))),
+        }
     }
 
     /// Converts the fields that were parsed from this span into an element of the input.
@@ -193,7 +197,7 @@ impl Span {
         let content = self.parse::<IgnoredAny>().and_then(|_| match str::from_utf8(&self.text) {
             Ok(object) if object.starts_with('{') => key.json_row(object).map_err(|why| self.parse_error(why)),
             Ok(_) => Err(self.parse_error("expected an object")),
-            Err(_) => Err(self.parse_error("not UTF-8")),
+            Err(_) => Err(self.parse_error(NOT_TEXT)),
         });
         Parsed { content, bytes: self.text.len() }
     }
@@ -269,11 +273,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
                 }
                 let span = self.scanner.value()?;
                 let key_bytes = name.len();
-                let mut parsed = span.parsed(span.text_value().map(|value| RowFields {
-                    key: Some(name),
-                    value: Some(value),
-                    ..RowFields::default()
-                }));
+                let mut parsed = span.parsed(span.member(name));
                 parsed.bytes += key_bytes;
                 return Ok(Some(parsed));
             }

@@ -123,7 +123,8 @@ impl Loader {
         self.progress.rows -= expired + present;
         let more = match expired + present {
             0 => String::new(),
-            _ => format!("; left out: {expired} ended, {present} present"),
+            _ if self.if_absent => format!("; left out: {expired} ended, {present} present"),
+            _ => format!("; deleted the keys of rows that had expired: {expired}"),
         };
         self.progress.end("imported", &more);
     }

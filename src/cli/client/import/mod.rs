@@ -2,6 +2,7 @@
 
 mod batches;
 mod csv;
+mod decoder;
 mod foreign;
 mod format;
 #[cfg(fuzzing)]
@@ -13,7 +14,6 @@ mod loader;
 mod ndjson;
 mod rate;
 mod records;
-mod repeats;
 mod rows;
 
 use std::cell::RefCell;
@@ -25,17 +25,19 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::format::{Format, InputOptions};
 use self::loader::{FlushingInput, Loader};
 pub(super) use self::records::RecordKey;
-use self::repeats::{Repeats, TRACKED_KEYS_MAX};
 use super::ndjson::{Expiry, Row};
 use super::{not_done, warn};
 use crate::base::condition::Condition;
+use crate::base::hash::Map;
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::base::quote::quoted;
 use crate::cli::StartError;
+use crate::cli::args::url::ADDRESS_RULE;
 use crate::node::api::request::write_options::check_expiry_time;
 use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, format_ttl};
 use crate::rt::threaded::pipe::Input;
@@ -83,7 +85,9 @@ struct Item<'a> {
 }
 
 fn open(import: &Import) -> Result<Input, StartError> {
-    let refused = |error: String| StartError::usage(error, "kvstore import URL FILE, or kvstore import URL < FILE");
+    let refused = |error: String| {
+        StartError::usage(error, format!("kvstore import URL FILE, or kvstore import URL < FILE; {ADDRESS_RULE}"))
+    };
     match &import.file {
         Some(path) => Input::open(path).map_err(|error| refused(format!("{}: {error}", path.display()))),
         None if std::io::stdin().is_terminal() => Err(refused("import reads a file or standard input".to_owned())),
@@ -94,15 +98,10 @@ fn open(import: &Import) -> Result<Input, StartError> {
 pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
     let input = open(import)?;
     let loader = RefCell::new(Loader::new(options, import)?);
-    let mut repeats = Repeats::new(TRACKED_KEYS_MAX);
-    let read = read_rows(FlushingInput { input, loader: &loader }, import, &mut repeats);
+    let read = read_rows(FlushingInput { input, loader: &loader }, import);
     // The rows before a bad one are stored too.
     let mut loader = loader.into_inner();
     loader.flush();
-    if let Some(text) = import.input.record_key.as_ref().and_then(|key| repeats.warning(&key.field)) {
-        loader.progress.clear_line();
-        warn(false, &text);
-    }
     if loader.has_open_attempt() {
         loader.progress.clear_line();
         warn(false, OPEN_ATTEMPT_WARNING);
@@ -116,15 +115,14 @@ pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartErro
 }
 
 /// Passes the rows to the input's loader, until they end or it fails.
-fn read_rows(input: FlushingInput<'_>, import: &Import, repeats: &mut Repeats) -> Result<(), StartError> {
+fn read_rows(input: FlushingInput<'_>, import: &Import) -> Result<(), StartError> {
     let loader = input.loader;
     let mut rows = format::open(input, &import.input, Box::new(|text| warn(false, text)))?;
+    let mut key_hashes = Map::default();
     while loader.borrow().failure.is_none() {
         let resume_skip = rows.position();
         let Some((mut row, length)) = rows.next()? else { break };
-        if let Expiry::At(ends) = row.expiry
-            && let Err(why) = check_expiry_time(ends, wall_ms())
-        {
+        if let Err(why) = check_row(&row, &import.input, &mut key_hashes) {
             let resume = format!("-skip {resume_skip} resumes at this row, -skip {} after it", rows.position());
             return Err(StartError::new(
                 format!("the row with the key {}: {why}", quoted(row.key.as_bytes())),
@@ -136,10 +134,24 @@ fn read_rows(input: FlushingInput<'_>, import: &Import, repeats: &mut Repeats) -
             (Expiry::Implied, None) => Expiry::Never,
             (own, _) => own,
         };
-        if import.input.record_key.is_some() {
-            repeats.add(&row.key);
-        }
         loader.borrow_mut().add(row, length, resume_skip);
+    }
+    Ok(())
+}
+
+/// Refuses an impossible expiry, and a record that would replace an earlier one. `key_hashes` remembers those.
+fn check_row(row: &Row, input: &InputOptions, key_hashes: &mut Map<u64, ()>) -> Result<(), String> {
+    if let Expiry::At(ends) = row.expiry {
+        check_expiry_time(ends, wall_ms())?;
+    }
+    if let Some(RecordKey { field, .. }) = &input.record_key
+        && !input.force
+        && key_hashes.insert(xxh3_64(row.key.as_bytes()), ()).is_some()
+    {
+        return Err(format!(
+            "an earlier record has that key too, so the field {field:?} is not unique; name another with -key, or keep \
+             one record of each key with -force"
+        ));
     }
     Ok(())
 }

@@ -2,13 +2,12 @@
 //! the row count must follow them. `-skip` counts lines.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 
 use super::csv::{Dialect, has_delimiter};
 use super::foreign::conversion_hint;
 use super::json_text::Position;
-use super::records::{ENTRIES_HINT, KEY_HINT, RecordKey, is_map_of_records, is_record};
+use super::records::{ENTRIES_HINT, KEY_HINT, RecordKey, is_map_of_records, is_plain_object, is_record};
 use super::rows::Rows;
 use crate::cli::StartError;
 use crate::cli::client::ndjson;
@@ -203,12 +202,12 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
 /// Says how to import a file that begins with `text` instead of a row, if it resembles another format.
 fn other_format_hint(text: &[u8]) -> Option<String> {
     if is_record(text) {
-        let texts = serde_json::from_slice::<BTreeMap<String, String>>(text);
-        let may_be_scan = texts.is_ok_and(|texts| !texts.contains_key("key"));
-        let object = if may_be_scan { "; a plain object as /scan returns it needs -format object" } else { "" };
+        let object =
+            if is_plain_object(text) { "; a plain object as /scan returns it needs -format object" } else { "" };
         return Some(format!("{KEY_HINT}{object}"));
     }
-    let is_csv = !matches!(text, [b'{' | b'[', ..]) && has_delimiter(text, Dialect::CSV);
+    let is_csv =
+        !matches!(text, [b'{' | b'[', ..]) && str::from_utf8(text).is_ok() && has_delimiter(text, Dialect::CSV);
     is_csv.then(|| format!("a CSV file needs a header with the columns key and value, or else {KEY_HINT}"))
 }
 

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -16,6 +17,13 @@ pub(super) const KEY_HINT: &str = "-key FIELD stores each record as JSON, under 
 /// The hint for an object that has a record under each key.
 pub(super) const ENTRIES_HINT: &str = "to store each inner object under its name, import the output of \
     jq -c 'to_entries[] | .value |= tojson' without further flags";
+
+/// A value that is not text, in the response of `/scan`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Bytes {
+    pub(super) base64: String,
+}
 
 /// How the key of a record is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,10 +131,17 @@ pub(super) fn is_record(text: &[u8]) -> bool {
     object.is_ok_and(|object| object.keys().any(|name| !RowFields::NAMES.contains(&name.as_str())))
 }
 
-/// True if `text` is a JSON object that has fields, all of which are objects.
+/// True if `text` may be the response of `/scan`.
+pub(super) fn is_plain_object(text: &[u8]) -> bool {
+    let is_value = |value: &Value| value.is_string() || Bytes::deserialize(value).is_ok();
+    let object = serde_json::from_slice::<BTreeMap<String, Value>>(text);
+    object.is_ok_and(|object| !object.contains_key("key") && object.values().all(is_value))
+}
+
+/// True if `text` is a JSON object that has fields, all of which are records.
 pub(super) fn is_map_of_records(text: &[u8]) -> bool {
     let map = serde_json::from_slice::<BTreeMap<String, BTreeMap<String, IgnoredAny>>>(text);
-    map.is_ok_and(|map| !map.is_empty())
+    map.is_ok_and(|map| !map.is_empty()) && !is_plain_object(text)
 }
 
 #[cfg(test)]
