@@ -251,12 +251,20 @@ pub(crate) enum Bug {
     HistoryNotStreamed,
     /// A member that is restored under another name uses the rows that it had kept as a former replica.
     StaleRowsRestored,
-    /// A member with stale rows refuses to start, although other members could replace them.
+    /// A member with stale rows refuses to start, or uses them with `-reform`, although others could replace them.
     StaleRowsRefused,
     /// A start with another member list forgets the slices that it had yet to hand over to the members of the last.
     DebtForgotten,
     /// A start with another member list does not send again what it has delivered under a list that never settled.
     UnsettledDeliveryFinal,
+    /// A member that is started without `-peers` serves as a single node.
+    MemberRunsAlone,
+    /// A formed cluster can be changed through the settings of any member.
+    AnyListAccepted,
+    /// A new data directory serves as soon as the members that it has not met are down.
+    NewDirectoryCounts,
+    /// Members serve under a list with other names before all have shown their known directories.
+    MoveUnchecked,
     /// A flush leaves the cached row of a key that it writes.
     FlushKeepsCachedRow,
     /// A flush leaves the cached row of a key whose new row is late, although that may be the newer one.

@@ -29,8 +29,8 @@
 //! answering.
 //!
 //! A member that never returns therefore keeps an incomplete replica incomplete, until that member is replaced or
-//! removed. As long as no member has reported pending rows, nothing is known to be missing, so the first node of a new
-//! cluster can serve.
+//! removed. A new directory that has heard of no pending rows cannot tell whether it lacks any, so it does not count as
+//! a replica until all members have reported ([`Bootstrap::awaits_all`]).
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -47,6 +47,8 @@ pub(crate) struct Bootstrap {
     pending: Vec<PendingRows>,
     /// True if the data directory is new: no earlier process has been a member with it.
     fresh: bool,
+    /// True if the data directory was empty when it was first started with other members.
+    began_empty: bool,
 }
 
 /// Whether another member must still send rows before the local replica is complete.
@@ -66,7 +68,7 @@ impl Bootstrap {
     pub(crate) fn new(members: usize, me: NodeId) -> Bootstrap {
         let mut pending = vec![PendingRows::Unheard; members];
         pending[me.index()] = PendingRows::Clear;
-        Bootstrap { incomplete: None, pending, fresh: true }
+        Bootstrap { incomplete: None, pending, fresh: true, began_empty: false }
     }
 
     /// Records that this data directory has been a member's before, and received its rows then.
@@ -78,6 +80,20 @@ impl Bootstrap {
     #[must_use]
     pub(crate) fn is_fresh(&self) -> bool {
         self.fresh && self.pending.contains(&PendingRows::Unheard)
+    }
+
+    /// Records whether the data directory was empty when it was first started with other members.
+    pub(crate) fn set_began_empty(&mut self, began_empty: bool) {
+        self.began_empty = began_empty && !bugs::is_active(Bug::NewDirectoryCounts);
+    }
+
+    /// True if the replica must not be used yet, because it began empty and a member that has not reported may have
+    /// rows. A replica that is known to lack all slices need not wait, because no read counts on it.
+    #[must_use]
+    pub(crate) fn awaits_all(&self) -> bool {
+        self.began_empty
+            && self.pending.contains(&PendingRows::Unheard)
+            && self.incomplete.as_deref() != Some(&Slices::ALL)
     }
 
     /// Stops waiting for a member that has left, or that has joined without any rows for this replica.
@@ -213,6 +229,21 @@ mod tests {
     fn nodes_of_a_new_cluster_are_complete() {
         let mut replica = Bootstrap::new(3, A);
         assert!(replica.on_report(B, false) && replica.on_report(C, false) && replica.incomplete_slices().is_none());
+    }
+
+    #[test]
+    fn an_empty_directory_awaits_all_members_unless_it_is_known_to_be_incomplete() {
+        for (node, has_pending) in [(C, false), (B, true)] {
+            let mut replica = Bootstrap::new(4, A);
+            replica.set_began_empty(true);
+            replica.on_report(NodeId(3), false);
+            if !has_pending {
+                replica.on_report(B, false);
+            }
+            assert!(replica.awaits_all());
+            replica.on_report(node, has_pending);
+            assert!(!replica.awaits_all());
+        }
     }
 
     #[test]

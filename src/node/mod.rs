@@ -179,18 +179,7 @@ pub(crate) async fn run_core(
     if let Some(settings) = config.disk {
         rt.disk().turn_on(settings);
     }
-    let shared_config = SharedConfig {
-        cache_bytes: config.cache_bytes,
-        table_bytes_max: config.table_bytes,
-        compression: config.compression,
-        blob_threshold: config.blob_threshold,
-        queues_use_request_memory: true,
-        tombstone_age_min: TOMBSTONE_AGE_MIN,
-        shards_on_disk: config.shards,
-        tunables: config.tunables,
-        filters_prefixes: true,
-    };
-    let shared = Shared::new(&rt, shared_config, logger.warnings());
+    let shared = Shared::new(&rt, shared_config(&config), logger.warnings());
     shared.set_partitioner(config.partitioner);
     shared.table_memory.let_cache_grow(config.cache_growth, config.shards).await;
     let owners = ShardMap::new(config.shards, port.cores());
@@ -240,21 +229,32 @@ pub(crate) async fn run_core(
     served
 }
 
+fn shared_config(config: &NodeConfig) -> SharedConfig {
+    SharedConfig {
+        cache_bytes: config.cache_bytes,
+        table_bytes_max: config.table_bytes,
+        compression: config.compression,
+        blob_threshold: config.blob_threshold,
+        queues_use_request_memory: true,
+        tombstone_age_min: TOMBSTONE_AGE_MIN,
+        shards_on_disk: config.shards,
+        tunables: config.tunables,
+        filters_prefixes: true,
+    }
+}
+
 async fn serve(
     rt: &Rt,
     coordinator: &mut Coordinator,
     config: NodeConfig,
     announce: Announce,
 ) -> Result<(), error::NodeError> {
-    if config.cluster.is_none() {
-        event_loop::changed_list::prepare_to_run_alone(rt, &mut coordinator.shards, &config.store.dir).await;
-    }
-    let clock_floor = load_cluster_state(rt, coordinator).await?;
+    let clock_floor = load_cluster_state(rt, coordinator, &config.store.dir).await?;
     let mut found = open_shards(rt, coordinator, &config.store, clock_floor).await?;
     if rt.core() == 0 {
         update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
     }
-    let Some(early) = wait_for_all_cores(rt, &mut coordinator.shards.port, &mut found).await else {
+    let Some(early) = wait_for_all_cores(rt, coordinator, &mut found).await else {
         broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };
@@ -265,7 +265,8 @@ async fn serve(
         event_loop::start::persist_startup_state(coordinator, &found).await?;
         event_loop::start::load_purge_state(rt, coordinator, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
-        broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);
+        let has_rows = found.may_have_rows(config.shards);
+        broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen { has_rows });
     }
     let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));

@@ -1,5 +1,5 @@
 //! Peers that are not members: other programs, nodes of other clusters or with another secret, and clones of the node
-//! itself. The log names each of them, none receives any data, and requests that need no peer are served.
+//! itself. The log names each of them, and none receives any data. A formed cluster serves requests that need no peer.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Node, scratch};
-use crate::three_nodes::{get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log};
+use crate::three_nodes::{form_cluster, get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log};
 
 /// Answers every connection to a port with the same bytes, for as long as the test runs.
 fn server(port: u16, answer: &'static [u8]) {
@@ -52,6 +52,7 @@ fn servers_with_another_protocol_are_rejected() {
     ] {
         let dir = scratch();
         let [a, other] = ports();
+        drop(form_cluster(dir.path(), &[a, other], &[]));
         server(other, answer);
         let peers = peer_list(&[other]);
         let node = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
@@ -66,6 +67,7 @@ fn servers_with_another_protocol_are_rejected() {
 fn a_silent_server_is_reported_as_down() {
     let dir = scratch();
     let [a, other] = ports();
+    drop(form_cluster(dir.path(), &[a, other], &[]));
     let listener = TcpListener::bind(("127.0.0.1", other)).expect("the port is free");
     let peers = peer_list(&[other]);
     // Where `localhost` has an IPv6 address too, the node tries both.
@@ -87,6 +89,15 @@ struct NodeSpec<'a> {
     port: u16,
     peers: &'a str,
     settings: &'a [(&'a str, &'a str)],
+}
+
+/// Checks that two new nodes form no cluster.
+fn assert_both_wait(nodes: &[Node; 2]) {
+    for (node, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
+        wait_for_health(node, 503, "mismatch");
+        let (status, text) = get(node, "/get?key=k&r=1");
+        assert!(status == 503 && text.contains(&peer_list(&[other.port])), "{text}");
+    }
 }
 
 /// Checks that no data goes from either node to the other.
@@ -119,7 +130,7 @@ fn a_peer_with_another_member_list_is_rejected() {
     let other = format!("localhost:{b}");
     wait_for_log(&nodes[0], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
     wait_for_log(&nodes[1], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
-    assert_no_data_exchanged(&nodes);
+    assert_both_wait(&nodes);
 }
 
 #[test]
@@ -134,11 +145,11 @@ fn a_peer_with_other_virtual_nodes_is_rejected() {
     for node in &nodes {
         wait_for_log(node, &format!("topology differs in vnodes: localhost:{b} has 128, localhost:{a} has 10"));
     }
-    assert_no_data_exchanged(&nodes);
+    assert_both_wait(&nodes);
     // A node that disagrees with most of the others is not ready, so that nobody asks it.
     for node in &nodes {
         let (status, text) = get(node, "/ready");
-        assert!(status == 503 && text.contains("[\"mismatch\"]"), "{text}");
+        assert!(status == 503 && text.contains("[\"mismatch\""), "{text}");
     }
 }
 
@@ -156,7 +167,7 @@ fn a_peer_with_other_zones_is_rejected() {
         wait_for_log(node, "topology differs in zones: ");
         wait_for_log(node, &format!("localhost:{b} has east,west"));
     }
-    assert_no_data_exchanged(&nodes);
+    assert_both_wait(&nodes);
 }
 
 #[test]
@@ -169,6 +180,7 @@ fn peers_with_different_secrets_exchange_no_data() {
     let peers = peer_list(&[a, b]);
     let who = |port, settings| NodeSpec { port, peers: &peers, settings };
     let (right, wrong) = (with(SECRET), with(WRONG));
+    drop(form_cluster(dir.path(), &[a, b], &right));
 
     let nodes = pair(dir.path(), who(a, &right), who(b, &wrong));
     for (node, other) in [(&nodes[0], b), (&nodes[1], a)] {
@@ -215,5 +227,5 @@ fn a_peer_on_a_cloned_data_directory_is_rejected() {
         wait_for_log(node, "are one node, ");
         wait_for_log(node, "its data directory was copied");
     }
-    assert_no_data_exchanged(&nodes);
+    assert_both_wait(&nodes);
 }

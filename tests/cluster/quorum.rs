@@ -3,7 +3,7 @@
 
 use crate::process::{Node, has_io_uring, scratch};
 use crate::three_nodes::{
-    HEALTH_POLLS, ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
+    HEALTH_POLLS, ThreeNodes, form_cluster, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
 };
 
 /// Data Consistency tests 1 to 4 of the original README, request by request, at default settings.
@@ -225,6 +225,7 @@ fn a_quorum_read_repairs_stale_replicas() {
     let [a, b, nobody] = ports();
     let peers = peer_list(&[a, b, nobody]);
     let start = |name: &str, port: u16| start_member(dir.path(), name, port, &[], &["-peers", &peers]);
+    drop(form_cluster(dir.path(), &[a, b, nobody], &[]));
     let (first, second) = (start("node1", a), start("node2", b));
     wait_for_peer_up(&first, b);
     put(&first, "/put?w=2", "k", "old");

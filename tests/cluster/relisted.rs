@@ -57,7 +57,7 @@ fn restart_with_the_old_peers(kept: usize) -> String {
 #[ignore = "long run"]
 fn the_old_peers_after_a_reform_give_too_few_replicas_and_no_advice_to_upgrade() {
     let change = restart_with_the_old_peers(1);
-    assert!(change.contains("cannot be reached"), "{change}");
+    assert!(change.contains("1 of 4 members"), "{change}");
 }
 
 #[test]

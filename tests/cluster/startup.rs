@@ -1,7 +1,13 @@
 //! Members started by hand find each other, however they are listed and in whichever order they start.
 
-use crate::process::{Node, command, output, scratch};
-use crate::three_nodes::{get, peer_list, ports, put, start_member, wait_for_health, wait_for_log};
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
+use crate::three_nodes::{
+    form_cluster, get, peer_list, ports, put, start_each, start_member, start_without_peer, wait_for_health,
+    wait_for_log, wait_until,
+};
 
 /// Starts the three commands of the original README, then the same cluster with every node in its own peer list, then
 /// with addresses instead of names and a name listed twice. All describe one topology, so each node may be started in
@@ -34,11 +40,15 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
         ] {
             assert!(printed.contains(line), "{line}{printed}");
         }
-        // No other node is there yet, but W=1 and R=1 ask for one copy only.
         let early = format!("early{round}");
-        put(&first, "/put?w=1", &early, "alone");
-        assert_eq!(get(&first, &format!("/get?key={early}&r=1")).1, "alone");
-        wait_for_health(&first, 200, "degraded");
+        if round == 0 {
+            assert_waits_for(&first, &[b, c]);
+        } else {
+            // The cluster has formed, and these requests ask for one copy only.
+            put(&first, "/put?w=1", &early, "alone");
+            assert_eq!(get(&first, &format!("/get?key={early}&r=1")).1, "alone");
+            wait_for_health(&first, 200, "degraded");
+        }
 
         let second = start("node2", b, &style[1]);
         let third = start("node3", c, &style[2]);
@@ -54,7 +64,7 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
                 assert_eq!(found, (200, "v".to_owned()), "{key} on port {}", other.port);
             }
         }
-        for node in &all {
+        for node in all.iter().filter(|_| round > 0) {
             let found = get(node, &format!("/get?key={early}&r=3"));
             assert_eq!(found, (200, "alone".to_owned()), "what came early reaches all");
         }
@@ -96,28 +106,136 @@ fn a_misspelt_name_is_refused_or_reported() {
     let flags = ["-peers", &peers, "-advertise", &own];
     let node = start_member(dir.path(), "node1", a, &[], &flags);
     wait_for_log(&node, "WARN peer lcalhost.invalid:8082: failed to lookup address");
-    serves_alone(&node, missing_peer_port);
+    assert_waits_for(&node, &[missing_peer_port]);
 }
 
 #[test]
 fn a_missing_peer_is_reported_and_does_not_affect_w_1() {
     let dir = scratch();
-    let [a, missing_peer_port] = ports();
-    let peers = peer_list(&[missing_peer_port]);
-    let node = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
-    serves_alone(&node, missing_peer_port);
-}
-
-fn serves_alone(node: &Node, missing_peer_port: u16) {
-    wait_for_log(node, &format!("WARN peer localhost:{missing_peer_port} is down: Connection refused"));
-    wait_for_health(node, 200, "degraded");
+    let (node, peer) = start_without_peer(dir.path(), &[]);
+    wait_for_log(&node, &format!("WARN peer {peer} is down: "));
     for n in 0..20 {
-        put(node, "/put?w=1", &format!("k{n}"), "v");
-        assert_eq!(get(node, &format!("/get?key=k{n}&r=1")), (200, "v".to_owned()));
+        put(&node, "/put?w=1", &format!("k{n}"), "v");
+        assert_eq!(get(&node, &format!("/get?key=k{n}&r=1")), (200, "v".to_owned()));
     }
-    let (status, text) = get(node, "/get?key=k1");
+    let (status, text) = get(&node, "/get?key=k1&r=2");
     assert_eq!(status, 503, "{text}");
     assert!(text.contains("too few replicas can be read"), "{text}");
+}
+
+/// Asserts that a node refuses even a read of one copy, and names these members as the reason.
+fn assert_waits_for(node: &Node, ports: &[u16]) {
+    wait_for_health(node, 503, "joining");
+    let (status, text) = get(node, "/get?key=k&r=1");
+    assert_eq!(status, 503, "{text}");
+    assert!(ports.iter().all(|port| text.contains(&peer_list(&[*port]))), "{text}");
+}
+
+#[test]
+fn the_first_member_of_a_new_cluster_prints_its_banner_and_notifies_systemd() {
+    let dir = scratch();
+    // The path of a socket has at most 107 bytes, which one in the checkout may exceed.
+    let sockets = tempfile::tempdir().expect("there is a /tmp");
+    let path = sockets.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).expect("a socket");
+    systemd.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a socket");
+    let [a, b, c] = ports();
+    let settings = [("NOTIFY_SOCKET", path.to_str().expect("text"))];
+    let node = start_member(dir.path(), "node1", a, &settings, &["-peers", &peer_list(&[b, c])]);
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message).expect("a message");
+    assert!(message[..length].starts_with(b"READY=1"));
+    let printed = node.printed();
+    for line in ["kv-store Starting...", "✓ Hinted Handoff: ACTIVE", &format!("kv-store Node running on port {a}")] {
+        assert!(printed.contains(line), "{line}{printed}");
+    }
+    assert_waits_for(&node, &[b, c]);
+}
+
+/// Starts a member as the original README does: with the other two in `-peers`.
+fn start_with_others(dir: &Path, port: u16, members: [u16; 3]) -> Node {
+    let others: Vec<u16> = members.into_iter().filter(|other| *other != port).collect();
+    start_member(dir, &port.to_string(), port, &[], &["-peers", &peer_list(&others)])
+}
+
+fn assert_all_serve(nodes: &[Node]) {
+    for node in nodes {
+        wait_for_health(node, 200, "ok");
+        wait_until("served by all replicas", || {
+            let found = get(node, "/get?key=k&consistency=all");
+            assert_ne!(found.0, 404);
+            (found == (200, "v".to_owned())).then_some(()).ok_or(found.1)
+        });
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_single_node_grows_to_three_in_any_order() {
+    // The two new members are alike, so only the turn of the old one matters.
+    for turn in 0..3 {
+        let dir = scratch();
+        let members = ports::<3>();
+        let old = members[turn];
+        let single = start_member(dir.path(), &old.to_string(), old, &[], &[]);
+        put(&single, "/put", "k", "v");
+        assert!(single.stop().success());
+        let mut nodes = Vec::new();
+        for port in members {
+            nodes.push(start_with_others(dir.path(), port, members));
+            for node in &nodes {
+                let found = get(node, "/get?key=k");
+                assert!(found.0 == 503 || found.1 == "v", "{found:?}");
+                let taken = node.connect().post("/put?if=absent", br#"{"key":"k","value":"other"}"#);
+                assert_ne!(taken.expect("an answer").status, 200);
+            }
+        }
+        assert_all_serve(&nodes);
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_typo_in_the_peers_is_cured_by_a_restart() {
+    let dir = scratch();
+    let [a, b, c, typo] = ports();
+    let start = |port| start_with_others(dir.path(), port, [a, b, c]);
+    let mut nodes = start_each(&[b, c], start);
+    for has_formed in [false, true] {
+        let mistyped = start_with_others(dir.path(), a, [a, b, typo]);
+        assert_eq!(get(&mistyped, "/get?key=k&r=1").0, 503);
+        assert!(mistyped.stop().success());
+        nodes.push(start(a));
+        if !has_formed {
+            nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
+            put(&nodes[2], "/put?consistency=all", "k", "v");
+        }
+        assert_all_serve(&nodes);
+        assert!(nodes.remove(2).stop().success());
+    }
+}
+
+#[test]
+fn a_member_starts_neither_alone_nor_with_other_members_unless_it_reforms() {
+    let dir = scratch();
+    let [a, b, c, d] = ports();
+    let nodes = form_cluster(dir.path(), &[a, b, c], &[]);
+    put(&nodes[0], "/put?consistency=all", "k", "v");
+    let cwd = nodes[0].cwd.clone();
+    nodes.into_iter().for_each(|node| assert!(node.stop().success()));
+    let members_file = || std::fs::read(cwd.join("data/MEMBERS")).expect("it has met the others");
+    let before = members_file();
+    for (listed, n) in [(&[][..], "3"), (&[a, b], "3"), (&[a, b, c, d], "3"), (&[a, b, c], "2")] {
+        let settings = [("KVSTORE_PEERS", &*peer_list(listed)), ("CLUSTER_REPLICATION_FACTOR", n)];
+        let printed = Node::try_start(&cwd, a, &settings, &[]).err().expect("it does not start");
+        assert!(printed.contains(&peer_list(&[c])) && printed.contains("with kvstore cluster"), "{printed}");
+        assert_eq!(members_file(), before);
+    }
+    for flags in [&["-reform"][..], &[]] {
+        let survivor = start_member(dir.path(), "node1", a, &[], flags);
+        assert_eq!(get(&survivor, "/get?key=k"), (200, "v".to_owned()));
+        assert!(survivor.stop().success());
+    }
 }
 
 #[test]

@@ -149,6 +149,9 @@ fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
         });
         text
     };
+    let all = together(&[0, 1, 2, 3, 4]);
+    all.iter().for_each(|node| three_nodes::wait_for_health(node, 200, "ok"));
+    drop(all);
     let mut two = together(&[4, 0]);
     for (value, w) in [(1, 2), (2, 1)] {
         for key in 0..20 {

@@ -4,21 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::process::{Node, Run, command, scratch};
-use crate::three_nodes::{get, peer_list, ports, start_member, wait_for_health, wait_until};
+use crate::three_nodes::{get, peer_list, ports, start_each, start_member, wait_for_health, wait_until};
 
 const KEYS: usize = 1000;
 
 /// Starts a member in the folder that is named after its port.
 fn start(dir: &Path, port: u16, peers: &[u16], more: &[&str]) -> Node {
     start_member(dir, &port.to_string(), port, &[], &[&["-cores", "1", "-peers", &peer_list(peers)], more].concat())
-}
-
-/// Starts nodes side by side, because each waits some seconds for the members that do not answer.
-fn start_each(ports: &[u16], start: impl Fn(u16) -> Node + Sync) -> Vec<Node> {
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = ports.iter().map(|port| scope.spawn(|| start(*port))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it starts")).collect()
-    })
 }
 
 /// Starts all members with the right list, and waits until their rows have moved.
@@ -107,10 +99,8 @@ fn a_member_whose_name_was_mistyped_on_a_majority_returns_with_its_directory() {
     nodes.into_iter().for_each(|node| assert!(node.stop().success()));
     let nodes = start_each(&[a, b], |port| start(dir, port, &[a, b, typo], &[]));
     for node in &nodes {
-        wait_until("confirmed", || {
-            let text = std::fs::read_to_string(node.cwd.join("data/MEMBERS")).map_err(|error| error.to_string())?;
-            (!text.contains("unconfirmed")).then_some(()).ok_or(text)
-        });
+        let (status, text) = get(node, "/get?key=k0001");
+        assert!(status == 503 && text.contains(&format!("waits for localhost:{typo}")), "{text}");
     }
     drop(nodes);
     let _nodes = start_all(dir, &[a, b, c]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::Answer;
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::three_nodes::{wait_until, wait_until_closed};
+use crate::three_nodes::{start_without_peer, wait_until, wait_until_closed};
 
 const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
 
@@ -101,8 +101,7 @@ fn a_core_that_waits_for_requests_is_not_busy() {
 #[test]
 fn reads_that_fail_are_counted_and_nothing_else() {
     let dir = scratch();
-    let peer = format!("localhost:{}", free_port());
-    let node = Node::start(dir.path(), &[], &["-peers", &peer]);
+    let (node, _) = start_without_peer(dir.path(), &[]);
     let mut client = node.connect();
     for (target, status) in [
         ("/get?key=a&r=1", 404),
@@ -127,8 +126,7 @@ fn reads_that_fail_are_counted_and_nothing_else() {
 fn writes_that_fail_are_counted_and_false_conditions_are_not() {
     let dir = scratch();
     let other_dir = scratch();
-    let peer = format!("localhost:{}", free_port());
-    let member = Node::start(dir.path(), &[], &["-peers", &peer]);
+    let (member, _) = start_without_peer(dir.path(), &[]);
     let single = Node::start(other_dir.path(), &[], &[]);
     let item = r#"{"key":"a","value":"b"}"#;
     let batch = format!(r#"{{"items":[{item}]}}"#);
@@ -224,8 +222,7 @@ fn status_asks_the_nodes_in_kvstore_url_unless_it_is_a_health_check() {
 #[test]
 fn status_does_not_mention_purging_before_it_is_overdue() {
     let dir = scratch();
-    let peer = format!("localhost:{}", free_port());
-    let node = Node::start(dir.path(), &[], &["-peers", &peer, "-cores", "1"]);
+    let (node, _) = start_without_peer(dir.path(), &[("KVSTORE_CORES", "1")]);
     let url = format!("localhost:{}", node.port);
     let is_held_up = |_| status(&url, &["-json"]).1.contains("member_down");
     assert!((0..10_000).any(is_held_up));
@@ -238,8 +235,7 @@ fn status_does_not_mention_purging_before_it_is_overdue() {
 #[test]
 fn a_node_without_its_peer_is_degraded_and_ready() {
     let dir = scratch();
-    let peer = format!("localhost:{}", free_port());
-    let node = Node::start(dir.path(), &[], &["-peers", &peer, "-consistency", "one"]);
+    let (node, peer) = start_without_peer(dir.path(), &[("CLUSTER_CONSISTENCY", "one")]);
     assert_eq!(node.connect().get("/ready").expect("an answer").status, 200);
     let url = format!("localhost:{}", node.port);
     let (code, screen) = status(&url, &[]);

@@ -42,6 +42,35 @@ pub(crate) fn start_member(dir: &Path, name: &str, port: u16, settings: &[(&str,
     }
 }
 
+/// Starts nodes side by side, because each waits some seconds for the members that do not answer.
+pub(crate) fn start_each(ports: &[u16], start: impl Fn(u16) -> Node + Sync) -> Vec<Node> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = ports.iter().map(|port| scope.spawn(|| start(*port))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("it starts")).collect()
+    })
+}
+
+/// Lets the members on `ports` meet, because a new one serves only after that, and returns them. Their folders are
+/// `node1`, `node2` and so on.
+pub(crate) fn form_cluster(dir: &Path, ports: &[u16], settings: &[(&str, &str)]) -> Vec<Node> {
+    let nodes = start_each(ports, |port| {
+        let number = 1 + ports.iter().position(|other| *other == port).expect("it is listed");
+        start_member(dir, &format!("node{number}"), port, settings, &["-peers", &peer_list(ports)])
+    });
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes
+}
+
+/// Returns a member of a cluster of two, and the name of the other, which is down.
+pub(crate) fn start_without_peer(dir: &Path, settings: &[(&str, &str)]) -> (Node, String) {
+    let mut nodes = form_cluster(dir, &ports::<2>(), settings);
+    let peer = nodes.remove(1);
+    let name = peer_list(&[peer.port]);
+    peer.kill();
+    wait_for_health(&nodes[0], 200, "degraded");
+    (nodes.remove(0), name)
+}
+
 /// What a node has written to its log since its directory was created.
 pub(crate) fn log(node: &Node) -> String {
     std::fs::read_to_string(node.cwd.join("data/node.log")).expect("a running node has a log")

@@ -461,6 +461,11 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
         NodeError::OtherMembers(_) => {
             "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have"
         }
+        NodeError::EditedList(_) => {
+            "start it with its earlier -peers, N, zones and virtual nodes, and change those with kvstore cluster; if \
+             members are lost for good, or backups are restored at other addresses, start once with -reform, giving \
+             up the keys that only omitted members have"
+        }
         NodeError::OutdatedRows(_) => {
             "start all members with their earlier settings, then make the change with kvstore cluster set, add or \
              remove; or start once with -reform, which accepts that risk"

@@ -34,8 +34,6 @@ pub(crate) struct Proposer<A, F> {
     phase: Phase,
     /// False on a standalone node.
     uses_paxos: bool,
-    /// True if rows get a lineage, which Paxos always needs.
-    stores_lineage: bool,
     /// The row that was read or proposed, while a later event needs it.
     row: Option<OwnedEntry>,
     /// The highest version or ballot seen for the key. The next ballot must exceed it.
@@ -130,19 +128,12 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             queue: CasQueue::default(),
             phase: Phase::Idle,
             uses_paxos,
-            stores_lineage: uses_paxos,
             row: None,
             seen: Version::ZERO,
             lost_rounds: 0,
             prepared_at: Instant::default(),
             guess: Guess::Allowed,
         }
-    }
-
-    /// Gives rows a lineage even without Paxos if `is_wanted`, so that they can be told from plain writes.
-    pub(crate) fn with_lineage(mut self, is_wanted: bool) -> Proposer<A, F> {
-        self.stores_lineage |= is_wanted;
-        self
     }
 
     /// Queues a request for the next attempt. Returns false if the queue is full.
@@ -324,8 +315,8 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
     }
 
     fn accept(&mut self, state: Option<&OwnedEntry>, ballot: Version, now: Now) -> Action<'_> {
-        let ballot = if self.stores_lineage { ballot.with_meta(true) } else { ballot };
-        let ProposedRow { row, needed } = self.queue.build_proposal(state, ballot, now.wall_ms, self.stores_lineage);
+        let ballot = if self.uses_paxos { ballot.with_meta(true) } else { ballot };
+        let ProposedRow { row, needed } = self.queue.build_proposal(state, ballot, now.wall_ms, self.uses_paxos);
         debug_assert!(!self.uses_paxos || matches!(self.phase, Phase::Prepare { .. }), "a row needs its promises");
         self.phase = Phase::Accept { ballot: row.version };
         let row = self.row.insert(row);

@@ -1,79 +1,17 @@
-//! The steps of a start whose settings have another member list than the last start had, or none.
-
-use std::path::Path;
-use std::rc::Rc;
+//! The steps of a start whose settings have another member list than the last start had.
 
 use crate::base::history::list_change::PastLocation;
-use crate::base::limits::RETAINED_SETTINGS_TIME;
 use crate::base::record::Row;
 use crate::base::slices::Slices;
 use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::rebalance::stale_rows::Verdict;
 use crate::node::peer::membership::Membership;
-use crate::node::peer::membership::members_file::{self, MembersFile, OUTDATED_ROWS};
+use crate::node::peer::membership::members_file::OUTDATED_ROWS;
 use crate::node::shards::Shards;
 use crate::node::shared::error::NodeError;
-use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::scan::visit_rows;
-
-/// Prepares a standalone node that runs in a member's directory, because `-peers` may be missing by mistake.
-///
-/// It purges no tombstone for a day, or members that lack one would bring its key back. If some keys belong to other
-/// members, it tells the next start to send them their plain writes.
-pub(in crate::node) async fn prepare_to_run_alone(rt: &Rt, shards: &mut Shards, dir: &Path) {
-    let mut stored = match MembersFile::open(rt, dir).await {
-        Ok(stored) => stored,
-        Err(bad) => {
-            if rt.core() == 0 {
-                shards.logger.warn(&format!(
-                    "{}; this node runs alone, although its directory may be that of a member, and so purges no \
-                     tombstone for a day; a cluster may never get the writes that it takes; restore the file and \
-                     restart with -peers, or move the file away if the node is to stay alone",
-                    bad.why
-                ));
-            }
-            shards.serves_foreign_keys = true;
-            return postpone_purging(rt, shards);
-        }
-    };
-    let Some((topology, _)) = stored.last_start.clone().filter(|(topology, _)| topology.members().len() > 1) else {
-        return;
-    };
-    shards.serves_foreign_keys = topology.replication_factor() < topology.members().len();
-    if rt.core() == 0 {
-        let names: Vec<&str> = topology.members().iter().map(|member| member.name.as_str()).collect();
-        shards.logger.warn(&format!(
-            "this node runs alone, although its directory is that of a member, and so purges no tombstone for a day; \
-             restart it with -peers {}, or move the file MEMBERS away if it is to stay alone",
-            names.join(",")
-        ));
-        if shards.serves_foreign_keys && !stored.ran_alone {
-            stored.ran_alone = true;
-            if let Err(error) = rt.replace(&dir.join(members_file::FILE), &stored.encode()).await {
-                shards.logger.warn(&format!(
-                    "MEMBERS cannot be written: {error}; the cluster will not get the writes that this node takes for \
-                     keys of which it is no replica"
-                ));
-            }
-        }
-    }
-    postpone_purging(rt, shards);
-}
-
-/// Keeps all tombstones for `RETAINED_SETTINGS_TIME`.
-fn postpone_purging(rt: &Rt, shards: &Shards) {
-    shards.shared.limit_purging(0);
-    let shared = Rc::downgrade(&shards.shared);
-    let task_rt = rt.clone();
-    rt.spawn(async move {
-        task_rt.sleep(RETAINED_SETTINGS_TIME).await;
-        if let Some(shared) = shared.upgrade() {
-            shared.limit_purging(u64::MAX);
-        }
-    });
-}
 
 /// The slices in which a search has found rows.
 #[derive(Default)]
@@ -87,7 +25,7 @@ struct Found {
 
 /// Searches a shard for rows of slices that this node did not replicate. Removes stale ones that would come into use,
 /// or refuses the start if no member could replace them. `owed` has the slices that the shard has yet to hand over.
-/// Returns the slices that the node must send to their replicas, because it has run alone.
+/// Returns the slices that the node must send to their replicas, because an earlier release has run alone on it.
 pub(super) async fn settle_foreign_rows(
     shards: &Shards,
     members: &Membership,
@@ -184,8 +122,8 @@ pub(super) async fn suspend_history(shards: &Shards, members: &Membership, shard
     }
     if change.has_new_replica_sets {
         let outlook = match history.coverage().suspension().current {
-            PastLocation::Unknown => "it returns only if the other members have kept their settings",
-            _ => "it returns once all members are up, as far as they have it",
+            PastLocation::Unknown => "it is lost, unless the other members have kept their settings and their data",
+            _ => "it returns once all members are up, as far as each of them has it, and a new member has none",
         };
         shards.logger.warn(&format!(
             "history of shard {shard}: {} cannot be read, because the settings have changed the replicas of its keys; \

@@ -45,6 +45,10 @@ impl EventLoop<'_> {
                 controller.record_age_if_clock_is_behind(&cluster.members).await;
             }
             cluster.clock_writer.init(&mut cluster.members, started.newest).await;
+            if cluster.members.is_awaiting_unstored() {
+                // The background write repeats and reports a failure.
+                cluster.members.write_members_file().await.ok();
+            }
         }
         // The view is shared before the node is announced, or `/health` might still say that it is joining.
         self.share_view();

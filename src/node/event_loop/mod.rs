@@ -347,7 +347,7 @@ impl<'r> EventLoop<'r> {
                 kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),
                 MsgKind::Sizes(message) => self.on_size_message(from, message),
                 // Both belong to startup, which is over.
-                MsgKind::Opened(..) | MsgKind::Listen => {}
+                MsgKind::Opened(..) | MsgKind::Listen { .. } => {}
             }
             if self.is_out_of_time(&mut items) {
                 break;

@@ -56,9 +56,10 @@ impl EventLoop<'_> {
 
     /// Starts to serve a peer's connection as an inbound link.
     pub(super) fn adopt_inbound_link(&mut self, token: Token, peer: InboundPeer) {
-        if self.coordinator.cluster.is_none() {
+        let Some(cluster) = &mut self.coordinator.cluster else {
             return self.net.close(token);
-        }
+        };
+        cluster.members.on_inbound_link(&mut self.net, &peer.name);
         let link = InboundLink::new(token, peer, self.now, self.rt.memory_pool().size());
         self.inbound_links.insert(token, link);
         self.with_inbound_link(token, |link, context, _| link.begin(context));

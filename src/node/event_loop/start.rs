@@ -22,7 +22,7 @@ use crate::base::version::Version;
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
-use crate::node::peer::membership::members_file::MembersFile;
+use crate::node::peer::membership::members_file::{self, MembersFile};
 use crate::node::peer::{purge_file, small_file};
 use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
@@ -31,7 +31,6 @@ use crate::node::shared::error::NodeError;
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::node::shared::opened_shards::OpenedShards;
 use crate::rt::Rt;
-use crate::rt::mesh::Port;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::format::initial_current;
 use crate::store::options::Options;
@@ -52,8 +51,13 @@ type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
-pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coordinator) -> Result<Version, NodeError> {
+pub(in crate::node) async fn load_cluster_state(
+    rt: &Rt,
+    coordinator: &mut Coordinator,
+    dir: &Path,
+) -> Result<Version, NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
+        check_single_node(&coordinator.shards, dir).await?;
         return Ok(Version::ZERO);
     };
     // Purge nothing until core 0 reports which tombstones all replicas have.
@@ -73,12 +77,32 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
         None => NodeError::LostVotes(bad.why),
     })?;
     if epoch_file.epoch.is_none() {
+        if !members.config.reconfig.reforms && !stored_members.decided {
+            members.check_list(&stored_members).map_err(NodeError::EditedList)?;
+        }
         members.load_foreign_slices(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
     coordinator.shards.shared.placement.set(members.placement_id());
     cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
+}
+
+/// Refuses to serve a member's directory without a cluster. If the directory has never met the members that it has
+/// listed, it forgets them, so that a later start with a list sends them everything.
+async fn check_single_node(shards: &Shards, dir: &Path) -> Result<(), NodeError> {
+    let rt = &shards.rt;
+    let stored = MembersFile::open(rt, dir).await?;
+    let is_restored = stored.last_start.is_some() && read_origin(shards, dir).await.is_some();
+    stored.check_alone(is_restored || stored.decided).map_err(NodeError::EditedList)?;
+    if let Some(single) = stored.without_unmet_members().filter(|_| rt.core() == 0) {
+        let path = dir.join(members_file::FILE);
+        rt.replace(&path, &single.encode()).await.map_err(|error| NodeError::File {
+            why: format!("{} cannot be written: {error}", path.display()),
+            kind: Some(error.kind()),
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns the backup from which the directory was restored. An unreadable `BACKUP` causes only a warning, because the
@@ -128,7 +152,12 @@ pub(in crate::node) async fn persist_startup_state(
     let members = &cluster.members;
     let has_foreign_slices = usize::from(members.replication_factor()) < members.config.topology.members().len();
     let may_owe_slices = members.hand_over.is_list_changed() && has_foreign_slices;
-    if members.config.reconfig.reforms || may_owe_slices || members.hand_over.may_gain_slices() {
+    // Nor must it take the rows that an empty directory receives for those of a single node.
+    if members.config.reconfig.reforms
+        || may_owe_slices
+        || members.hand_over.may_gain_slices()
+        || members.is_awaiting_unstored()
+    {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
     cluster.reconfig.record_start().await.map_err(failed)
@@ -304,11 +333,14 @@ fn cannot_open(shard: u16, error: OpenError) -> NodeError {
 /// caller must then send `MsgKind::Listen`. The other cores wait for that message.
 ///
 /// Returns the messages that arrived early from cores that are already serving, or `None` if the node is told to stop.
-pub(crate) async fn wait_for_all_cores(
+pub(in crate::node) async fn wait_for_all_cores(
     rt: &Rt,
-    port: &mut Port<Msg>,
+    coordinator: &mut Coordinator,
     found: &mut OpenedShards,
 ) -> Option<Vec<(usize, Msg)>> {
+    let shards = coordinator.shards.owners.shards();
+    let port = &mut coordinator.shards.port;
+    let mut any_has_rows = false;
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
     if rt.core() != 0 {
@@ -324,7 +356,10 @@ pub(crate) async fn wait_for_all_cores(
                     found.merge(&theirs);
                     missing -= 1;
                 }
-                MsgKind::Listen => missing -= 1,
+                MsgKind::Listen { has_rows } => {
+                    any_has_rows = has_rows;
+                    missing -= 1;
+                }
                 other => early.push((from, Msg(other))),
             }
         }
@@ -339,6 +374,10 @@ pub(crate) async fn wait_for_all_cores(
             })
             .await;
         }
+    }
+    any_has_rows |= rt.core() == 0 && found.may_have_rows(shards);
+    if let Some(cluster) = coordinator.cluster.as_mut().filter(|_| any_has_rows) {
+        cluster.members.on_rows_found();
     }
     Some(early)
 }

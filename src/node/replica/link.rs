@@ -398,6 +398,7 @@ impl InboundLink {
             Message::Ping
             | Message::Watch(WatchMessage::StatusRequest | WatchMessage::TopRequest)
             | Message::Paxos(PaxosMessage::Cas { .. }) => {}
+            _ if context.members.awaits_moved_members() => return Err(RefusalReason::Closed),
             _ if self.watermark.oldest < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
         }

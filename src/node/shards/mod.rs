@@ -82,8 +82,6 @@ pub(crate) struct Shards {
     pub wall_ms: u64,
     /// If this node's clock is skewed, how far the clocks of most members are ahead of `wall_ms`.
     pub skew_ms: Option<i64>,
-    /// True if a standalone node runs in the directory of a member that replicates only some keys.
-    pub serves_foreign_keys: bool,
     pub counters: Rc<Counters>,
     pub memory: Rc<MemoryUsage>,
     pub logger: Logger,
@@ -182,7 +180,6 @@ impl Shards {
             clock: Clock::new(origin),
             wall_ms: rt.wall_ms(),
             skew_ms: None,
-            serves_foreign_keys: false,
             counters: Rc::default(),
             memory,
             logger,

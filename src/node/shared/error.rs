@@ -13,6 +13,8 @@ pub(crate) enum NodeError {
     LostVotes(String),
     /// The directory is a backup of a cluster with other members than those in the settings.
     OtherMembers(String),
+    /// The settings would change a formed cluster, or run one of its members alone.
+    EditedList(String),
     /// The members in the settings would return outdated rows to use.
     OutdatedRows(String),
     /// The node cannot listen on its addresses.
@@ -27,9 +29,11 @@ impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Open { shard, why, .. } => write!(f, "shard {shard} cannot be opened: {why}"),
-            Self::File { why, .. } | Self::LostVotes(why) | Self::OtherMembers(why) | Self::OutdatedRows(why) => {
-                f.write_str(why)
-            }
+            Self::File { why, .. }
+            | Self::LostVotes(why)
+            | Self::OtherMembers(why)
+            | Self::EditedList(why)
+            | Self::OutdatedRows(why) => f.write_str(why),
             Self::Listen(why) => write!(f, "cannot listen: {why}"),
             Self::Net(why) => write!(f, "cannot wait for its sockets: {why}"),
             Self::Log(why) => {

@@ -77,7 +77,10 @@ pub(crate) enum MsgKind {
     /// To core 0: the sender has finished opening its shards.
     Opened(Box<OpenedShards>),
     /// From core 0: all cores have opened their shards, so start to accept connections.
-    Listen,
+    Listen {
+        /// True if any shard of the node has rows, or is damaged.
+        has_rows: bool,
+    },
     /// The sender accepts connections, and reports how many of the other members it has reached.
     Connectivity(Connectivity),
     /// An inbound peer connection that the receiving core is to serve.

@@ -95,6 +95,8 @@ pub(super) struct SimCluster {
     pub(super) settings: Option<(Topology, Replication)>,
     /// The member lists with which some nodes are started by mistake.
     pub(super) wrong_lists: BTreeMap<u16, Topology>,
+    /// True if the nodes that have no wrong list are started with `-reform`.
+    pub(super) reforms: bool,
     /// What the names of all members begin with.
     pub(super) name_prefix: &'static str,
 }
@@ -180,6 +182,7 @@ impl SimCluster {
             declared_lost: None,
             settings: None,
             wrong_lists: BTreeMap::new(),
+            reforms: false,
             name_prefix: "node",
         };
         cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
@@ -323,6 +326,9 @@ impl SimCluster {
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
             let mut config = self.config(node, cores);
+            if let Some(cluster) = &mut config.cluster {
+                cluster.reconfig.reforms = self.reforms && !self.wrong_lists.contains_key(&node);
+            }
             self.variation().apply(&mut config, node, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
@@ -403,7 +409,8 @@ impl SimCluster {
         let fault = exits.iter().find_map(|exit| exit.clone().err());
         if let Some(why) = &fault
             && !of.may_fail
-            && !(self.wrong_lists.contains_key(&node) && matches!(**why, NodeError::OutdatedRows(_)))
+            && !(self.wrong_lists.contains_key(&node)
+                && matches!(**why, NodeError::OutdatedRows(_) | NodeError::EditedList(_)))
         {
             return Err(Violation(format!("node {node} gave up: {why:?}")));
         }

@@ -2,7 +2,8 @@
 //!
 //! Keys are written once, and deleted and purged while former replicas still have them. Members lose power while they
 //! start and while rows move. Many changes begin with wrong lists, which are corrected before or after the hand-over.
-//! The operator may then empty the new members. Some changes move all members to other addresses, or back.
+//! The operator may then empty the new members. Some changes move all members to other addresses, or back. For the
+//! others, a member with the right list is started with `-reform`, and one with a wrong list may refuse to start.
 //!
 //! Every start with the right list must succeed. No key may be lost or come back, unless emptied members alone may have
 //! acknowledged its write.
@@ -57,6 +58,14 @@ struct Settings {
     n: u16,
     virtual_nodes: u32,
     name_prefix: &'static str,
+}
+
+impl Settings {
+    /// True if the members of `before` have merely other names.
+    fn is_move_from(self, before: Settings) -> bool {
+        let shape = |settings: Settings| (settings.members, settings.n, settings.virtual_nodes);
+        self.name_prefix != before.name_prefix && shape(self) == shape(before)
+    }
 }
 
 struct Scenario {
@@ -132,6 +141,7 @@ impl Scenario {
             let old_names = self.names();
             let next = self.draw_change(earlier);
             self.apply(next);
+            self.cluster.reforms = !next.is_move_from(now);
             earlier = now;
             for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
                 let started = if self.rng.u8(..3) == 0 { self.started } else { self.settings.members };
@@ -164,6 +174,7 @@ impl Scenario {
         }
         let old_names = self.names();
         self.apply(Settings { name_prefix: RESTORED_PREFIX, ..self.settings });
+        self.cluster.reforms = true;
         for _ in 0..self.rng.u8(..=MISTAKES_MAX) {
             let lists = self.draw_wrong_lists(&old_names, self.started);
             self.run_with_wrong_lists(self.started, lists)?;
@@ -375,11 +386,11 @@ mod tests {
     fn wrongly_treated_rows_of_former_replicas_are_caught() {
         for (bug, text) in [
             (Bug::StaleRowsRestored, "has come back"),
-            (Bug::StaleRowsRefused, "gave up"),
+            (Bug::StaleRowsRefused, "has come back"),
             (Bug::DebtForgotten, "is lost"),
             (Bug::UnsettledDeliveryFinal, "is lost"),
         ] {
-            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(200).map(|seed| Plan::draw(seed, NODES_MAX));
+            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(1000).map(|seed| Plan::draw(seed, NODES_MAX));
             bugs::inject(Some(bug));
             let caught = plans.find(|plan| run(plan).is_err_and(|violation| violation.0.contains(text)));
             bugs::inject(None);

@@ -23,10 +23,10 @@ mod scenario;
 mod session;
 
 use std::fmt::Debug;
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::base::bugs::{self, Bug};
+use crate::node::tests::sim_seeds as seeds;
 use crate::rt::sim::disk::{Fault, Op};
 use crate::sim::plan::{Faults, NODES_MAX};
 use crate::sim::scenarios::{changed_settings, full_cluster};
@@ -111,17 +111,6 @@ fn run_seeds<R: Summable>(name: &str, default_count: u64, run_scenario: impl Fn(
     }
     eprintln!("{name}: {sum:?}");
     sum
-}
-
-fn seeds(default_count: u64) -> Range<u64> {
-    let number = |text: &str| text.parse::<u64>().expect("a number");
-    if let Ok(seed) = std::env::var("SEED") {
-        return number(&seed)..number(&seed) + 1;
-    }
-    match std::env::var("SIM_SEEDS") {
-        Ok(text) => text.split_once("..").map_or_else(|| 0..number(&text), |(from, to)| number(from)..number(to)),
-        Err(_) => 0..sized(default_count.div_ceil(20), default_count),
-    }
 }
 
 /// True if the seeds of the long run are run. Only then must every kind of event have occurred.

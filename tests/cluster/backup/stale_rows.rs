@@ -10,10 +10,13 @@ use super::restore::fill;
 use crate::process::{Node, Run, command, scratch};
 use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, ports, start_member, wait_until};
 
-/// Starts a member with N = 1 in the folder that is named after its port.
+/// Starts a member with N = 1 in the folder that is named after its port. With `places`, it has been restored at
+/// another address.
 fn start(dir: &Path, port: u16, members: &[u16], places: Option<&str>) -> Node {
     let mut settings = vec![("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s"), SHORT_TIMEOUT];
-    settings.extend(places.map(|places| ("CLUSTER_PLACES", places)));
+    if let Some(places) = places {
+        settings.extend([("CLUSTER_PLACES", places), ("KVSTORE_REFORM", "true")]);
+    }
     start_member(dir, &port.to_string(), port, &settings, &["-cores", "1", "-peers", &peer_list(members)])
 }
 

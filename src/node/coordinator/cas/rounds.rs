@@ -113,7 +113,7 @@ impl Cas {
             ticket: self.rounds.reserve(),
             hash: core.shards.partitioner().hash(&cas.key),
             key: cas.key,
-            proposer: Proposer::new(core.cluster.is_some()).with_lineage(core.shards.serves_foreign_keys),
+            proposer: Proposer::new(core.cluster.is_some()),
             has_timer: false,
         });
         debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");

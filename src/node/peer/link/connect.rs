@@ -16,6 +16,7 @@ use super::peers::Peers;
 use super::state::{Handshake, Link, LinkEvent, LinkId, LinkState, describe_refusal};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::HEAD_BYTES_MAX;
+use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::{PeerState, failure_detector};
 use crate::http::Method;
@@ -75,6 +76,20 @@ impl Peers {
     /// Returns the identity of this node's data directory.
     pub(crate) fn node_uuid(&self) -> u128 {
         self.identity.node_uuid
+    }
+
+    /// Connects the links to a member that are waiting for their next attempt.
+    pub(in crate::node::peer) fn connect_now(&mut self, net: &mut Net, node: NodeId, purged_ms: u64) {
+        // Two nodes that refuse each other must not answer each attempt with another.
+        if self.is_mismatched(node) {
+            return;
+        }
+        for core in 0..self.cores(node) as u16 {
+            let link_id = LinkId { node, core };
+            if let LinkState::Idle(_) = self.link(link_id).state {
+                self.connect(net, link_id, self.rt.now(), purged_ms);
+            }
+        }
     }
 
     /// Starts to connect a link, and queues the handshake request.

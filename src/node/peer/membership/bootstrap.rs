@@ -76,7 +76,7 @@ impl Membership {
     /// it or has not reported. A member that has accepted the directory and has nothing to send cannot tell what other
     /// members have.
     fn is_completeness_unknown(&self) -> bool {
-        self.serving.state != ServingState::Serving && self.bootstrap.is_fresh()
+        self.serving.state != ServingState::Serving && (self.bootstrap.is_fresh() || self.bootstrap.awaits_all())
     }
 
     /// Fills `out` with the replicas for a read, in the order in which they are asked. Other members with an
@@ -128,6 +128,11 @@ impl Membership {
     pub(crate) fn may_answer_reads_from(&self, name: &str) -> bool {
         let sender = self.peers.member_table.find(name);
         sender.is_none_or(|node| self.bootstrap.pending_rows(node) != PendingRows::Unheard)
+    }
+
+    /// True if this node must neither read nor store rows for other members, because its list may still prove wrong.
+    pub(crate) fn awaits_moved_members(&self) -> bool {
+        self.known_members.are_moving
     }
 
     /// True if the local replica of any of these slices is incomplete, so that a peer must ask another replica.

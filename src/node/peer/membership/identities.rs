@@ -76,6 +76,27 @@ impl Identities {
         self.0.contains_key(name)
     }
 
+    /// True if this node has never met a member.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// True if this node has met a member with this name that has not been removed.
+    pub(super) fn is_member(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|node| node != RETIRED)
+    }
+
+    /// True if this node has met any member that has not been removed.
+    pub(super) fn has_members(&self) -> bool {
+        self.0.values().any(|node| *node != RETIRED)
+    }
+
+    /// True if `topology` has a name for the directory of each member that was met and has not been removed.
+    pub(super) fn are_all_in(&self, topology: &Topology) -> bool {
+        let listed: BTreeSet<u128> = topology.members().iter().filter_map(|member| self.get(&member.name)).collect();
+        self.0.values().all(|node| *node == RETIRED || listed.contains(node))
+    }
+
     /// True if a member with this name was removed from the member list in the settings.
     pub(super) fn is_retired(&self, name: &str) -> bool {
         self.get(name) == Some(RETIRED)
@@ -124,6 +145,9 @@ pub(crate) struct KnownMembers {
     pub identities: Identities,
     /// The names of the members whose data directories were accepted as replacements for earlier ones.
     pub replaced: BTreeSet<String>,
+    /// True while the settings have other names for some members, and not all of those have shown a known directory.
+    /// No other directory is accepted meanwhile.
+    pub(super) are_moving: bool,
     /// The names and identities of newly met members. [`Membership::publish_identities`] drains this list.
     newly_met: Vec<(String, u128)>,
 }
@@ -153,6 +177,11 @@ impl KnownMembers {
             )),
             Some(member) if !member.node.is_empty() => Ok(()),
             None if peers.member_table.epoch.number > 0 => Ok(()),
+            _ if self.are_moving && !self.identities.iter().any(|(_, known)| known == node) => Err(format!(
+                "{name} has the data directory {node:032x}, which {me} knows for no member; -peers can only move \
+                 members with their directories, so correct its -dir, or go back to the earlier -peers and use \
+                 kvstore cluster add or replace"
+            )),
             _ => self.identities.validate(&peers.config.topology, me, name, node),
         }
     }
@@ -172,7 +201,10 @@ impl Membership {
         for (name, node) in newly_met {
             broadcast(&self.rt, port, || MsgKind::MemberIdentity(name.clone(), node));
         }
-        if let Err(why) = self.write_members_file_if_due() {
+        let written = self.write_members_file_if_due();
+        let has_ended = written.is_err() || self.members_file.is_idle() && self.members_file.is_unscheduled();
+        self.serving.is_stored_as_awaiting &= self.bootstrap.awaits_all() || !has_ended;
+        if let Err(why) = written {
             let line = format!("{why}; members just met may be forgotten");
             self.logger.warn_once_a_minute(FILE, &line);
         }

@@ -1,6 +1,5 @@
 //! Pure. The inputs of a start at which the member list in the settings applies, because no vote has replaced it.
 
-use super::identities::Identities;
 use super::members_file::{ConfirmedList, MembersFile, SettledList};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
@@ -33,8 +32,7 @@ impl ListStart<'_> {
             return (self.config.topology.clone(), name);
         }
         // Either this node ran without a cluster and held all slices, or its directory is new and has nothing to send.
-        let me = self.config.topology.members()[self.config.me.index()].clone();
-        (Topology::new(vec![me], 1, 1).expect("one member of a valid list is a valid list"), name)
+        (self.config.topology.only(self.config.me), name)
     }
 
     /// True if the settings have another list, or another name for this node, than the last start had.
@@ -80,6 +78,12 @@ impl ListStart<'_> {
         self.origin.filter(|_| self.stored.last_start.is_some() && !self.has_met_members())
     }
 
+    /// True if the directory is listed with other members for the first time, as far as they can know. It is then
+    /// either empty or that of a single node.
+    pub(super) fn is_newcomer(&self) -> bool {
+        self.is_changed() && !self.stored.identities.has_members() && self.origin.is_none()
+    }
+
     /// Returns the time since which a slice must have been given up if its rows are to be used again. The other half of
     /// `GC_GRACE` is left for sending the tombstones.
     pub(super) fn recent_ms(&self) -> u64 {
@@ -87,7 +91,7 @@ impl ListStart<'_> {
     }
 
     fn has_met_members(&self) -> bool {
-        self.stored.identities != Identities::default()
+        !self.stored.identities.is_empty()
     }
 }
 

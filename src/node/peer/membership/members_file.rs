@@ -20,11 +20,14 @@
 //! (`cluster::rebalance`). The slices to send are durably marked as dirty before this file gets the new list, so an
 //! interrupted start is repeated in full.
 
+pub(super) mod list_edit;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use self::list_edit::Recorded;
 use super::identities::Identities;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
@@ -61,6 +64,10 @@ pub(crate) struct MembersFile {
     pub missing_slices: Slices,
     /// True if the data directory is new, and not all members have reported to it yet.
     pub fresh: bool,
+    /// True if the data directory began empty, and must not serve until all members have reported to it.
+    pub awaits_all: bool,
+    /// True if the recorded list has other names than the settled one, and not all have shown a known directory.
+    pub moving: bool,
     /// True if no majority of the members has been seen with the recorded list.
     pub unconfirmed: bool,
     /// True if this is a backup whose member list was decided by a vote, so that the settings may name other members.
@@ -76,7 +83,7 @@ pub(crate) struct MembersFile {
     pub settled: Option<SettledList>,
     /// The slices that this node has given up since the last settled list, or since it was a single node.
     pub provisional: Slices,
-    /// True if a node without a cluster has used the directory since its last start as a member.
+    /// True if a release up to 0.17.0 has used the directory without a cluster since its last start as a member.
     pub ran_alone: bool,
 }
 
@@ -135,6 +142,10 @@ struct MembersJson {
     provisional: Slices,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ran_alone: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_all: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    moving: bool,
 }
 
 impl MembersFile {
@@ -144,6 +155,21 @@ impl MembersFile {
         }
         let (topology, me) = self.last_start.as_ref()?;
         Some(ConfirmedList { topology: topology.fields(), me: me.clone(), leftovers: self.leftovers.clone() })
+    }
+
+    /// Checks whether the directory may serve as a single node. `is_restored` says that it began as a backup.
+    pub(crate) fn check_alone(&self, is_restored: bool) -> Result<(), String> {
+        Recorded { stored: self, is_restored }.check_alone()
+    }
+
+    /// Returns the content for a single node, if the file lists other members, none of which was ever met.
+    pub(crate) fn without_unmet_members(&self) -> Option<MembersFile> {
+        let (list, me) = self.last_start.as_ref().filter(|(list, _)| list.members().len() > 1)?;
+        if self.identities.has_members() {
+            return None;
+        }
+        let last_start = Some((list.only(list.find(me)?), me.clone()));
+        Some(MembersFile { identities: self.identities.clone(), last_start, ..MembersFile::default() })
     }
 
     /// Refuses a backup whose members differ from those in the settings, because the keys of an omitted member would be
@@ -195,6 +221,8 @@ impl MembersFile {
             settled: self.settled.clone(),
             provisional: self.provisional.clone(),
             ran_alone: self.ran_alone,
+            awaits_all: self.awaits_all,
+            moving: self.moving,
         })
     }
 
@@ -229,6 +257,8 @@ impl MembersFile {
             settled: json.settled,
             provisional: json.provisional,
             ran_alone: json.ran_alone,
+            awaits_all: json.awaits_all,
+            moving: json.moving,
             has_old_versions,
         })
     }

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use super::Membership;
 use super::foreign_slices::ForeignSlices;
 use super::hand_over::HandOver;
-use super::identities::Identities;
 use super::list_start::{ListStart, slices_of};
+use super::members_file::list_edit::{List, Recorded, Start};
 use super::members_file::{ConfirmedList, MembersFile};
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::KeyHash;
 use crate::base::history::list_change::PastLocation;
 use crate::base::slices::Slices;
@@ -30,6 +31,28 @@ impl Membership {
         ListStart { config: &self.config, ring: &self.placement.ring, stored, origin, now_ms: self.rt.wall_ms() }
     }
 
+    /// Refuses settings that would change a formed cluster, and notes whether they move members to other addresses.
+    pub(crate) fn check_list(&mut self, stored: &MembersFile) -> Result<(), String> {
+        let list = List { topology: self.config.topology.clone(), me: self.own_name() };
+        let start = Recorded { stored, is_restored: self.origin.is_some() }.check(&list)?;
+        self.known_members.are_moving = start == Start::Move && !bugs::is_active(Bug::MoveUnchecked);
+        Ok(())
+    }
+
+    /// Records that the shards have rows. Unless those have arrived while the directory awaited its members, they are
+    /// those of a single node, which has all the data that there is.
+    pub(crate) fn on_rows_found(&mut self) {
+        if !self.serving.is_stored_as_awaiting {
+            self.bootstrap.set_began_empty(false);
+            self.update_serving_state();
+        }
+    }
+
+    /// True if `MEMBERS` does not say truly whether the directory awaits its members. Only core 0 knows this.
+    pub(crate) fn is_awaiting_unstored(&self) -> bool {
+        self.bootstrap.awaits_all() != self.serving.is_stored_as_awaiting
+    }
+
     /// Collects what this start knows about the slices that this node did not replicate before.
     pub(crate) async fn load_foreign_slices(&mut self, stored: &MembersFile) -> Result<(), BadFile> {
         if self.list_start(stored).is_changed() || stored.ran_alone {
@@ -47,6 +70,10 @@ impl Membership {
         let is_unchanged = before == self.config.topology && confirmed.me == self.config.own_name();
         if is_unchanged || !self.change_since(confirmed)?.changes_own_replicas() {
             return Some(PastLocation::InPlace);
+        }
+        // A move takes effect only once all members are there with their directories.
+        if self.known_members.are_moving {
+            return Some(PastLocation::Spread);
         }
         // A name that was never met, such as a mistyped one, has no rows.
         let has_left =
@@ -66,6 +93,8 @@ impl Membership {
         if !is_decided {
             self.hand_over = HandOver::new(&self.list_start(&stored));
         }
+        self.bootstrap.set_began_empty(stored.awaits_all || !is_decided && self.list_start(&stored).is_newcomer());
+        self.serving.is_stored_as_awaiting = stored.awaits_all;
         let config = Rc::clone(&self.config);
         let members = config.topology.members();
         let names = config.accept.iter().filter(|_| !is_decided).map(|node| &members[node.index()].name[..]);
@@ -83,7 +112,7 @@ impl Membership {
             self.bootstrap.restore(node, pending);
         }
         self.bootstrap.mark_incomplete(&stored.missing_slices);
-        let was_met = stored.identities != Identities::default();
+        let was_met = !stored.identities.is_empty();
         if was_met && !stored.fresh {
             self.bootstrap.mark_established();
         }
@@ -178,7 +207,9 @@ impl Membership {
     /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
         let content = self.to_members_file();
-        self.members_file.write_now(&self.rt, &content.encode()).await
+        self.members_file.write_now(&self.rt, &content.encode()).await?;
+        self.serving.is_stored_as_awaiting = content.awaits_all;
+        Ok(())
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
@@ -215,6 +246,8 @@ impl Membership {
             settled: hand_over.settled_list().cloned(),
             provisional: hand_over.provisional_slices().clone(),
             ran_alone: false,
+            awaits_all: bootstrap.awaits_all(),
+            moving: known.are_moving,
         }
     }
 }

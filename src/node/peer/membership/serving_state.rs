@@ -7,10 +7,10 @@
 //! A node that has lost its disk still has the name and the settings of a member, but none of the data, so it would
 //! answer every read with "not found". The other members detect this (`peer::membership::identities`) and say so in the
 //! handshake. If they have accepted the new directory, their first response to a ping says that they have rows to send
-//! (`peer::membership::bootstrap`). The node waits for these reports. It does not wait for members that its directory
-//! has met before, because they know the directory. Nor does it wait longer than the failure detector takes to declare
-//! the others down, because the first start of a cluster looks the same, and one node of a new cluster must be able to
-//! serve alone. A lost disk therefore goes unnoticed while no other member is reachable.
+//! (`peer::membership::bootstrap`). The first start of a cluster looks the same, so a directory that began empty waits
+//! for these reports even from members that are unreachable. So does a node whose settings give members other names,
+//! until all have shown their directories (`members_file::list_edit`). Such a node announces its start like any
+//! other, and its refusals name the members that it waits for.
 //!
 //! A node also does not serve if most of the members that it reaches have another member list: either the keys are
 //! placed elsewhere, or the node was removed and has missed deletions. On a tie, the list that a majority has had
@@ -33,11 +33,12 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::epoch_msg::DrainStep;
+use crate::rt::net::Net;
 
 /// Whether this node may serve clients, as one core sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ServingState {
-    /// A member that this data directory has never met may still report that it knows this node with another directory.
+    /// A member that was never met under its name may still show that this node lacks data, or has a wrong list.
     #[default]
     Undecided,
     /// No member objects, and the node may serve.
@@ -66,6 +67,8 @@ pub(crate) struct ServingGate {
     pub is_list_confirmed: bool,
     /// True once all members have been met with this node's member list.
     is_list_settled: bool,
+    /// True while `MEMBERS` says that the directory awaits all members. Only core 0 keeps this up to date.
+    pub(super) is_stored_as_awaiting: bool,
     /// True once the first probe of the peers after the start has ended: each has responded or is unreachable.
     pub(in crate::node::peer) has_probed_peers: bool,
     /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
@@ -74,15 +77,13 @@ pub(crate) struct ServingGate {
 }
 
 impl ServingGate {
-    /// Updates the serving state after a change in a peer's state or a timeout. It also confirms the member list once a
-    /// majority has links with it, and returns true if that has just happened.
-    fn update(&mut self, peers: &Peers, bootstrap: &Bootstrap) -> bool {
+    /// Updates the serving state after a change in a peer's state or a timeout. `are_moving` says that not all members
+    /// have shown their directories under new names.
+    fn update(&mut self, peers: &Peers, bootstrap: &Bootstrap, are_moving: bool) {
         let refusing = |node: &NodeId| peers.peers[node.index()].rejects_our_identity;
         let differing: Vec<NodeId> =
             peers.others().filter(|node| peers.peers[node.index()].has_other_member_list).collect();
-        let agreeing = 1 + peers.others().filter(|node| peers.is_linked(*node)).count();
-        let is_newly_confirmed = !self.is_list_confirmed && 2 * agreeing > peers.member_table.others.len() + 1;
-        self.is_list_confirmed |= is_newly_confirmed;
+        let agreeing = agreeing_members(peers);
         let has_confirmed_list = |node: &NodeId| peers.peers[node.index()].has_confirmed_list;
         let loses_ties = !self.is_list_confirmed && differing.iter().any(has_confirmed_list);
         let too_old = peers.others().filter(|node| peers.is_too_old(*node)).count();
@@ -92,10 +93,10 @@ impl ServingGate {
             None if too_old > agreeing => ServingState::Upgrading,
             // A node that serves does not become undecided again. Only the cases above stop it.
             None if self.state == ServingState::Serving => ServingState::Serving,
-            None if peers.others().all(|node| has_reported_or_failed(peers, bootstrap, node)) => ServingState::Serving,
+            None if are_moving || bootstrap.awaits_all() => ServingState::Undecided,
+            None if have_all_reported_or_failed(peers, bootstrap) => ServingState::Serving,
             None => ServingState::Undecided,
         };
-        is_newly_confirmed
     }
 
     /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
@@ -114,7 +115,8 @@ impl ServingGate {
         // it is suspect.
         let may_skip_silent = peers.clocks.is_confirmed() && now.since(peers.started) >= SUSPECT_AFTER;
         let awaits_member = !may_skip_silent && !missing.iter().all(is_unreachable);
-        if self.state == ServingState::Undecided || is_behind || awaits_member {
+        let awaits_report = self.state == ServingState::Undecided && !have_all_reported_or_failed(peers, bootstrap);
+        if awaits_report || is_behind || awaits_member {
             return Connectivity::Pending;
         }
         let replication_factor = peers.member_table.epoch.list.replication_factor();
@@ -134,12 +136,19 @@ impl ServingGate {
     }
 }
 
-/// True if there is no need to wait for this member's first report: it is known, the handshake has failed for a
-/// lasting reason, or the member is down.
-fn has_reported_or_failed(peers: &Peers, bootstrap: &Bootstrap, node: NodeId) -> bool {
-    bootstrap.pending_rows(node) != PendingRows::Unheard
-        || peers.peers[node.index()].has_failed_handshake
-        || peers.detector.state(node) == PeerState::Down
+/// Returns the number of members that are known to have this node's list, including this node.
+fn agreeing_members(peers: &Peers) -> usize {
+    1 + peers.others().filter(|node| peers.is_linked(*node)).count()
+}
+
+/// True if no first report is to be expected soon: each member is known or down, or its handshake has failed for a
+/// lasting reason.
+fn have_all_reported_or_failed(peers: &Peers, bootstrap: &Bootstrap) -> bool {
+    peers.others().all(|node| {
+        bootstrap.pending_rows(node) != PendingRows::Unheard
+            || peers.peers[node.index()].has_failed_handshake
+            || peers.detector.state(node) == PeerState::Down
+    })
 }
 
 /// Returns the error text for a client whose write is refused because of clock skew.
@@ -169,9 +178,48 @@ impl NotServing {
 }
 
 impl Membership {
-    /// Updates the serving state, and settles the member list in the settings once all members have been met with it.
+    /// Updates the serving state, and what is known about the member list in the settings.
     pub(super) fn update_serving_state(&mut self) {
-        self.members_file_changed |= self.serving.update(&self.peers, &self.bootstrap);
+        self.known_members.are_moving &= self.peers.member_table.epoch.number == 0;
+        self.confirm_list();
+        self.settle_list();
+        self.serving.update(&self.peers, &self.bootstrap, self.known_members.are_moving);
+    }
+
+    /// Confirms the member list once a majority has links with it. A list with other names needs all members.
+    fn confirm_list(&mut self) {
+        if self.serving.is_list_confirmed {
+            return;
+        }
+        self.serving.is_list_confirmed = if self.known_members.are_moving {
+            self.unmet_members().next().is_none()
+        } else {
+            2 * agreeing_members(&self.peers) > self.peers.member_table.others.len() + 1
+        };
+        self.members_file_changed |= self.serving.is_list_confirmed;
+    }
+
+    /// Returns the members that have never reported to this node or, during a move, not since its start.
+    fn unmet_members(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.others().filter(|node| {
+            self.bootstrap.pending_rows(*node) == PendingRows::Unheard
+                || self.known_members.are_moving && !self.peers.has_been_linked(*node)
+        })
+    }
+
+    /// Connects to a member at once if this node cannot serve without it, because that member has just connected.
+    pub(crate) fn on_inbound_link(&mut self, net: &mut Net, name: &str) {
+        if self.serving.state != ServingState::Undecided {
+            return;
+        }
+        let awaited = self.unmet_members().find(|node| self.peers.member_table.name(*node) == name);
+        if let Some(node) = awaited {
+            self.peers.connect_now(net, node, self.rollback_guard.tombstones.purged_ms);
+        }
+    }
+
+    /// Settles the member list in the settings once all members have been met with it.
+    fn settle_list(&mut self) {
         if self.serving.is_list_settled || !self.serving.is_list_confirmed || self.peers.member_table.epoch.number > 0 {
             return;
         }
@@ -190,6 +238,7 @@ impl Membership {
         if self.peers.others().all(|node| self.peers.has_been_linked(node)) {
             self.serving.is_list_settled = true;
             self.members_file_changed |= self.hand_over.settle();
+            self.members_file_changed |= std::mem::take(&mut self.known_members.are_moving);
         }
     }
 
@@ -205,6 +254,20 @@ impl Membership {
         self.serving.has_probed_peers
             && self.serving.drain_step < Some(DrainStep::Proposals)
             && self.may_serve(true).is_ok()
+    }
+
+    /// Returns the error text for a client of a node that has not heard from all the members that it needs.
+    fn waiting_message(&self) -> String {
+        let names: Vec<&str> = self.unmet_members().map(|node| self.peers.member_table.name(node)).collect();
+        let why = if self.known_members.are_moving {
+            "-peers has other names than before, and each must first show a member's data directory"
+        } else {
+            "it cannot tell what data exists before it has met all members"
+        };
+        format!(
+            "this node waits for {}, because {why}; nothing was done; start them, or correct -peers and restart",
+            names.join(", ")
+        )
     }
 
     /// Checks whether a request for data may be executed. `write` says whether the request would change data.
@@ -237,19 +300,14 @@ impl Membership {
                 Some(offset_ms) => ("clock_skew", clock_skew_message(offset_ms)),
                 None => return Ok(()),
             },
-            ServingState::Undecided => (
-                "joining",
-                "this node has a new data directory and has not heard all other members yet; nothing was done, try \
-                 again"
-                    .to_owned(),
-            ),
+            ServingState::Undecided => ("joining", self.waiting_message()),
             ServingState::IdentityRejected(node) => (
                 "not_accepted",
                 format!(
                     "{} knows this node with another data directory, so data may be missing here; nothing was done; \
                      correct its -dir or, if the old directory is lost, run kvstore cluster replace {me}; to keep \
-                     restored data, start each member that refuses it once with -accept-member {me} or, after any \
-                     change by kvstore cluster, add -force to that command",
+                     restored data, or if most members have lost theirs, start each member that refuses it once with \
+                     -accept-member {me}; after any change by kvstore cluster, restored data needs replace -force",
                     member_table.name(node),
                     me = self.config.own_name()
                 ),

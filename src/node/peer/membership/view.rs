@@ -111,6 +111,8 @@ impl Membership {
             leaving: self.serving.routes_as_member && is_being_removed || self.serving.drain_step.is_some(),
             joining: self.serving.state == ServingState::Undecided
                 || !self.serving.has_probed_peers
+                // After a restart, the node would wait for all members again.
+                || self.rt.core() == 0 && self.serving.is_stored_as_awaiting
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
             no_quorum: self.is_cut_off(),

@@ -267,8 +267,9 @@ fn a_node_with_a_different_member_list_serves_nothing() {
         let mut cluster = two_members(seed, 1);
         fill(&cluster, A, "w=1", KEYS);
         cluster.world.kill(ip_of(C));
-        // Only B is started with a third member in its flags, twice.
+        // Only B is started with `-reform` and a third member in its flags, twice.
         cluster.members = 3;
+        cluster.reforms = true;
         for _ in 0..2 {
             cluster.boot(B);
             cluster.assert_refuses(B, "has another list of members");
@@ -289,6 +290,7 @@ fn a_member_removed_by_flags_does_not_resurrect_deleted_keys() {
     for members in [2, 3] {
         (A..=C).for_each(|node| cluster.stop(node));
         cluster.members = members;
+        cluster.reforms = true;
         (A..members).for_each(|node| cluster.boot(node));
         cluster.world.run_for(SETTLE_TIME);
     }

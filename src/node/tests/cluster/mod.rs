@@ -258,13 +258,13 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
             cluster.world.run_for(Duration::from_millis(50));
         }
         assert!(announced.get(), "SEED={seed}");
-        // If no peer is reachable, the node serves what it has, because it cannot be distinguished from the first node
-        // of a new cluster.
+        // If no peer is reachable, the node starts, but goes on waiting for them.
         for other in [A, C] {
             cluster.world.kill(ip_of(other));
         }
         cluster.boot(B);
-        assert!(cluster.request(B, &get("/get?key=k")).starts_with("404"), "SEED={seed}");
+        let response = cluster.request(B, &get("/get?key=k"));
+        assert!(response.starts_with("503 this node waits for a:1, c:1,"), "SEED={seed}: {response}");
     }
 }
 

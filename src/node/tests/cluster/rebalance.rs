@@ -77,8 +77,8 @@ fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
     assert!(filling > 20 && alone > 0, "{filling} {alone}");
 }
 
-/// All nodes are restarted with a longer member list, and then with a shorter one. The old replicas send their rows to
-/// the new ones, even if no old replica remains a replica. Anti-entropy is not involved.
+/// All nodes are restarted with `-reform` and a longer member list, and then with a shorter one. The old replicas send
+/// their rows to the new ones, even if no old replica remains a replica. Anti-entropy is not involved.
 #[test]
 #[ignore = "long run"]
 fn restarting_with_another_member_list_rebalances_the_rows() {
@@ -93,11 +93,11 @@ fn restarting_with_another_member_list_rebalances_the_rows() {
         for (members, gone) in [(3, None), (2, Some(C))] {
             (A..=C).for_each(|node| cluster.stop(node));
             cluster.members = members;
+            cluster.reforms = true;
             if gone.is_some() && replication_factor == 1 {
                 // With N=1, the rows that only C holds would be lost with it.
                 continue;
             }
-            // Start the old members first, because a new member that starts alone cannot know that any rows exist.
             for node in A..members {
                 cluster.launch(node);
                 cluster.world.run_for(Duration::from_millis(500 * (seed / 4)));

@@ -333,7 +333,9 @@ fn a_damaged_backup_makes_its_node_repair_blocks_that_nobody_reads() {
     cluster.on_disk = true;
     let cluster = cluster.started();
     fill(&cluster, A, "w=3", KEYS);
-    cluster.world.run_for(Duration::from_secs(2));
+    // A compaction that is still due would find the damage by itself.
+    cluster.expect(A, "POST /compact", "", "20");
+    cluster.world.run_for(SETTLE_TIME);
     damage_tables(&cluster, A, "/data/shards");
     for (state, replaced) in [("failed", 0), ("damaged", usize::from(SHARDS))] {
         cluster.expect(A, &format!("POST /backup/download?name=download-1&state={state}"), "", "200");

@@ -117,7 +117,7 @@ async fn refuse_all(rt: Rt, mut net: Net, refused: Rc<Cell<usize>>) {
 #[test]
 fn an_overloaded_member_counts_as_down_and_not_as_mismatched() {
     for seed in seeds(4) {
-        let cluster = TestCluster::new(seed);
+        let cluster = TestCluster::running(seed);
         let full = cluster.world.boot(ip_of(C), 1).remove(0);
         let net = full.net(&[address(C)]).expect("listen");
         let refused = Rc::default();

@@ -1,5 +1,7 @@
 //! Tests of requests that arrive while the members of a cluster are still starting. They wait, and then succeed.
 
+mod slips;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;

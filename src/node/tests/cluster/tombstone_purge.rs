@@ -14,6 +14,7 @@ use super::watch::boot_standalone;
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::checksummed;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
@@ -110,24 +111,6 @@ fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
             assert_eq!(keys_found(&cluster, node), 0, "SEED={seed}");
             assert_eq!(warning(&cluster, node), Value::Null, "SEED={seed}");
         }
-    }
-}
-
-#[test]
-#[ignore = "long run"]
-fn one_start_without_peers_resurrects_no_key() {
-    let cluster = start_purging_cluster(0);
-    boot_standalone(&cluster, 64 << 20);
-    for at in 0..DELETED_KEYS {
-        write(&cluster, A, (&format!("gone{at}"), None), 1);
-    }
-    cluster.world.run_for(GRACE + SETTLE_TIME);
-    cluster.request(A, &post("/compact", ""));
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.boot(A);
-    cluster.world.run_for(2 * SETTLE_TIME);
-    for node in A..=C {
-        assert_eq!(keys_found(&cluster, node), 0);
     }
 }
 
@@ -503,6 +486,20 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
     assert!(received_ms() > 0);
 }
 
+/// Runs A without a cluster while `work` lasts, and leaves its `MEMBERS` as release 0.17.0 does.
+fn run_alone_like_0_17(cluster: &TestCluster, work: impl FnOnce()) {
+    cluster.world.kill(ip_of(A));
+    let mut members: Value = checksummed::decode(cluster.file(A, "MEMBERS").as_bytes(), 1).expect("it is intact");
+    members["ran_alone"] = true.into();
+    let disk = cluster.world.disk(ip_of(A));
+    let path = Path::new("/data/MEMBERS");
+    assert!(disk.remove(path));
+    boot_standalone(cluster, 64 << 20);
+    work();
+    cluster.world.kill(ip_of(A));
+    disk.write(path, &checksummed::encode(&members));
+}
+
 #[test]
 fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_deletion() {
     let mut cluster = TestCluster::new(1);
@@ -511,8 +508,7 @@ fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_dele
     cluster.repair_every = Some(Duration::from_secs(2));
     let cluster = cluster.started();
     let write_all = |value| (0..DELETED_KEYS).for_each(|at| write(&cluster, A, (&format!("gone{at}"), value), 1));
-    boot_standalone(&cluster, 64 << 20);
-    write_all(Some("old"));
+    run_alone_like_0_17(&cluster, || write_all(Some("old")));
     cluster.boot(A);
     cluster.world.run_for(Duration::from_secs(5));
     assert_eq!(keys_found(&cluster, B), DELETED_KEYS);
@@ -524,7 +520,7 @@ fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_dele
     for node in B..=C {
         cluster.request(node, &post("/compact", ""));
     }
-    boot_standalone(&cluster, 64 << 20);
+    run_alone_like_0_17(&cluster, || ());
     cluster.boot(A);
     cluster.world.run_for(Duration::from_secs(5));
     assert_eq!(keys_found(&cluster, B), 0);
@@ -535,14 +531,19 @@ fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_dele
 fn an_increment_during_a_start_without_peers_resets_no_counter() {
     let mut cluster = TestCluster::new(1);
     cluster.replication_factor = 1;
-    let cluster = cluster.started();
+    let mut cluster = cluster.started();
     let keys: Vec<String> = (0..8).map(|at| format!("k{at}")).collect();
     keys.iter().for_each(|key| write(&cluster, A, (key, Some("1000")), 1));
-    boot_standalone(&cluster, 64 << 20);
-    for key in &keys {
-        let version = cluster.expect(A, &format!("POST /incr?key={key}"), "", "200");
-        assert_eq!(cluster.expect(A, &format!("GET /kv/{key}"), "", "200"), version);
-    }
+    // Release 0.17.0 has stored such increments with a lineage, as a cluster of one does.
+    let members = cluster.file(A, "MEMBERS");
+    cluster.members = 1;
+    cluster.reforms = true;
+    cluster.boot(A);
+    keys.iter().for_each(|key| drop(cluster.expect(A, &format!("POST /incr?key={key}"), "", "200")));
+    cluster.world.kill(ip_of(A));
+    cluster.world.disk(ip_of(A)).write(Path::new("/data/MEMBERS"), members.as_bytes());
+    (cluster.members, cluster.reforms) = (3, false);
+    run_alone_like_0_17(&cluster, || ());
     cluster.boot(A);
     cluster.world.run_for(Duration::from_secs(5));
     for key in &keys {

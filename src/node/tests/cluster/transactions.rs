@@ -222,6 +222,7 @@ fn a_former_replica_leaves_its_records_to_the_current_ones() {
     assert!(cluster.request(A, &txn([json!({"key": "k", "value": "v"})])).starts_with("200"));
     cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
     cluster.replication_factor = 1;
+    cluster.reforms = true;
     let cluster = cluster.started();
     cluster.world.run_for(SETTLE_TIME);
     cluster.nodes().for_each(|node| assert_eq!(cluster.metric(node, "transaction_records"), 0));

@@ -64,12 +64,8 @@ fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
 
 #[test]
 fn a_down_member_does_not_block_conditional_writes() {
-    let cluster = with_majorities(1);
-    cluster.boot(A);
-    cluster.boot(B);
-    cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-    cluster.wait_for_health(B, "{\"name\":\"a:1\",\"state\":\"up\"}");
-    // No node has ever been in contact with C.
+    let cluster = with_majorities(1).started();
+    cluster.stop(C);
     assert_eq!(cluster.request(A, &put_with("if=absent", "k", "1")), "200 OK");
     assert!(
         cluster.request(A, &put_with("if=any&w=1", "k", "2")).starts_with("400 a conditional write needs a majority")

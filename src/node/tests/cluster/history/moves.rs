@@ -107,7 +107,12 @@ fn with_history() -> TestCluster {
     cluster.started()
 }
 
-/// Stops all nodes, starts the members of the settings, and gives them time to fetch their past.
+/// Stops all nodes, starts the members of the settings with `-reform`, and gives them time to fetch their past.
+fn reform(cluster: &mut TestCluster) {
+    cluster.reforms = true;
+    restart_members(cluster);
+}
+
 fn restart_members(cluster: &TestCluster) {
     cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
     for node in 0..cluster.members {
@@ -120,6 +125,7 @@ fn restart_members(cluster: &TestCluster) {
 fn a_wrong_replication_factor_on_one_member_erases_nothing() {
     let mut cluster = with_history();
     let at = overwrite_all(&cluster);
+    cluster.reforms = true;
     for replication_factor in [2, 3] {
         cluster.replication_factor = replication_factor;
         cluster.boot(C);
@@ -132,6 +138,7 @@ fn a_wrong_replication_factor_on_one_member_erases_nothing() {
 fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
     let (mut cluster, _) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
+    cluster.reforms = true;
     for members in [2, 4] {
         cluster.members = members;
         cluster.boot(B);
@@ -145,12 +152,12 @@ fn history_follows_its_keys_when_all_members_have_other_settings() {
     let mut cluster = with_history();
     let before = overwrite_all(&cluster);
     (cluster.replication_factor, cluster.quorum) = (1, 1);
-    restart_members(&cluster);
+    reform(&mut cluster);
     assert_all_old(&cluster, A, before, "all");
     // Only one member has each of these rows, so B and C must fetch those of A.
     let between = overwrite_all(&cluster);
     cluster.replication_factor = 3;
-    restart_members(&cluster);
+    reform(&mut cluster);
     cluster.world.kill(ip_of(A));
     cluster.world.run_for(Duration::from_secs(5));
     for at in [before, between] {
@@ -159,11 +166,27 @@ fn history_follows_its_keys_when_all_members_have_other_settings() {
 }
 
 #[test]
+fn history_outlasts_a_move_of_all_members_that_begins_with_a_typo() {
+    let (mut cluster, rules_of_d) = with_one_member_without_history();
+    rules_of_d.set(rules(HOUR));
+    cluster.world.run_for(Duration::from_secs(5));
+    let at = overwrite_all(&cluster);
+    cluster.identities.iter_mut().for_each(|member| member.name.replace_range(2.., "2"));
+    cluster.nodes().for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.identities[usize::from(D)].name.push('0');
+    (A..=C).for_each(|node| cluster.boot(node));
+    assert!(cluster.expect_error(A, "/kv/k0", 503, "joining").contains("waits for d:20,"));
+    cluster.identities[usize::from(D)].name.pop();
+    restart_members(&cluster);
+    assert_all_old(&cluster, A, at, "all");
+}
+
+#[test]
 fn history_outlasts_a_list_that_omits_fewer_than_half_of_the_replicas() {
     let mut cluster = with_history();
     let at = overwrite_all(&cluster);
     cluster.members = 2;
-    restart_members(&cluster);
+    reform(&mut cluster);
     assert_all_old(&cluster, A, at, "all");
 }
 
@@ -184,7 +207,7 @@ fn other_settings_show_no_past_of_which_one_member_has_lost_its_part() {
             cluster.keep_history(HOUR);
             cluster.replication_factor = 3;
         }
-        restart_members(&cluster);
+        reform(&mut cluster);
         cluster.expect_error(A, &format!("/scan?prefix=k&at={at}"), 410, "no_history");
         assert!(cluster.logged(A, "the settings have changed the replicas of its keys"));
     }

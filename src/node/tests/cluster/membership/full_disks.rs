@@ -64,7 +64,7 @@ fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
 
 #[test]
 fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
-    assert_broken_only_by(Bug::RepeatedReadAsksFew, |seed| {
+    let starts_no_round = |seed| {
         let cluster = three_members(seed);
         cluster.restart_with_reserves();
         cluster.make_full(A);
@@ -85,7 +85,9 @@ fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
             // A repair goes to one of them, but a round needs the promises of both.
             before[0] == after[0] || before[1] == after[1]
         })
-    });
+    };
+    // The bug does not show in every world.
+    assert_broken_only_by(Bug::RepeatedReadAsksFew, |last_seed| (0..=last_seed).all(starts_no_round));
 }
 
 #[test]
@@ -246,7 +248,8 @@ fn slices_that_are_owed_to_a_full_member_hold_up_the_first_change() {
     cluster.stop(A);
     cluster.members = 2;
     cluster.boot(B);
-    cluster.make_full(B);
+    cluster.leave_free(B, 256 << 10);
+    cluster.world.run_for(SETTLE_TIME);
     [A, C].into_iter().for_each(|node| cluster.boot(node));
     cluster.world.run_for(SETTLE_TIME);
     let answer = cluster.request(A, &post("/cluster", ADD_C));

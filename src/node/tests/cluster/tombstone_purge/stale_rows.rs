@@ -1,7 +1,6 @@
 //! Tests of the rows that former replicas keep after a change of the settings.
 
 use super::*;
-use crate::base::checksummed;
 use crate::cluster::ring::Topology;
 
 const SHORT_GRACE: Duration = Duration::from_secs(10);
@@ -18,6 +17,13 @@ fn start(members: u16, replication_factor: u16) -> TestCluster {
     cluster
 }
 
+/// Restarts these nodes with `-reform`, which allows any settings, and the given N.
+fn reform_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: usize) {
+    cluster.reforms = true;
+    assert_eq!(restart_with(cluster, nodes, replication_factor), 0);
+    cluster.reforms = false;
+}
+
 /// Restarts these nodes with the given N in their settings. Returns how many refuse that for their stale rows.
 fn restart_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: usize) -> usize {
     cluster.replication_factor = replication_factor;
@@ -27,7 +33,9 @@ fn restart_with(cluster: &mut TestCluster, nodes: &[u16], replication_factor: us
     }
     cluster.world.run_for(Duration::from_secs(4));
     let results = nodes.iter().map(|node| format!("{:?}", cluster.setup(*node).core_results.take()));
-    results.filter(|results| results.contains("could bring deleted keys back")).count()
+    let refusals: Vec<String> = results.filter(|results| results.contains("Err")).collect();
+    assert!(refusals.iter().all(|refusal| refusal.contains("could bring deleted keys back")), "{refusals:?}");
+    refusals.len()
 }
 
 /// Deletes half of the keys, and lets these nodes purge what they may.
@@ -52,11 +60,11 @@ fn a_member_removes_its_stale_rows_before_it_regains_their_slices() {
     // The second way begins with a mistake in one member's settings.
     for starts in [&[(&[A, B, C][..], 3)][..], &[(&[C], 3), (&[C], 2)]] {
         let mut cluster = start(3, 3);
-        restart_with(&mut cluster, &[A, B, C], 2);
+        reform_with(&mut cluster, &[A, B, C], 2);
         delete_half(&cluster, &[A, B, C]);
         assert_eq!(cluster.metric(A, "tombstones"), 0);
         for (nodes, n) in starts {
-            assert_eq!(restart_with(&mut cluster, nodes, *n), 0);
+            reform_with(&mut cluster, nodes, *n);
         }
         assert_all_find(&cluster, DELETED_KEYS / 2);
     }
@@ -66,7 +74,7 @@ fn a_member_removes_its_stale_rows_before_it_regains_their_slices() {
 #[ignore = "long run"]
 fn a_voted_change_removes_stale_rows_first() {
     let mut cluster = start(3, 3);
-    restart_with(&mut cluster, &[A, B, C], 2);
+    reform_with(&mut cluster, &[A, B, C], 2);
     delete_half(&cluster, &[A, B, C]);
     let change = r#"{"set":{"n":3}}"#;
     assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
@@ -80,31 +88,31 @@ fn a_voted_change_removes_stale_rows_first() {
 fn the_only_copy_is_taken_back_after_a_moment_or_from_a_name_that_never_started() {
     for (nodes, pause) in [(&[A, B, C][..], Duration::ZERO), (&[A, B], SHORT_GRACE)] {
         let mut cluster = start(2, 2);
-        restart_with(&mut cluster, &[A, B], 1);
+        reform_with(&mut cluster, &[A, B], 1);
         cluster.world.run_for(SHORT_GRACE);
         cluster.members = 3;
-        restart_with(&mut cluster, nodes, 1);
+        reform_with(&mut cluster, nodes, 1);
         cluster.world.run_for(pause);
         cluster.world.kill(ip_of(C));
         cluster.members = 2;
-        assert_eq!(restart_with(&mut cluster, &[A, B], 1), 0);
+        reform_with(&mut cluster, &[A, B], 1);
         assert_all_find(&cluster, DELETED_KEYS);
     }
 }
 
 #[test]
 fn old_rows_that_no_member_can_replace_are_refused_and_both_ways_out_work() {
-    let mut cluster = start(2, 1);
-    cluster.members = 3;
-    restart_with(&mut cluster, &[A, B, C], 1);
+    let mut cluster = start(3, 1);
+    let move_to = |cluster: &mut TestCluster, port: &str| {
+        cluster.identities.iter_mut().for_each(|member| member.name.replace_range(2.., port));
+        restart_with(cluster, &[A, B, C], 1)
+    };
+    assert_eq!(move_to(&mut cluster, "2"), 0);
     cluster.world.run_for(SHORT_GRACE);
-    for (members, reforms) in [(3, false), (2, true)] {
-        cluster.world.kill(ip_of(C));
-        cluster.members = 2;
-        assert!(restart_with(&mut cluster, &[A, B], 1) > 0);
-        cluster.members = members;
+    for (port, reforms) in [("2", false), ("1", true)] {
+        assert!(move_to(&mut cluster, "1") > 0);
         cluster.reforms = reforms;
-        assert_eq!(restart_with(&mut cluster, &Vec::from_iter(0..members), 1), 0);
+        assert_eq!(move_to(&mut cluster, port), 0);
         assert_all_find(&cluster, DELETED_KEYS);
     }
 }
@@ -117,10 +125,10 @@ fn the_only_replica_keeps_its_tombstones_until_the_former_one_has_sent_its_rows(
         let settings = config.cluster.as_mut().expect("a member");
         settings.topology = Topology::new(settings.topology.members().to_vec(), 1, 1).expect("valid");
     });
-    restart_with(&mut cluster, &[A, B], 1);
+    reform_with(&mut cluster, &[A, B], 1);
     delete_half(&cluster, &[A, B]);
     assert!(cluster.metric(A, "tombstones") + cluster.metric(B, "tombstones") > 0);
-    restart_with(&mut cluster, &[C], 1);
+    reform_with(&mut cluster, &[C], 1);
     delete_half(&cluster, &[A, B, C]);
     (A..=C).for_each(|node| assert_eq!(cluster.metric(node, "tombstones"), 0));
 }
@@ -129,7 +137,7 @@ fn the_only_replica_keeps_its_tombstones_until_the_former_one_has_sent_its_rows(
 fn a_dropped_hint_does_not_make_a_former_replica_send_its_rows() {
     let mut cluster = start(3, 3);
     cluster.adjust = Box::new(|config| config.tunables.hint_bytes_per_member_max = 0);
-    restart_with(&mut cluster, &[A, B, C], 2);
+    reform_with(&mut cluster, &[A, B, C], 2);
     let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
     let is_foreign = |key: &String| !ring.is_replica(Partitioner::UNGROUPED.hash(key.as_bytes()).slice(), NodeId(A));
     let key = (0..).map(|at| format!("k{at}")).find(is_foreign).expect("endless");
@@ -143,7 +151,7 @@ fn a_dropped_hint_does_not_make_a_former_replica_send_its_rows() {
 fn a_member_that_was_never_met_is_named_as_the_reason_why_nothing_is_purged() {
     let mut cluster = start(2, 1);
     cluster.members = 3;
-    restart_with(&mut cluster, &[A, B], 1);
+    reform_with(&mut cluster, &[A, B], 1);
     cluster.world.run_for(SHORT_GRACE);
     let purge_warning = warning(&cluster, A);
     assert_eq!((&purge_warning["reason"], &purge_warning["members"]), (&json!("member_down"), &json!(["c:1"])));
@@ -164,7 +172,7 @@ fn back_up(cluster: &TestCluster, node: u16) -> Files {
 fn a_restore_resumes_the_hand_over_that_its_backup_has_interrupted() {
     let mut cluster = start(2, 1);
     cluster.members = 3;
-    restart_with(&mut cluster, &[A, B], 1);
+    reform_with(&mut cluster, &[A, B], 1);
     for (node, files) in [A, B].map(|node| (node, back_up(&cluster, node))) {
         cluster.replace_files(node, &files);
         let identity: Value = checksummed::decode(cluster.file(node, "NODE").as_bytes(), 1).unwrap();
@@ -190,7 +198,7 @@ fn a_backup_has_no_record_that_a_restore_would_falsify() {
 /// Runs A and B with a list whose third member never starts. Then it empties B, and starts all with the right list.
 fn assert_no_loss_when_b_is_emptied(cluster: &mut TestCluster, third_name: &str) {
     cluster.identities[usize::from(C)].name = third_name.to_owned();
-    restart_with(cluster, &[A, B], 1);
+    reform_with(cluster, &[A, B], 1);
     cluster.world.run_for(SHORT_GRACE);
 
     cluster.identities[usize::from(C)].name = "c:1".to_owned();
@@ -261,7 +269,7 @@ fn members_return_to_their_former_addresses() {
 #[test]
 fn a_move_that_also_replaces_a_lost_member_removes_no_last_copy() {
     let mut cluster = start(3, 3);
-    restart_with(&mut cluster, &[A, B, C], 1);
+    reform_with(&mut cluster, &[A, B, C], 1);
     cluster.world.run_for(SHORT_GRACE);
     cluster.wipe(C, 202);
     for member in &mut cluster.identities {
@@ -283,7 +291,7 @@ fn the_advice_for_a_name_that_was_never_met_is_to_correct_the_list() {
     for (members, name) in [(1, "b:1"), (2, "c:1")] {
         let mut cluster = start(members, 1);
         cluster.members += 1;
-        restart_with(&mut cluster, &Vec::from_iter(0..members), 1);
+        reform_with(&mut cluster, &Vec::from_iter(0..members), 1);
         for change in [json!({"remove": [name]}), json!({"remove": [name], "lost": [name]})] {
             let refusal = cluster.request(A, &post("/cluster", &change.to_string()));
             assert!(refusal.contains("correct -peers"), "{refusal}");
@@ -293,15 +301,14 @@ fn the_advice_for_a_name_that_was_never_met_is_to_correct_the_list() {
 }
 
 #[test]
-fn a_member_that_runs_alone_with_a_damaged_list_warns_and_keeps_its_tombstones() {
+fn a_member_with_a_damaged_list_does_not_run_alone() {
     let mut cluster = start(2, 2);
     cluster.stop(A);
     cluster.world.disk(ip_of(A)).write(Path::new("/data/MEMBERS"), b"damaged");
     cluster.adjust = Box::new(|config| config.cluster = None);
-    cluster.boot(A);
-    delete_half(&cluster, &[A]);
-    assert_eq!(cluster.metric(A, "tombstones"), DELETED_KEYS as u64 / 2);
-    assert!(cluster.logged(A, "/data/MEMBERS: ") && cluster.logged(A, "runs alone"));
+    cluster.launch(A);
+    cluster.world.run_for(Duration::from_secs(1));
+    assert!(cluster.start_error(A).is_some_and(|error| error.contains("/data/MEMBERS: ")));
     assert_eq!(cluster.file(A, "MEMBERS"), "damaged");
 }
 
