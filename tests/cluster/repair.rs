@@ -35,7 +35,8 @@ fn repair_waits_for_a_node_that_restarts() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = listener.local_addr().expect("it has one").to_string();
     let status = |running: bool, ended_ms: &str| {
-        format!(r#"{{"running":{running},"remaining_bytes":0,"full_began_ms":5,"full_ended_ms":{ended_ms}}}"#)
+        let remaining = r#""remaining_bytes":0,"routine_remaining_bytes":0"#;
+        format!(r#"{{"running":{running},{remaining},"full_began_ms":5,"full_ended_ms":{ended_ms}}}"#)
     };
     // The node ends three connections without an answer, and has then finished the pass.
     let answers = [Some(status(true, "null")), None, None, None, Some(status(false, "9"))];
