@@ -118,7 +118,7 @@ fn a_half_done_pull_is_completed() {
         }
         assert!(metric(&nodes[2], "pulled_bytes") > 0);
         stop(nodes);
-        assert_exports_listing(dir, &["3/data"], &rows);
+        assert_exports_listing(dir, &["3/data -partial"], &rows);
         for node in &members(dir, "3") {
             assert_matches_listing(node, "?r=3", &rows);
         }
