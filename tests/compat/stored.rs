@@ -381,6 +381,20 @@ fn three_nodes_with_a_mistyped_member() {
     });
 }
 
+/// Members were stopped while they waited for a single node to join them, or for a mistyped name.
+#[test]
+#[ignore = "long run"]
+fn three_nodes_that_waited_for_a_member() {
+    for name in ["three-waiting", "three-readdressed"] {
+        for_each_format(name, |dir, rows| {
+            let _turn = lock_ports();
+            for node in &members(dir, "3") {
+                wait_until("served", || compare(node, "", &rows));
+            }
+        });
+    }
+}
+
 /// The first member has an unfinished repair that an operator has asked for.
 #[test]
 #[ignore = "long run"]

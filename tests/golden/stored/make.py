@@ -386,6 +386,30 @@ def three_mistyped(place):
     return "two members with one copy of each key, which list a third with a mistyped port; ended by SIGKILL", lines
 
 
+def three_waiting(place: str) -> tuple[str, list[str]]:
+    single = Node(f"{place}/1", {})
+    lines = found(PORTS[0], certain(fill(PORTS[:1], random.Random(28), "one", 100)))
+    single.end(signal.SIGTERM)
+    settings = {"KVSTORE_PEERS": ",".join(f"localhost:{port}" for port in PORTS)}
+    for node in [Node(f"{place}/{at + 1}", settings, PORTS[at]) for at in (1, 2)]:
+        node.end(signal.SIGKILL)
+    with open(f"{place}/2/data/MEMBERS") as file:
+        assert "awaits_all" in file.read()
+    return "a single node, and two empty members that have waited for it", lines
+
+
+def three_readdressed(place: str) -> tuple[str, list[str]]:
+    nodes = members(place, {})
+    lines = found(PORTS[0], certain(fill(PORTS, random.Random(29), "all", 100)))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    peers = ",".join(f"localhost:{port}" for port in [*PORTS[:2], PORTS[2] + 1])
+    Node(f"{place}/1", {"KVSTORE_PEERS": peers}).end(signal.SIGTERM)
+    with open(f"{place}/1/data/MEMBERS") as file:
+        assert "moving" in file.read()
+    return "three members with three copies; the first was last started with another port for the third", lines
+
+
 def three_repairing(place):
     def has_stored_the_request(path):
         with open(path) as file:
@@ -653,4 +677,5 @@ if __name__ == "__main__":
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
     ones += [one_grace, one_watched, one_runs, one_runs_transactions]
-    main([*ones, *threes, three_history, three_mistyped, three_starting, three_repairing])
+    starts = [three_waiting, three_readdressed]
+    main([*ones, *threes, three_history, three_mistyped, three_starting, three_repairing, *starts])
