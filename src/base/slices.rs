@@ -136,21 +136,18 @@ impl Default for Slices {
 /// The JSON form is the serialized bytes in hex, or the empty string for the empty set.
 impl serde::Serialize for Slices {
     fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let bytes = self.to_bytes().into_iter().filter(|_| !self.is_empty());
-        to.serialize_str(&bytes.map(|byte| format!("{byte:02x}")).collect::<String>())
+        if self.is_empty() { to.serialize_str("") } else { to.serialize_str(&hex::encode(self.to_bytes())) }
     }
 }
 
 impl<'de> serde::Deserialize<'de> for Slices {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Slices, D::Error> {
         let text = String::deserialize(from)?;
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
-        match bytes.and_then(|bytes| bytes.try_into().ok()) {
-            _ if text.is_empty() => Ok(Slices::NONE),
-            Some(bytes) if text.len() == 2 * SLICES_BYTES => Ok(Slices::from_bytes(&bytes)),
-            _ => Err(serde::de::Error::custom("invalid set of slices")),
+        let mut bytes = [0; SLICES_BYTES];
+        if !text.is_empty() {
+            hex::decode_to_slice(text, &mut bytes).map_err(|_| serde::de::Error::custom("invalid set of slices"))?;
         }
+        Ok(Slices::from_bytes(&bytes))
     }
 }
 

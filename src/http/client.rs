@@ -9,6 +9,8 @@ use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
 use super::Method;
 use super::chunked::Chunked;
 use super::fields;
@@ -49,17 +51,9 @@ pub(crate) fn request(
 
 /// Appends `text`, encoded so that the server's query decoder gives it back.
 pub(crate) fn put_query_value(out: &mut String, text: &[u8]) {
-    for &byte in text {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' | b'/' => {
-                out.push(char::from(byte));
-            }
-            _ => {
-                let digit = |bits: u8| char::from(b"0123456789ABCDEF"[usize::from(bits)]);
-                out.extend(['%', digit(byte >> 4), digit(byte & 15)]);
-            }
-        }
-    }
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'/');
+    out.extend(percent_encode(text, ESCAPED));
 }
 
 /// An incremental parser for the responses of one connection.

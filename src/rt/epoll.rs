@@ -1,10 +1,12 @@
 //! An epoll set, and the events that it last reported.
 
-#![expect(unsafe_code, reason = "epoll has no safe wrapper")]
+#![expect(unsafe_code, reason = "rustix cannot choose epoll_pwait2 at run time, and a bench hooks libc's epoll_ctl")]
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
+
+use rustix::event::epoll;
 
 /// The maximum number of events from one wait, so that a core's sockets cannot starve its other tasks.
 const EVENTS_MAX: usize = 256;
@@ -25,16 +27,8 @@ pub(super) struct Epoll {
 
 impl Epoll {
     pub(super) fn new() -> io::Result<Epoll> {
-        // SAFETY: no pointers; a fresh descriptor is returned or -1.
-        let set = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
-        if set < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Epoll {
-            // SAFETY: just created, owned by nobody else.
-            set: unsafe { OwnedFd::from_raw_fd(set) },
-            ready_events: Vec::with_capacity(EVENTS_MAX),
-        })
+        let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        Ok(Epoll { set, ready_events: Vec::with_capacity(EVENTS_MAX) })
     }
 
     /// Adds, modifies or removes the registration of `fd`. `change` is one of `EPOLL_CTL_*`.

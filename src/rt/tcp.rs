@@ -1,13 +1,15 @@
 //! TCP sockets for use with epoll: non-blocking, close-on-exec, and with Nagle's algorithm disabled.
 
-#![expect(unsafe_code, reason = "accept4 and raw system calls have no safe wrapper")]
+#![expect(unsafe_code, reason = "rustix has no TCP_INFO, and cannot act on descriptors that it does not borrow")]
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{RecvFlags, SendFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
@@ -72,19 +74,8 @@ pub(super) fn connect(to: SocketAddr) -> io::Result<Socket> {
     }
 }
 
-pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)> {
-    let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-    // SAFETY: storage and length are the pair socket2 prepared for exactly this; the descriptor returned is
-    // owned by nobody else.
-    let (socket, addr) = unsafe {
-        SockAddr::try_init(|storage, len| {
-            let fd = libc::accept4(listener, storage.cast(), len, flags);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            Ok(OwnedFd::from_raw_fd(fd))
-        })
-    }?;
+pub(super) fn accept_one(listener: &Socket) -> io::Result<(TcpStream, SocketAddr)> {
+    let (socket, addr) = listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
     record_descriptor(socket.as_raw_fd());
     let addr = addr.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     Ok((TcpStream::from(socket), addr))
@@ -93,34 +84,21 @@ pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)>
 /// Reads from a socket. It bypasses glibc's `recv`, which spends two atomic operations on thread cancellation.
 #[inline]
 pub(super) fn recv(socket: &TcpStream, buf: &mut [u8]) -> io::Result<usize> {
-    let fd = socket.as_raw_fd();
-    let len = buf.len();
-    let bytes = buf.as_mut_ptr();
-    // SAFETY: the kernel writes at most `len` bytes, and no address is asked for.
-    let count = unsafe { libc::syscall(libc::SYS_recvfrom, fd, bytes, len, 0, 0_usize, 0_usize) };
-    usize::try_from(count).map_err(|_| io::Error::last_os_error())
+    let (count, _) = rustix::net::recv(socket, buf, RecvFlags::empty())?;
+    Ok(count)
 }
 
 /// Writes to a socket, bypassing glibc as [`recv`] does. A vanished peer is an error, not a signal.
 #[inline]
 pub(super) fn send(socket: &TcpStream, buf: &[u8]) -> io::Result<usize> {
-    let fd = socket.as_raw_fd();
-    let len = buf.len();
-    let bytes = buf.as_ptr();
-    let flags = libc::MSG_NOSIGNAL;
-    // SAFETY: the kernel reads at most `len` bytes, and no address is given.
-    let count = unsafe { libc::syscall(libc::SYS_sendto, fd, bytes, len, flags, 0_usize, 0_usize) };
-    usize::try_from(count).map_err(|_| io::Error::last_os_error())
+    Ok(rustix::net::send(socket, buf, SendFlags::NOSIGNAL)?)
 }
 
 /// Returns the flags of poll(2) for input, its end and errors, without waiting.
-pub(super) fn poll_input(socket: &TcpStream) -> io::Result<i16> {
-    let mut entry = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLIN | libc::POLLRDHUP, revents: 0 };
-    // SAFETY: the kernel accesses one entry, which outlives the call.
-    if unsafe { libc::poll(&raw mut entry, 1, 0) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(entry.revents)
+pub(super) fn poll_input(socket: &TcpStream) -> io::Result<PollFlags> {
+    let mut entries = [PollFd::new(socket, PollFlags::IN | PollFlags::RDHUP)];
+    poll(&mut entries, Some(&Timespec::default()))?;
+    Ok(entries[0].revents())
 }
 
 /// True if the peer has left several packets unanswered, and has acknowledged nothing for `timeout`.
@@ -193,7 +171,7 @@ mod tests {
         listener.set_nonblocking(false).unwrap();
         let [(_slow, to_slow), (vanished, to_vanished)] = [(); 2].map(|()| {
             let client = TcpStream::connect(listener.local_addr().unwrap().as_socket().unwrap()).unwrap();
-            (Socket::from(client), accept_one(listener.as_raw_fd()).unwrap().0)
+            (Socket::from(client), accept_one(&listener).unwrap().0)
         });
         assert!(socket2::SockRef::from(&to_vanished).keepalive().unwrap());
         while send(&to_slow, &[0; 1 << 16]).is_ok() {}
@@ -218,7 +196,7 @@ mod tests {
         let addr = listener.local_addr().expect("bound").as_socket();
         let client = TcpStream::connect(addr.expect("TCP")).expect("connect");
         let (mut socket, peer) = loop {
-            match accept_one(listener.as_raw_fd()) {
+            match accept_one(&listener) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => break done.expect("one waits"),
             }
@@ -227,8 +205,6 @@ mod tests {
         assert!(socket.nodelay().expect("TCP"));
         let error = socket.read(&mut [0]).expect_err("nothing was sent");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
-        // SAFETY: asks for the flags of an open descriptor.
-        let flags = unsafe { libc::fcntl(socket.as_raw_fd(), libc::F_GETFD) };
-        assert_eq!(flags & libc::FD_CLOEXEC, libc::FD_CLOEXEC);
+        assert_eq!(rustix::io::fcntl_getfd(&socket), Ok(rustix::io::FdFlags::CLOEXEC));
     }
 }

@@ -7,6 +7,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rustix::process::geteuid;
+
 /// An exclusive lock on a directory, held until this is dropped or the process ends.
 pub(crate) struct Claim {
     _dir: File,
@@ -109,7 +111,7 @@ pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
             return Ok(());
         }
         match std::os::unix::fs::lchown(path, Some(user), Some(group)) {
-            Err(error) if error.kind() != ErrorKind::PermissionDenied || is_root() => {
+            Err(error) if error.kind() != ErrorKind::PermissionDenied || geteuid().is_root() => {
                 let why = format!("cannot give {} the owner {user}:{group}: {error}", path.display());
                 Err(io::Error::new(error.kind(), why))
             }
@@ -121,13 +123,7 @@ pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
 /// Returns the user and group that own `dir`, if this process runs as root and the owner is another user.
 pub(crate) fn other_owner_if_root(dir: &Path) -> Option<(u32, u32)> {
     let found = fs::metadata(dir).ok()?;
-    if is_root() && found.uid() != 0 { Some((found.uid(), found.gid())) } else { None }
-}
-
-#[expect(unsafe_code, reason = "geteuid has no safe wrapper")]
-fn is_root() -> bool {
-    // SAFETY: the call has no arguments.
-    unsafe { libc::geteuid() == 0 }
+    if geteuid().is_root() && found.uid() != 0 { Some((found.uid(), found.gid())) } else { None }
 }
 
 /// Calls `action` for everything below `path`, and then for `path`. Symbolic links are not followed.

@@ -103,7 +103,7 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
             found.push((at, format!("std::sync::{name}")));
         }
     }
-    for word in ["glommio", "libc", "memmap2", "socket2", "signal_hook", "Instant::now", "SystemTime::now"] {
+    for word in ["glommio", "libc", "rustix", "memmap2", "socket2", "signal_hook", "Instant::now", "SystemTime::now"] {
         for (at, _) in source.code.match_indices(word) {
             let alone = !source.code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
             if alone {

@@ -1,12 +1,12 @@
 //! Wakes a core from any thread: with a flag while the core is awake, and with an eventfd while it sleeps.
 
-#![expect(unsafe_code, reason = "eventfd has no safe wrapper")]
-
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
+
+use rustix::event::{EventfdFlags, eventfd};
 
 /// A wake-up signal for one core, which any thread can trigger.
 pub(super) struct Alarm {
@@ -20,17 +20,8 @@ pub(super) struct Alarm {
 
 impl Alarm {
     pub(super) fn new() -> io::Result<Alarm> {
-        // SAFETY: no pointers; a fresh descriptor is returned or -1.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Alarm {
-            // SAFETY: just created, owned by nobody else.
-            fd: unsafe { OwnedFd::from_raw_fd(fd) },
-            triggered: AtomicBool::new(false),
-            asleep: AtomicBool::new(false),
-        })
+        let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Alarm { fd, triggered: AtomicBool::new(false), asleep: AtomicBool::new(false) })
     }
 
     /// Clears the alarm. The caller must then check the condition that it waits for once more.
@@ -50,8 +41,8 @@ impl Alarm {
     }
 
     pub(super) fn make_readable(&self) {
-        // SAFETY: no pointers. The call fails only when the counter is full, and then the descriptor is readable.
-        unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
+        // The call fails only when the counter is full, and then the descriptor is readable.
+        rustix::io::write(&self.fd, &1_u64.to_ne_bytes()).unwrap_or_default();
     }
 
     pub(super) fn is_asleep(&self) -> bool {
@@ -68,9 +59,8 @@ impl Alarm {
 
     /// Makes the descriptor unreadable again. An edge-triggered epoll set does not need this.
     pub(super) fn drain(&self) {
-        let mut count = 0;
-        // SAFETY: `count` lives across the call, which fails only when there is nothing to read.
-        unsafe { libc::eventfd_read(self.fd.as_raw_fd(), &raw mut count) };
+        // The call fails only when there is nothing to read.
+        rustix::io::read(&self.fd, &mut [0; 8]).unwrap_or_default();
     }
 }
 

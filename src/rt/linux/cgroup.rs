@@ -8,13 +8,9 @@
 //! | memory, above which the process is slowed down | `memory.high` | none |
 //! | CPU time | `cpu.max` | `cpu.cfs_quota_us` of each `cpu.cfs_period_us` |
 
-#![expect(unsafe_code, reason = "a system call without pointers")]
-
 pub(super) mod spare;
 
 use std::path::{Path, PathBuf};
-
-use super::usage::memory_page_bytes;
 
 /// The files with the memory above which the process is killed. In version 1, `memory.stat` also covers the ancestor
 /// groups that a container cannot see.
@@ -89,9 +85,8 @@ fn lowest_quota(groups: &[PathBuf]) -> Option<CpuQuota> {
 }
 
 fn host_memory_bytes() -> u64 {
-    // SAFETY: no pointers.
-    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
-    pages.unsigned_abs() * memory_page_bytes() as u64
+    let host = rustix::system::sysinfo();
+    host.totalram * u64::from(host.mem_unit)
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]

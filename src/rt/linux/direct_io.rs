@@ -3,16 +3,16 @@
 //! All files are written in pages of [`DISK_PAGE_BYTES`]. Where direct I/O is refused, or needs larger units than
 //! that, the same pages go through the page cache and are followed by the same syncs.
 
-#![expect(unsafe_code, reason = "statx and fcntl have no safe wrapper")]
 #![expect(clippy::disallowed_methods, reason = "files are rt's business")]
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::ops::{Deref, DerefMut, Range};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+
+use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
 
 use super::error::StartError;
 use super::paths;
@@ -81,31 +81,15 @@ impl DerefMut for Buf {
 /// Turns direct I/O on for `file`, and returns the unit in which it can be read.
 pub(super) fn enable(file: &File) -> io::Result<u64> {
     let sector = sector_bytes(required_alignment(file))?;
-    let fd = file.as_raw_fd();
-    // SAFETY: no pointers, and the descriptor is open.
-    let result = unsafe {
-        let flags = libc::fcntl(fd, libc::F_GETFL);
-        libc::fcntl(fd, libc::F_SETFL, flags | libc::O_DIRECT)
-    };
-    match result {
-        0 => Ok(sector),
-        _ => Err(io::Error::last_os_error()),
-    }
+    fcntl_setfl(file, fcntl_getfl(file)? | OFlags::DIRECT)?;
+    Ok(sector)
 }
 
 /// The alignment that direct I/O needs in the file and in memory. Kernels before 6.1 and some file systems do not say.
 fn required_alignment(file: &File) -> Option<(u32, u32)> {
-    let fd = file.as_raw_fd();
-    let mask = libc::STATX_DIOALIGN;
-    // SAFETY: plain numbers, which stay zero unless the kernel fills them in; the path ends in a zero.
-    let stat = unsafe {
-        let mut stat: libc::statx = std::mem::zeroed();
-        let path = c"".as_ptr();
-        let flags = libc::AT_EMPTY_PATH;
-        libc::syscall(libc::SYS_statx, fd, path, flags, mask, &raw mut stat);
-        stat
-    };
-    (stat.stx_mask & mask != 0).then_some((stat.stx_dio_offset_align, stat.stx_dio_mem_align))
+    let stat = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+    let is_known = stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
+    is_known.then_some((stat.stx_dio_offset_align, stat.stx_dio_mem_align))
 }
 
 /// Returns the smallest unit of a read. Units below a page save I/O, because a table block seldom lies within one page.

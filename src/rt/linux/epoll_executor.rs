@@ -8,7 +8,7 @@
 //! The state is thread-local and is never dropped: a task that is unfinished when the core ends is leaked, as with
 //! glommio, and does not run its destructors halfway through an operation.
 
-#![expect(unsafe_code, reason = "ppoll has no safe wrapper")]
+#![expect(unsafe_code, reason = "the polled descriptors are not borrowed, and a bench hooks libc's ppoll")]
 #![expect(clippy::disallowed_types, reason = "wake-ups cross threads")]
 #![expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 

@@ -4,8 +4,6 @@
 //! direct reads do. Every other operation runs on one of the core's I/O threads. glommio's own files are not used
 //! (docs/decisions/0019-files.md).
 
-#![expect(unsafe_code, reason = "fallocate and fadvise have no safe wrapper")]
-
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::ops::Deref;
@@ -13,6 +11,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::direct_io::{self, Buf};
 use super::io_threads::{Pool, Queue};
@@ -224,13 +224,8 @@ impl File {
     }
 
     pub(in crate::rt) async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let len = libc::off_t::try_from(bytes).map_err(|_| ErrorKind::FileTooLarge)?;
         let allocate = move |file: &std::fs::File| {
-            // SAFETY: no pointers, and the descriptor is open.
-            retry_if_interrupted(|| match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) } {
-                0 => Ok(()),
-                _ => Err(io::Error::last_os_error()),
-            })
+            retry_if_interrupted(|| Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?))
         };
         self.blocking(Queue::Data, allocate).await?;
         self.len.set(self.len.get().max(bytes));
@@ -262,10 +257,7 @@ impl File {
 /// cache, marks them clean and forgets the error. They are evicted here, or the next start would replay writes that are
 /// not on the disk and build on them.
 fn evict_on_error<T>(file: &std::fs::File, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    call().inspect_err(|_| {
-        // SAFETY: no pointers, and the descriptor is open.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-    })
+    call().inspect_err(|_| fadvise(file, 0, None, Advice::DontNeed).unwrap_or_default())
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]

@@ -4,6 +4,8 @@ use std::io;
 
 use io_uring::{IoUring, Probe, opcode};
 
+use rustix::process::Resource;
+
 use crate::rt::linux::error::StartError;
 use crate::rt::linux::preflight::{limit, read_trimmed};
 
@@ -12,7 +14,7 @@ const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
 /// Returns the reason why the io_uring backend cannot be used, if there is one. Call `prepare_process` first.
 pub(crate) fn check_io_uring() -> Result<(), StartError> {
-    let memlock = limit(libc::RLIMIT_MEMLOCK).rlim_cur;
+    let memlock = limit(Resource::Memlock);
     if memlock < MEMLOCK_BYTES_MIN {
         return Err(StartError::Memlock { limit: memlock, need: MEMLOCK_BYTES_MIN });
     }

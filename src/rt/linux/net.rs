@@ -164,7 +164,7 @@ impl Net {
         let mut empty = 0;
         while empty < self.listeners.len() {
             self.next_listener %= self.listeners.len();
-            match accept_one(self.listeners[self.next_listener].as_raw_fd()) {
+            match accept_one(&self.listeners[self.next_listener]) {
                 Ok((socket, addr)) => {
                     self.newest = socket.as_raw_fd();
                     self.highest = self.highest.max(self.newest);
@@ -289,8 +289,8 @@ impl Net {
     pub(in crate::rt) fn unread(&mut self, token: Token) -> io::Result<Unread> {
         let connection = self.connection(token)?;
         Ok(match retry_if_interrupted(|| tcp::poll_input(&connection.socket))? {
-            0 => Unread::Nothing,
-            libc::POLLIN => Unread::Bytes,
+            flags if flags.is_empty() => Unread::Nothing,
+            rustix::event::PollFlags::IN => Unread::Bytes,
             _ => Unread::End,
         })
     }

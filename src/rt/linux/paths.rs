@@ -1,11 +1,9 @@
 //! Blocking operations on names and on small files. Cores call them on an I/O thread.
 
-#![expect(unsafe_code, reason = "renameat2 has no safe wrapper")]
-
-use std::ffi::CString;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::usage::space;
 use crate::rt::{blocking_fs, dir_guard};
@@ -68,16 +66,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Atomically swaps two paths.
 pub(super) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
-    let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
-    let (from, to) = (name(one)?, name(other)?);
-    let here = libc::AT_FDCWD;
-    // SAFETY: both names end in a zero, live until the call returns, and are only read.
-    let done =
-        unsafe { libc::syscall(libc::SYS_renameat2, here, from.as_ptr(), here, to.as_ptr(), libc::RENAME_EXCHANGE) };
-    match done {
-        0 => Ok(()),
-        _ => Err(with_context("exchange", one, &io::Error::last_os_error())),
-    }
+    renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)
+        .map_err(|error| with_context("exchange", one, &error.into()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]

@@ -1,17 +1,23 @@
 //! Resource limits and properties of the host, which are checked and set before the first core starts.
 
-#![expect(unsafe_code, reason = "limits, signals and probes are plain system calls")]
+#![expect(unsafe_code, reason = "rustix has no signal dispositions and no tgkill")]
 
 use std::io;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use rustix::fs::Mode;
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use rustix::rand::{GetRandomFlags, getrandom};
+use rustix::thread::{CpuSet, MembarrierCommand, gettid, membarrier, sched_getaffinity, sched_setaffinity};
+
 use super::error::StartError;
 use super::io_uring_check::check_io_uring;
 
 /// What new files and folders never allow: writing by the group, and anything by other users.
-const UMASK: libc::mode_t = 0o027;
+const UMASK: Mode = Mode::WGRP.union(Mode::RWXO);
 
 /// Prepares the process for any backend, and checks that io_uring can be used. After an error the cores can still run,
 /// on the epoll backend. Call once, before any thread is started.
@@ -24,14 +30,14 @@ pub fn preflight() -> Result<(), StartError> {
 /// sets the umask so that other users cannot access new files, because an API token is no protection against a user who
 /// can read the data directly. Call once, before any thread is started.
 pub(crate) fn prepare_process() {
-    // SAFETY: no pointers, cannot fail. The first call only asks what is in force.
-    unsafe { libc::umask(libc::umask(UMASK) | UMASK) };
+    let inherited = umask(UMASK);
+    umask(inherited | UMASK);
     for signal in [libc::SIGPIPE, libc::SIGXFSZ] {
         // SAFETY: SIG_IGN is a valid disposition for both; no handler of ours exists.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
-    raise_limit(libc::RLIMIT_NOFILE);
-    raise_limit(libc::RLIMIT_MEMLOCK);
+    raise_limit(Resource::Nofile);
+    raise_limit(Resource::Memlock);
 }
 
 /// Descriptors that one core, and the process around the cores, keep open.
@@ -40,7 +46,7 @@ const DESCRIPTORS_OF_PROCESS: u64 = 32;
 
 /// How many files this process may have open (as raised by [`preflight`]); an error if too few for `cores` cores.
 pub(crate) fn check_descriptors(cores: usize) -> Result<u64, StartError> {
-    let limit = limit(libc::RLIMIT_NOFILE).rlim_cur;
+    let limit = limit(Resource::Nofile);
     let need = DESCRIPTORS_OF_PROCESS + DESCRIPTORS_PER_CORE * cores as u64;
     if limit < need {
         return Err(StartError::Descriptors { limit, need });
@@ -53,14 +59,14 @@ const DESCRIPTORS_FOR_FILES_MAX: u64 = 256;
 
 /// Connections may take descriptors below this one.
 pub(super) fn descriptors_for_connections() -> RawFd {
-    let all = limit(libc::RLIMIT_NOFILE).rlim_cur;
+    let all = limit(Resource::Nofile);
     let files = (all / 4).min(DESCRIPTORS_FOR_FILES_MAX);
     RawFd::try_from(all - files).unwrap_or(RawFd::MAX)
 }
 
 /// Tables may keep descriptors below this one, so that connections always have a quarter of all.
 pub(super) fn descriptors_for_tables() -> RawFd {
-    let all = limit(libc::RLIMIT_NOFILE).rlim_cur;
+    let all = limit(Resource::Nofile);
     let clients = RawFd::try_from(all / 4).unwrap_or(RawFd::MAX);
     descriptors_for_connections().saturating_sub(clients)
 }
@@ -96,19 +102,8 @@ pub(super) fn check_threads(count: usize) -> io::Result<()> {
 
 /// CPUs this process may run on, ascending: its affinity mask, which cpusets and taskset narrow.
 pub fn available_cpus() -> Result<Vec<usize>, StartError> {
-    // SAFETY: an all-zero cpu_set_t is the empty set; the kernel writes at most the size given.
-    let (result, set) = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        let size = size_of::<libc::cpu_set_t>();
-        (libc::sched_getaffinity(0, size, &raw mut set), set)
-    };
-    if result != 0 {
-        return Err(StartError::Cpu { cpu: 0, why: io::Error::last_os_error().to_string() });
-    }
-    Ok((0..libc::CPU_SETSIZE as usize)
-        // SAFETY: the index is below CPU_SETSIZE.
-        .filter(|&cpu| unsafe { libc::CPU_ISSET(cpu, &set) })
-        .collect())
+    let set = sched_getaffinity(None).map_err(|error| StartError::Cpu { cpu: 0, why: error.to_string() })?;
+    Ok((0..CpuSet::MAX_CPU).filter(|&cpu| set.is_set(cpu)).collect())
 }
 
 /// Returns the lowest CPU on the same physical core as `cpu`, or `cpu` itself if the kernel does not tell.
@@ -122,43 +117,33 @@ pub(crate) fn physical_core(cpu: usize) -> usize {
 /// Ties the calling thread, and the threads that it starts, to `cpu`. In a sandbox that forbids the call, they run on
 /// any CPU.
 pub(super) fn pin_to(cpu: usize) -> Result<(), StartError> {
-    // SAFETY: an all-zero cpu_set_t is the empty set, the index is within it, and the kernel only reads it.
-    let result = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        if cpu < libc::CPU_SETSIZE as usize {
-            libc::CPU_SET(cpu, &mut set);
-        }
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set)
-    };
-    let error = io::Error::last_os_error();
-    if result == 0 || matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) {
-        return Ok(());
+    let mut set = CpuSet::new();
+    if cpu < CpuSet::MAX_CPU {
+        set.set(cpu);
     }
-    let why = error.to_string();
-    Err(StartError::Cpu { cpu, why })
+    match sched_setaffinity(None, &set) {
+        Ok(()) | Err(Errno::PERM | Errno::NOSYS) => Ok(()),
+        Err(error) => Err(StartError::Cpu { cpu, why: error.to_string() }),
+    }
 }
 
 /// Without this the first sleep of the first glommio executor takes 15 to 80 ms (the kernel waits for a grace period
 /// when other threads exist). A failure costs no more than that.
 pub(super) fn register_membarrier() {
-    const REGISTER_PRIVATE_EXPEDITED: i32 = 1 << 4;
-    // SAFETY: no pointers; an unknown command is refused.
-    unsafe { libc::syscall(libc::SYS_membarrier, REGISTER_PRIVATE_EXPEDITED, 0, 0) };
+    membarrier(MembarrierCommand::RegisterPrivateExpedited).unwrap_or_default();
 }
 
 pub(super) fn thread_id() -> i32 {
-    // SAFETY: no arguments, cannot fail.
-    unsafe { libc::gettid() }
+    gettid().as_raw_pid()
 }
 
 /// A number from the operating system's generator.
 #[must_use]
 pub(crate) fn random_u64() -> u64 {
     let mut bytes = [0u8; 8];
-    // SAFETY: the buffer is as long as said. Up to 256 bytes are delivered whole once the kernel's generator is
-    // seeded, for which the call waits.
-    let count = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-    assert_eq!(count, 8, "getrandom exists since Linux 3.17 and delivers");
+    // Up to 256 bytes are delivered whole once the kernel's generator is seeded, for which the call waits.
+    let count = getrandom(&mut bytes, GetRandomFlags::empty());
+    assert_eq!(count, Ok(8), "getrandom exists since Linux 3.17 and delivers");
     u64::from_ne_bytes(bytes)
 }
 
@@ -206,19 +191,16 @@ pub(super) fn writes_through(device: u64) -> bool {
     })
 }
 
-pub(super) fn limit(which: libc::__rlimit_resource_t) -> libc::rlimit {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the struct lives across the call. It fails for unknown resources only and leaves zeroes then.
-    unsafe { libc::getrlimit(which, &raw mut limit) };
-    limit
+/// Returns the soft limit, which is `u64::MAX` if there is none.
+pub(super) fn limit(which: Resource) -> u64 {
+    getrlimit(which).current.unwrap_or(u64::MAX)
 }
 
 /// Raises the soft limit to the hard one.
-fn raise_limit(which: libc::__rlimit_resource_t) {
-    let mut raised = limit(which);
-    raised.rlim_cur = raised.rlim_max;
-    // SAFETY: the struct lives across the call. A refusal leaves the old limit.
-    unsafe { libc::setrlimit(which, &raw const raised) };
+fn raise_limit(which: Resource) {
+    let maximum = getrlimit(which).maximum;
+    // A refusal leaves the old limit.
+    setrlimit(which, Rlimit { current: maximum, maximum }).unwrap_or_default();
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]

@@ -1,20 +1,20 @@
 //! Asks the kernel what resources this process uses.
 
-#![expect(unsafe_code, reason = "three system calls that fill a struct")]
-
 pub(super) mod core_timer;
 
-use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
+
+use rustix::fs::statvfs;
+use rustix::process::Resource;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::preflight::limit;
 use crate::rt::usage::{Space, Usage};
 
 pub(in crate::rt) fn file_bytes_max() -> u64 {
-    limit(libc::RLIMIT_FSIZE).rlim_cur
+    limit(Resource::Fsize)
 }
 
 pub(in crate::rt) fn usage(dir: &Path) -> Usage {
@@ -22,7 +22,7 @@ pub(in crate::rt) fn usage(dir: &Path) -> Usage {
         cpu: cpu(),
         resident_bytes: resident_bytes().unwrap_or_default(),
         descriptors: descriptors(),
-        descriptors_max: limit(libc::RLIMIT_NOFILE).rlim_cur,
+        descriptors_max: limit(Resource::Nofile),
         disk: space(dir).unwrap_or_default(),
     }
 }
@@ -45,32 +45,13 @@ pub(crate) fn reserved_bytes(path: &Path) -> u64 {
     statvfs(path).map_or(0, |found| found.f_bfree.saturating_sub(found.f_bavail).saturating_mul(found.f_frsize))
 }
 
-fn statvfs(path: &Path) -> io::Result<libc::statvfs> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the path ends with a zero and both live across the call; an all-zero struct is valid.
-    let (result, found) = unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        (libc::statvfs(path.as_ptr(), &raw mut found), found)
-    };
-    if result == 0 { Ok(found) } else { Err(io::Error::last_os_error()) }
-}
-
 /// [`space`], unless the file system reports no size at all, which must not be taken for a full disk.
 pub(crate) fn known_space(path: &Path) -> Option<Space> {
     space(path).ok().filter(|space| space.total_bytes > 0)
 }
 
 fn cpu() -> Duration {
-    // SAFETY: an all-zero struct is valid and lives across the call, which cannot fail for this process.
-    let used = unsafe {
-        let mut used: libc::rusage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_SELF, &raw mut used);
-        used
-    };
-    let time = |part: libc::timeval| {
-        Duration::from_secs(part.tv_sec.unsigned_abs()) + Duration::from_micros(part.tv_usec.unsigned_abs())
-    };
-    time(used.ru_utime) + time(used.ru_stime)
+    clock_gettime(ClockId::ProcessCPUTime).try_into().expect("processor time is not negative")
 }
 
 fn resident_bytes() -> Option<u64> {
@@ -83,8 +64,7 @@ fn resident_bytes() -> Option<u64> {
 
 /// The size of a page of memory: 4, 16 or 64 KiB on arm64.
 pub(in crate::rt) fn memory_page_bytes() -> usize {
-    // SAFETY: no pointers; the page size is always known.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+    rustix::param::page_size()
 }
 
 /// Returns the number of open descriptors, which the kernel reports as the size of `/proc/self/fd`. Listing the entries

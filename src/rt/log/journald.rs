@@ -35,15 +35,9 @@ fn priority(line: &str) -> &'static str {
 }
 
 /// A process also inherits `JOURNAL_STREAM` if its output is redirected, so the device and inode in it are compared.
-#[expect(unsafe_code, reason = "the safe way to call fstat needs a free descriptor, which a node in trouble may lack")]
 fn is_stderr_journald() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
         return false;
     };
-    // SAFETY: an all-zero struct is valid, and it lives across the call.
-    let (result, found) = unsafe {
-        let mut found: libc::stat = std::mem::zeroed();
-        (libc::fstat(libc::STDERR_FILENO, &raw mut found), found)
-    };
-    result == 0 && stream == format!("{}:{}", found.st_dev, found.st_ino)
+    rustix::fs::fstat(io::stderr()).is_ok_and(|found| stream == format!("{}:{}", found.st_dev, found.st_ino))
 }

@@ -1,10 +1,10 @@
 //! A queue of messages from background threads, with deadlines on a clock that also counts while the host is suspended.
 
-#![expect(unsafe_code, reason = "the standard library has no CLOCK_BOOTTIME")]
-
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
 
 use super::threads::no_thread;
 use crate::base::time::Instant;
@@ -14,10 +14,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the time since the host has booted, including suspension. All processes of a host read the same time.
 pub(crate) fn boot_time() -> Instant {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the kernel writes one timespec during the call.
-    let outcome = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    assert_eq!(outcome, 0, "Linux has CLOCK_BOOTTIME since 2.6.39");
+    let time = clock_gettime(ClockId::Boottime);
     Instant(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
 }
 

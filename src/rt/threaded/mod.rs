@@ -34,7 +34,7 @@ impl Clock {
 }
 
 /// Reads the clock of `std::time::Instant`, whose checked arithmetic takes more instructions than the read itself.
-#[expect(unsafe_code, reason = "clock_gettime has no safe wrapper")]
+#[expect(unsafe_code, reason = "a bench hooks libc's clock_gettime, which rustix would bypass")]
 fn monotonic_nanos() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` lives across the call, which cannot fail for this clock.

@@ -2,14 +2,15 @@
 //!
 //! The descriptors stay blocking, because other processes may share them.
 
-#![expect(unsafe_code, reason = "poll has no safe wrapper")]
-
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::io::Errno;
 
 /// A pipe or a file that is read.
 pub(crate) struct Input(File);
@@ -25,7 +26,7 @@ impl Input {
 
     /// Waits for at most `timeout`, and returns true if a read would not block.
     pub(crate) fn wait(&self, timeout: Duration) -> io::Result<bool> {
-        poll(&self.0, libc::POLLIN, timeout)
+        poll(&self.0, PollFlags::IN, timeout)
     }
 }
 
@@ -56,7 +57,7 @@ impl Output {
     /// Writes some of the bytes and returns their number, or `None` if the reader has made no room within `timeout`.
     pub(crate) fn write_within(&mut self, mut bytes: &[u8], timeout: Duration) -> io::Result<Option<usize>> {
         if self.is_pipe_or_socket {
-            if !poll(&self.file, libc::POLLOUT, timeout)? {
+            if !poll(&self.file, PollFlags::OUT, timeout)? {
                 return Ok(None);
             }
             // Only this much is certain to fit.
@@ -79,14 +80,12 @@ impl Output {
 }
 
 /// Returns true if one of the `events` or an error has occurred. A signal ends the wait early.
-fn poll(file: &File, events: libc::c_short, timeout: Duration) -> io::Result<bool> {
-    let mut entry = libc::pollfd { fd: file.as_raw_fd(), events, revents: 0 };
-    let timeout_ms = timeout.as_millis().try_into().unwrap_or(libc::c_int::MAX);
-    // SAFETY: the kernel uses the one entry only during the call.
-    let ready = unsafe { libc::poll(&raw mut entry, 1, timeout_ms) };
-    if ready >= 0 {
-        return Ok(ready > 0);
+fn poll(file: &File, events: PollFlags, timeout: Duration) -> io::Result<bool> {
+    // A timeout that is too long for the kernel counts as none.
+    let timeout = Timespec::try_from(timeout).ok();
+    match rustix::event::poll(&mut [PollFd::new(file, events)], timeout.as_ref()) {
+        Ok(ready) => Ok(ready > 0),
+        Err(Errno::INTR) => Ok(false),
+        Err(error) => Err(error.into()),
     }
-    let error = io::Error::last_os_error();
-    if error.kind() == ErrorKind::Interrupted { Ok(false) } else { Err(error) }
 }

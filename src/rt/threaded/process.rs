@@ -3,7 +3,7 @@
 //! A process that is a subreaper adopts its orphaned descendants. They therefore stay below it in the process tree,
 //! whatever process group or session they move to, and it has no descendants once it has no children.
 
-#![expect(unsafe_code, reason = "prctl, kill, raise, setpgid, waitpid and sigaction have no safe wrapper")]
+#![expect(unsafe_code, reason = "rustix has no signal dispositions, and no process group 0; code runs before exec")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, OsStr, OsString};
@@ -11,12 +11,14 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
+use std::os::unix::process::{CommandExt, parent_id};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Output};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::io::Errno;
+use rustix::process::{self, Pid, WaitOptions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use signal_hook::iterator::SignalsInfo;
@@ -79,11 +81,9 @@ pub(crate) fn become_subreaper() -> io::Result<()> {
     if !std::fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own_id)) {
         return Err(io::Error::other("/proc is not mounted for this PID namespace"));
     }
-    // SAFETY: neither call takes a pointer. An inherited SIG_IGN for SIGCHLD would discard the children's exit codes.
-    check(unsafe {
-        libc::signal(libc::SIGCHLD, libc::SIG_DFL);
-        libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1 as libc::c_ulong)
-    })
+    // SAFETY: the call takes no pointer. An inherited SIG_IGN for SIGCHLD would discard the children's exit codes.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
 fn check(outcome: libc::c_int) -> io::Result<()> {
@@ -115,8 +115,7 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
     }
     end_with_parent(&mut command);
     let child = command.spawn()?;
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::setpgid(0, 0) };
+    process::setpgid(None, None).unwrap_or_default();
     Ok(child.id())
 }
 
@@ -126,7 +125,7 @@ pub(super) fn end_with_parent(command: &mut Command) {
     // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
     unsafe {
         command.pre_exec(move || {
-            check(libc::prctl(libc::PR_SET_PDEATHSIG, SIGKILL as libc::c_ulong))?;
+            process::set_parent_process_death_signal(Some(process::Signal::KILL))?;
             if parent_id() == parent { Ok(()) } else { Err(ErrorKind::BrokenPipe.into()) }
         });
     }
@@ -149,20 +148,23 @@ impl Exit {
     }
 }
 
+/// Makes a wait include the children that report their end with another signal than SIGCHLD.
+const ALL_CHILDREN: WaitOptions = WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
+
 /// Waits until a child has ended, and returns its process id and how it has ended. Returns `None` if this process has
 /// no children.
 pub(crate) fn wait_for_child() -> Option<(u32, Exit)> {
-    let mut status = 0;
     loop {
-        // SAFETY: the kernel writes one integer during the call.
-        let child = unsafe { libc::waitpid(-1, &raw mut status, libc::__WALL) };
-        if let Ok(child) = u32::try_from(child) {
-            let status = ExitStatus::from_raw(status);
-            let code = Exit::Code(status.code().map_or(u8::MAX, |code| code as u8));
-            return Some((child, status.signal().map_or(code, Exit::Signal)));
-        }
-        if io::Error::last_os_error().kind() != ErrorKind::Interrupted {
-            return None;
+        match process::wait(ALL_CHILDREN) {
+            Ok(Some((child, status))) => {
+                let code = Exit::Code(status.exit_status().map_or(u8::MAX, |code| code as u8));
+                return Some((
+                    child.as_raw_pid().cast_unsigned(),
+                    status.terminating_signal().map_or(code, Exit::Signal),
+                ));
+            }
+            Err(Errno::INTR) => {}
+            Ok(None) | Err(_) => return None,
         }
     }
 }
@@ -211,9 +213,8 @@ pub(crate) fn kill_descendants(spared: &[i32], interval: Duration) {
         left.iter().for_each(|process| process.signal(SIGKILL));
         std::thread::sleep(interval);
         for process in left {
-            let flags = libc::WNOHANG | libc::__WALL;
-            // SAFETY: the pointer to the status may be null. The call fails for a process that is not a child.
-            unsafe { libc::waitpid(process.id, std::ptr::null_mut(), flags) };
+            // The call fails for a process that is not a child.
+            process::waitpid(Pid::from_raw(process.id), ALL_CHILDREN | WaitOptions::NOHANG).unwrap_or_default();
         }
     }
 }
@@ -251,8 +252,9 @@ impl Process {
     }
 
     fn signal(&self, signal: i32) {
-        // SAFETY: the call takes no pointer.
-        unsafe { libc::kill(self.id, signal) };
+        if let (Some(id), Some(signal)) = (Pid::from_raw(self.id), process::Signal::from_named_raw(signal)) {
+            process::kill_process(id, signal).unwrap_or_default();
+        }
     }
 }
 
@@ -323,10 +325,9 @@ impl Channel {
         let mut argv = std::env::args_os();
         argv.next().filter(|argument| argument.as_bytes() == name.to_bytes())?;
         let descriptor: RawFd = argv.next()?.to_str()?.parse().ok()?;
-        // SAFETY: the kernel copies the name during the call. `fcntl` shows that the descriptor is open, and nothing
-        // else in this process owns it.
+        rustix::thread::set_name(name).unwrap_or_default();
+        // SAFETY: `fcntl` shows that the descriptor is open, and nothing else in this process owns it.
         unsafe {
-            libc::prctl(libc::PR_SET_NAME, name.as_ptr());
             check(libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC)).ok()?;
             Some(Channel(Arc::new(UnixStream::from_raw_fd(descriptor))))
         }

@@ -1,12 +1,12 @@
 //! Scoped threads that send messages to the thread that started them.
 
-#![expect(unsafe_code, reason = "the processor time of a thread is a system call")]
-
 use std::cell::RefCell;
 use std::io;
 use std::sync::{OnceLock, mpsc};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
 
 /// Runs `body` on `count` threads and passes their messages to `on_message` until all have ended. `body` gets the index
 /// of its thread and a function to send with. A panic in a thread is passed on.
@@ -140,12 +140,7 @@ pub(crate) fn yield_cpu() {
 /// Processor time the calling thread has used.
 #[must_use]
 pub(crate) fn processor_time() -> Duration {
-    let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the kernel writes one timespec during the call.
-    let outcome = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };
-    assert_eq!(outcome, 0, "every Linux has a clock per thread");
-    let nanos = u32::try_from(used.tv_nsec).unwrap_or(0);
-    Duration::new(u64::try_from(used.tv_sec).unwrap_or(0), nanos)
+    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("processor time is not negative")
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ impl Checksums {
             Piece::Begin { path, .. } => self.path.clone_from(path),
             Piece::Content(content) => self.hasher.update(content),
             Piece::End => {
-                self.lines.extend(self.hasher.finalize_reset().iter().map(|byte| format!("{byte:02x}")));
+                self.lines.push_str(&hex::encode(self.hasher.finalize_reset()));
                 self.lines.extend(["  ", &self.path, "\n"]);
             }
         }

@@ -16,7 +16,7 @@ pub(super) fn check(request: &Request<'_>) -> Result<(), BodyError> {
     }
     let digest = Md5::digest(request.body);
     let base64 = STANDARD_NO_PAD.encode(digest);
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(digest);
     let matches = |value: &[u8]| {
         value.strip_suffix(b"==").unwrap_or(value) == base64.as_bytes() || value.eq_ignore_ascii_case(hex.as_bytes())
     };

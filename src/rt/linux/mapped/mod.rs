@@ -5,8 +5,9 @@
 mod sigbus;
 
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::Path;
+
+use rustix::fs::{Advice, fadvise};
 
 use self::sigbus::SigbusGuard;
 use super::paths::with_context;
@@ -23,8 +24,7 @@ impl Mapped {
     pub(super) fn open(path: &Path) -> io::Result<Mapped> {
         let file = std::fs::File::open(path).map_err(|error| with_context("open", path, &error))?;
         // Without direct I/O, a page whose write has failed stays in the page cache as if it were on the disk.
-        // SAFETY: no pointers, and the descriptor is open.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap_or_default();
         let sigbus_guard = SigbusGuard::begin(path);
         // The map is private because some FUSE file systems refuse shared ones.
         // SAFETY: the folder is locked by this process (locks.rs) and a file is mapped only in recovery, before
