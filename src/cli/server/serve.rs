@@ -25,8 +25,7 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster::MemberSetup;
-use crate::cli::config::settings::Source;
-use crate::cli::config::{cluster, cpus, env_file, memory, report};
+use crate::cli::config::{cluster, cpus, memory, report};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::NodeConfig;
@@ -96,9 +95,6 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
         StartError::new(format!("cannot keep {}/node.log: {error}", settings.dir), linux::remedy(error.kind()))
     })?;
     let log = Log::new(sink);
-    if settings.disk_limits.is_some() && !settings.schedules_disk {
-        log.warn("DISK_LIMITS is ignored, because DISK_SCHEDULER is false");
-    }
     let host_warnings = environment_warnings(dir, descriptors);
     for warning in warnings.iter().chain(&host_warnings).chain(&plan.warning) {
         log.warn(warning);
@@ -207,7 +203,7 @@ fn run(
     log: &Log,
 ) -> Result<(), StartError> {
     let dir = Path::new(&settings.dir);
-    let found = open_identity(settings, cpus.len(), log)?;
+    let found = open_identity(settings, cpus.len())?;
     let identity = found.identity;
     // If the free space is unknown, there is no warning.
     let free = linux::known_space(dir).map_or(u64::MAX, |space| space.free_bytes);
@@ -256,29 +252,10 @@ fn run(
     serve_on(cores, &stop, settings, (config, &memory), log)
 }
 
-fn open_identity(settings: &Settings, cores: usize, log: &Log) -> Result<identity::OpenedIdentity, StartError> {
+fn open_identity(settings: &Settings, cores: usize) -> Result<identity::OpenedIdentity, StartError> {
     let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
     let dir = Path::new(&settings.dir);
-    let mut separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
-    if separator.is_none()
-        && let Some(source) = &settings.mistakable_separator
-        && identity::inspect(dir)?.identity.is_none()
-    {
-        return Err(StartError::new(
-            format!("{source}: KEY_GROUP_SEPARATOR is only a comment or white space"),
-            "put it in quotes, or leave it empty: a new directory keeps its separator for good",
-        )
-        .caused_by_settings());
-    }
-    // Release 0.10.0 took such a separator for a comment, and created directories without it.
-    if let Some((requested, Source::Environment)) = separator
-        && env_file::is_mistakable(&String::from(requested))
-        && let Some(stored) = identity::inspect(dir)?.identity.map(|identity| identity.partitioner)
-        && stored != requested
-    {
-        log.warn(&format!("KEY_GROUP_SEPARATOR is ignored, because {} was created with {stored}", dir.display()));
-        separator = None;
-    }
+    let separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
     identity::open_or_create(dir, shards, separator, cores, wall_ms())
 }
 

@@ -55,8 +55,6 @@ pub(crate) struct Settings {
     pub shards: Option<u16>,
     /// If `None`, an existing directory keeps its separator, and a new one has none.
     pub group_separator: Option<Partitioner>,
-    /// The place in an env file where the separator was read as a comment or white space, if there is one.
-    pub mistakable_separator: Option<Source>,
     /// The number of serving cores. If `None`, there is one for each available CPU, within the CPU quota.
     pub cores: Option<usize>,
     /// True if there may be more cores than CPUs.
