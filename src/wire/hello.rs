@@ -265,8 +265,7 @@ impl<'a> HelloResponse<'a> {
         put_field(&mut head, CORES, self.cores);
         put_field(&mut head, SHARDS, self.shards);
         if let Some(mac) = self.proof {
-            let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
-            put_field(&mut head, PROOF, digits);
+            put_field(&mut head, PROOF, hex::encode(mac));
         }
         if self.is_replacement {
             put_field(&mut head, REPLACED, "yes");

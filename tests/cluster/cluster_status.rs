@@ -29,4 +29,5 @@ fn a_member_is_shown_with_its_own_status_or_its_last_one_if_unreachable() {
     wait_for_member_status(&cluster, "down", |member| {
         member["state"] == "down" && member["why"] != "" && member["requests"] == 1
     });
+    cluster.node(0).run("top -once").exits(3).says(&format!("lack the requests of localhost:{}", cluster.port(2)));
 }

@@ -57,7 +57,15 @@ impl Rotation {
         }
         let names = dated_sets(parent)?;
         let latest = names.iter().rfind(|name| !self.future.contains(name));
-        tree::replace_symlink(parent, LATEST, latest.unwrap_or(&self.own)).map_err(io_failure(&parent.join(LATEST)))
+        let link = parent.join(LATEST);
+        match tree::replace_symlink(parent, LATEST, latest.unwrap_or(&self.own)) {
+            // Some file systems have no symbolic links. Nothing there can pass for the newest backup.
+            Err(error) if !tree::exists(&link) => {
+                warn(&format!("{} was not created: {error}", link.display()));
+                Ok(())
+            }
+            linked => linked.map_err(io_failure(&link)),
+        }
     }
 
     /// Removes the oldest sets of this run's store until `keep` remain, this run's included, and returns their paths.

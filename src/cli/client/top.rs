@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use super::print;
+use super::{not_done, print};
 use crate::base::quote::escape_invisible;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
@@ -33,25 +33,39 @@ pub(super) fn top(nodes: &mut Client, options: TopOptions) -> Result<(), StartEr
     } else {
         ("", "\n")
     };
-    let mut text = fetch(nodes, options)?;
-    while print(format!("{before}{text}{after}").as_bytes())? && !options.once {
-        text = loop {
+    let mut top = fetch(nodes, options)?;
+    loop {
+        let text = if options.json { top.to_json() } else { format_tables(&top) };
+        if !print(format!("{before}{text}{after}").as_bytes())? {
+            return Ok(());
+        }
+        if options.once {
+            return check_complete(&top);
+        }
+        top = loop {
             nodes.sleep(REFRESH_INTERVAL);
             match fetch(nodes, options) {
-                Ok(text) => break text,
+                Ok(top) => break top,
                 Err(failure) => super::warn(nodes.options().quiet, &failure.message),
             }
         };
     }
-    Ok(())
 }
 
-fn fetch(nodes: &mut Client, options: TopOptions) -> Result<String, Error> {
+fn check_complete(top: &Top) -> Result<(), StartError> {
+    if top.missing.is_empty() {
+        return Ok(());
+    }
+    let error = format!("the figures lack the requests of {}", top.missing.join(", "));
+    Err(not_done(StartError::new(error, "kvstore status shows why they did not answer")))
+}
+
+fn fetch(nodes: &mut Client, options: TopOptions) -> Result<Top, Error> {
     let mut top: Top = nodes.json(Method::Get, "/top?cluster=true", RequestKind::Read)?;
     top.keys.truncate(options.limit);
     top.groups.truncate(options.limit);
     top.clients.truncate(options.limit);
-    Ok(if options.json { top.to_json() } else { format_tables(&top) })
+    Ok(top)
 }
 
 fn format_tables(top: &Top) -> String {

@@ -388,6 +388,7 @@ impl NodeReport {
                 problems.push(format!("peer {name} is {state}"));
             }
         }
+        problems.extend(self.health["upgrade_warning"].as_str().map(str::to_owned));
         problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
         problems.extend(self.health["overload_warning"].as_str().map(str::to_owned));
         let purge_warning = &self.health["purge_warning"];

@@ -250,7 +250,7 @@ pub(crate) struct BackupInfo {
     pub began_ms: u64,
     pub files: u64,
     pub bytes: u64,
-    /// True if the backup was made for a download that has ended. Older nodes do not send this.
+    /// True if the backup was made for a download that has ended.
     #[serde(default)]
     pub leftover: bool,
 }

@@ -34,7 +34,7 @@ fn skip_a_release(old: &Path) -> MixedCluster {
         wait_for_log(new, &format!("peer {}: {}", mixed.name(at), refusal(mixed.name(at))));
     }
     wait_for_health(new, 503, "mismatch");
-    assert!(get(new, "/health").1.contains(ADVICE));
+    new.run("status").exits(1).says(ADVICE);
     let (status, text) = get(new, "/kv/apart:deleted?r=1");
     assert!(status == 503 && text.contains(ADVICE), "{status} {text}");
 

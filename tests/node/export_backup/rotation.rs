@@ -38,3 +38,13 @@ fn a_backup_from_the_future_is_not_the_latest() {
     assert!(latest != future && latest.exists() && future.exists());
     assert!(warnings.contains("000Z is dated in the future"), "{warnings}");
 }
+
+#[test]
+fn a_latest_that_cannot_be_updated_fails_the_command() {
+    let test_node = TestNode::new();
+    let all = scratch();
+    fs::create_dir(all.path().join("latest")).expect("it is ours");
+    let run = test_node.run_with_input(&format!("backup -into {}", all.path().display()), "");
+    assert!(!run.status.success());
+    run.says("the backup is complete, but the link is not up to date");
+}

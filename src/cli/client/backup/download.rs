@@ -117,9 +117,10 @@ pub(super) fn download(target: &Target, allow_down: bool, options: Options) -> R
     let mut lines = vec![format!("{}  {}, verified", dir.display(), run.summary(bytes, comparison.reused_bytes))];
     if let Some((rotation, keep)) = rotation {
         let warn = |text: &str| warn(quiet, text);
-        if let Err(failure) = rotation.mark_latest(warn) {
-            warn(&format!("the link is not up to date: {}", failure.error));
-        }
+        rotation.mark_latest(warn).map_err(|failure| StartError {
+            error: format!("the backup is complete, but the link is not up to date: {}", failure.error),
+            ..failure
+        })?;
         let removed = keep.map_or(Ok(Vec::new()), |keep| rotation.remove_old(keep, warn));
         let removed = removed.map_err(|failure| StartError {
             error: format!("the backup is complete, but an old one stays: {}", failure.error),
