@@ -1,12 +1,13 @@
 //! Pure. The request and the response with which a shard's change feed is read. The same types are used between cores
 //! and between nodes.
 //!
-//! A request can also *subscribe* to expiries, which the shard then reports like changes. Feed ids are odd, and a
-//! subscribing request names its feed with the lowest bit cleared. The shard confirms the subscription by ending each
-//! response with a row that carries its clock. A shard that lacks the memory for another subscription leaves it out.
+//! A request can also *subscribe* to expiries, which the shard then reports like changes. The shard confirms the
+//! subscription by ending each response with a row that carries its clock. A shard that lacks the memory for another
+//! subscription leaves that row out.
 
 pub(crate) mod durable;
 
+use self::durable::{DurableRequest, DurableResponse};
 use super::hash::partitioner::{Partitioner, PlacementHash};
 use super::record::{Entry, RESERVED_KEY_BYTE, Row, State};
 use super::rows::Rows;
@@ -41,6 +42,10 @@ pub(crate) struct FeedRequest {
     /// If true and no key has changed, the shard waits up to `FEED_WAIT` for a change. Thousands of requests may be
     /// waiting, so the response is limited to `FEED_WAIT_RESPONSE_BYTES`.
     pub waits: bool,
+    /// True if the shard is to report expiries too.
+    pub subscribes: bool,
+    /// `None` for a long poll.
+    pub durable: Option<DurableRequest>,
 }
 
 /// The response to a [`FeedRequest`].
@@ -54,6 +59,8 @@ pub(crate) struct FeedResponse {
     pub more: bool,
     /// True if the requested position is unknown or no longer in the feed. `next` is then the current end of the feed.
     pub lost: bool,
+    /// Set if the request has asked for it, and is subscribed to expiries.
+    pub durable: Option<DurableResponse>,
 }
 
 impl WatchedKeys {
@@ -76,21 +83,6 @@ impl WatchedKeys {
         let suffix: &[u8] = if self.exact { b"" } else { b"\xff" };
         let last = [&self.prefix, suffix].concat();
         last.min(vec![RESERVED_KEY_BYTE]).into()
-    }
-}
-
-impl FeedPosition {
-    /// Encodes this position for a request that subscribes to expiries. A position that belongs to no feed still
-    /// belongs to none.
-    pub(crate) fn subscribing(self) -> FeedPosition {
-        FeedPosition { feed: (self.feed & !1).max(2), ..self }
-    }
-
-    /// Undoes [`FeedPosition::subscribing`], and returns whether the request subscribes.
-    pub(crate) fn take_subscription(&mut self) -> bool {
-        let subscribes = self.feed != 0 && self.feed & 1 == 0;
-        self.feed |= u64::from(subscribes);
-        subscribes
     }
 }
 

@@ -1,7 +1,6 @@
-//! Pure. Positions that outlast a shard's change feed, and the requests and responses that carry them. See
+//! Pure. Positions that outlast a shard's change feed, and the parts of requests and responses that carry them. See
 //! docs/internals/watches.md.
 
-use super::{FeedRequest, FeedResponse};
 use crate::base::codec::{Cursor, Short, put_varint};
 
 /// What a stream has received from one shard. It means nothing to any other shard or replica.
@@ -42,14 +41,6 @@ pub(crate) enum StateReason {
     UntrackedExpiry = 7,
 }
 
-/// A request for the changes of one shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ChangesRequest {
-    pub feed: FeedRequest,
-    /// `None` for a long poll.
-    pub durable: Option<DurableRequest>,
-}
-
 /// The part of a request that concerns durable positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DurableRequest {
@@ -57,14 +48,6 @@ pub(crate) struct DurableRequest {
     /// If set, the changes since `position` are read from the tables instead of the feed, beginning after this key. It
     /// is empty for the first page.
     pub catch_up_after: Option<Box<[u8]>>,
-}
-
-/// The response to a [`ChangesRequest`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ChangesResponse {
-    pub feed: FeedResponse,
-    /// Set if the request has asked for it, and is subscribed to expiries.
-    pub durable: Option<DurableResponse>,
 }
 
 /// The response to a [`DurableRequest`].

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::link::{LinkContext, ReplyWriter};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::changefeed::durable::ChangesRequest;
+use crate::base::changefeed::FeedRequest;
 use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
@@ -207,10 +207,10 @@ impl LinkContext<'_> {
     pub(super) fn read_changes(
         &mut self,
         request_id: PeerRequestId,
-        request: Box<ChangesRequest>,
+        request: Box<FeedRequest>,
     ) -> Result<(), RefusalReason> {
-        self.check_shard(request.feed.shard)?;
-        if self.members.is_incomplete_in_any(request.feed.slices.as_deref().unwrap_or(&Slices::ALL)) {
+        self.check_shard(request.shard)?;
+        if self.members.is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL)) {
             return Err(RefusalReason::Partial);
         }
         self.shards.read_changes(request, ReplyTo::Peer(request_id));

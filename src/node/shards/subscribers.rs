@@ -12,7 +12,6 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Shards;
-use crate::base::changefeed::durable::ChangesRequest;
 use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
@@ -35,9 +34,7 @@ const EXPIRED_KEYS_PER_POLL: usize = 2048;
 /// A request for changes.
 struct Subscriber {
     reply_to: ReplyTo,
-    request: Box<ChangesRequest>,
-    /// True if the request subscribes to expiries.
-    subscribes: bool,
+    request: Box<FeedRequest>,
 }
 
 /// The change feed requests that wait on one core.
@@ -72,12 +69,12 @@ struct ShardQueue {
 
 fn bytes_of(request: &FeedRequest) -> usize {
     let slices = request.slices.as_ref().map_or(0, |_| SLICES_BYTES);
-    size_of::<Subscriber>() + size_of::<ChangesRequest>() + 2 * request.keys.prefix.len() + slices
+    size_of::<Subscriber>() + size_of::<FeedRequest>() + 2 * request.keys.prefix.len() + slices
 }
 
 impl ShardQueue {
     fn add(&mut self, subscriber: Subscriber) {
-        let request = &subscriber.request.feed;
+        let request = &subscriber.request;
         if self.by_prefix.is_empty() {
             self.seen = request.from;
         }
@@ -104,7 +101,7 @@ impl ShardQueue {
             }
         }
         for Subscriber { request, .. } in &mut taken {
-            let position = &mut request.feed.from;
+            let position = &mut request.from;
             if position.feed == from.feed {
                 position.number = position.number.max(from.number);
             }
@@ -116,7 +113,7 @@ impl ShardQueue {
         for length in self.lengths.range(..key.len()).chain([&key.len()]) {
             if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
                 taken.extend(some.extract_if(.., |subscriber| {
-                    subscriber.request.feed.from.number <= number && subscriber.request.feed.selects(partitioner, key)
+                    subscriber.request.from.number <= number && subscriber.request.selects(partitioner, key)
                 }));
             }
         }
@@ -125,8 +122,8 @@ impl ShardQueue {
 
 impl Shards {
     /// Requests the changes of a shard from the core that owns it.
-    pub(crate) fn read_changes(&mut self, mut request: Box<ChangesRequest>, reply_to: ReplyTo) {
-        let shard = request.feed.shard;
+    pub(crate) fn read_changes(&mut self, request: Box<FeedRequest>, reply_to: ReplyTo) {
+        let shard = request.shard;
         if !self.owns(shard) {
             let core = self.owners.core_of(shard);
             return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Changes(request)));
@@ -134,23 +131,22 @@ impl Shards {
         let now = self.rt.now();
         self.subscribers.queues.entry(shard).or_default().last_request_at = now;
         self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
-        let may_wait = request.feed.waits;
-        let subscribes = request.feed.from.take_subscription();
-        self.serve_subscriber(Subscriber { reply_to, request, subscribes }, may_wait);
+        let may_wait = request.waits;
+        self.serve_subscriber(Subscriber { reply_to, request }, may_wait);
     }
 
     fn serve_subscriber(&mut self, mut subscriber: Subscriber, may_wait: bool) {
         let reply_to = subscriber.reply_to;
-        let request = &mut subscriber.request.feed;
+        let request = &mut *subscriber.request;
         let now = self.rt.now();
         let store = self.local(request.shard).filter(|_| !self.rt.stop().is_raised());
         let Some(store) = store.map(Rc::clone) else {
             return self.reply_soon(reply_to, Reply::Changes(Err(self.not_open_failure(request.shard))));
         };
         let mut feed = self.feed_of(&store);
-        let clock_ms = subscriber.subscribes.then(|| feed.subscribe(request, now)).flatten();
+        let clock_ms = request.subscribes.then(|| feed.subscribe(request, now)).flatten();
         drop(feed);
-        if clock_ms.is_some() && subscriber.request.durable.is_some() {
+        if clock_ms.is_some() && request.durable.is_some() {
             store.feed.mark_if_due(&store);
         }
         let page = self.feed_of(&store).page(self.partitioner(), request);
@@ -230,7 +226,7 @@ impl Shards {
             }
         }
         for subscriber in taken {
-            self.subscribers.bytes -= bytes_of(&subscriber.request.feed);
+            self.subscribers.bytes -= bytes_of(&subscriber.request);
             self.serve_subscriber(subscriber, false);
         }
     }

@@ -24,7 +24,7 @@ use super::top::Top;
 use super::waits::Waits;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse};
+use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::condition::transaction::{Item, TransactionResult};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
@@ -170,7 +170,7 @@ pub(crate) enum LocalRequest {
     /// Advance the core's clock past this version, and return a version that none of its earlier ones exceeds.
     AdvanceClock(Version),
     /// Read a shard's change feed.
-    Changes(Box<ChangesRequest>),
+    Changes(Box<FeedRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
     Compaction { starts: bool },
 }
@@ -279,7 +279,7 @@ pub(crate) enum Reply {
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
     Page(Result<Page, Failure>),
-    Changes(Result<Box<ChangesResponse>, Failure>),
+    Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Timeline(Result<Timeline, Failure>),
     Displaced(Result<Box<DisplacedPage>, Failure>),

@@ -2,7 +2,7 @@
 
 use super::resume_token::SourcePosition;
 use crate::base::bugs::{self, Bug};
-use crate::base::changefeed::durable::{ChangesRequest, DurablePosition, DurableRequest, DurableResponse, StateReason};
+use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::time::Instant;
 use crate::node::sources::ScanSource;
@@ -82,19 +82,20 @@ impl SourceCursor {
     }
 
     /// The request at any step but [`CursorStep::Page`].
-    pub(super) fn request(&self, keys: &WatchedKeys, subscribes: bool) -> ChangesRequest {
+    pub(super) fn request(&self, keys: &WatchedKeys, subscribes: bool) -> FeedRequest {
         let catches_up = self.step == CursorStep::CatchUp;
         let from = if catches_up { FeedPosition::default() } else { self.position };
-        let feed = FeedRequest {
+        let catch_up_after = catches_up.then(|| self.catch_up.after.clone());
+        let durable = subscribes.then_some(DurableRequest { position: self.durable.ok(), catch_up_after });
+        FeedRequest {
             shard: self.source.shard,
             keys: keys.clone(),
             slices: self.source.slices.clone(),
-            from: if subscribes { from.subscribing() } else { from },
+            from,
             waits: self.step == CursorStep::Wait,
-        };
-        let catch_up_after = catches_up.then(|| self.catch_up.after.clone());
-        let durable = subscribes.then_some(DurableRequest { position: self.durable.ok(), catch_up_after });
-        ChangesRequest { feed, durable }
+            subscribes,
+            durable,
+        }
     }
 
     /// Takes the durable position as the source has returned it, and returns how far the source's clock has advanced.

@@ -31,8 +31,7 @@ use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Failure, Reply};
 use super::sources::page_request;
 use super::sources::planner::SourcePlanner;
-use crate::base::changefeed::WatchedKeys;
-use crate::base::changefeed::durable::ChangesResponse;
+use crate::base::changefeed::{FeedResponse, WatchedKeys};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
@@ -432,13 +431,7 @@ impl Watch {
         self.state.wait_for(members.peers.member_table.name(node));
     }
 
-    fn on_changes(
-        &mut self,
-        core: &mut WatchContext<'_>,
-        at: usize,
-        response: ChangesResponse,
-        context: ExpiryContext,
-    ) {
+    fn on_changes(&mut self, core: &mut WatchContext<'_>, at: usize, response: FeedResponse, context: ExpiryContext) {
         let Some(members) = core.members.as_deref() else {
             return self.state.on_changes(at, response, context);
         };

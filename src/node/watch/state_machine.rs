@@ -21,8 +21,8 @@ use super::expiry_queue::ExpiryQueue;
 use super::resume_token::{Positions, ResumeToken, SourceIds, WatchStart};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::changefeed::durable::{ChangesRequest, ChangesResponse, StateReason};
-use crate::base::changefeed::{FeedPosition, WatchedKeys};
+use crate::base::changefeed::durable::StateReason;
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::hash::KeyHash;
 use crate::base::limits::{CLOCK_SKEW_MAX, FEED_WAIT, SCAN_PAGE_BYTES};
 use crate::base::rows::Rows;
@@ -212,7 +212,7 @@ impl WatchState {
     }
 
     /// The request of a cursor at any other step.
-    pub(super) fn changes_request(&self, at: usize) -> Box<ChangesRequest> {
+    pub(super) fn changes_request(&self, at: usize) -> Box<FeedRequest> {
         Box::new(self.cursors[at].request(&self.keys, self.subscribes_at(at)))
     }
 
@@ -264,9 +264,8 @@ impl WatchState {
         }
     }
 
-    pub(super) fn on_changes(&mut self, at: usize, response: ChangesResponse, context: ExpiryContext) {
-        let mut reply = response.feed;
-        let durable = response.durable.unwrap_or_default();
+    pub(super) fn on_changes(&mut self, at: usize, mut reply: FeedResponse, context: ExpiryContext) {
+        let durable = reply.durable.take().unwrap_or_default();
         let subscribes = self.subscribes_at(at);
         let cursor = &mut self.cursors[at];
         cursor.clock_ms = subscribes.then(|| reply.pop_clock()).flatten();

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use super::{CLOCK_STEP_BACK_MAX_MS, ChangeFeed, Feed, FeedPage, scan};
 use crate::base::bugs::{self, Bug};
-use crate::base::changefeed::durable::{
-    ChangesRequest, ChangesResponse, DurablePosition, DurableResponse, StateReason,
-};
+use crate::base::changefeed::durable::{DurablePosition, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
 use crate::base::time::Instant;
 use crate::store::repair_state::arrivals::Run;
@@ -101,35 +99,34 @@ impl ChangeFeed {
     pub(crate) async fn respond(
         &self,
         store: &Store,
-        request: &ChangesRequest,
+        request: &FeedRequest,
         page: FeedPage,
         clock_ms: Option<u64>,
-    ) -> Result<ChangesResponse, ReadError> {
-        let mut feed = self.fill_page(store, page, request.feed.waits, clock_ms).await?;
+    ) -> Result<FeedResponse, ReadError> {
+        let mut response = self.fill_page(store, page, request.waits, clock_ms).await?;
         let Some(clock_ms) = clock_ms else {
-            return Ok(ChangesResponse { feed, durable: None });
+            return Ok(response);
         };
-        let mut durable = None;
         if let Some(asked) = &request.durable {
             let mut position = asked.position.ok_or(StateReason::NoPosition);
             position = position.and_then(|position| renew(store, position, clock_ms));
             let mut catch_up_after = None;
             if let (Ok(from), Some(after)) = (&position, &asked.catch_up_after) {
-                let page = self.catch_up(store, &request.feed, from, after, clock_ms, &mut feed);
+                let page = self.catch_up(store, request, from, after, clock_ms, &mut response);
                 catch_up_after = Box::pin(page).await?;
-            } else if feed.lost && !request.feed.waits {
-                self.wait_for_position(store, feed.next).await;
+            } else if response.lost && !request.waits {
+                self.wait_for_position(store, response.next).await;
             }
-            durable = Some(DurableResponse {
+            response.durable = Some(DurableResponse {
                 // While the page was read, a compaction may have purged one of its keys.
                 position: position.and_then(|position| renew(store, position, clock_ms)),
-                next: self.position_at(store, feed.next),
+                next: self.position_at(store, response.next),
                 catch_up_after,
                 refuses_writes: store.refuses_puts(),
             });
         }
-        feed.push_clock(clock_ms);
-        Ok(ChangesResponse { feed, durable })
+        response.push_clock(clock_ms);
+        Ok(response)
     }
 
     /// Adds a page of the rows that may have changed or expired since the valid position `from`. Returns the key after

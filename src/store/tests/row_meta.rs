@@ -121,6 +121,8 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
             slices: None,
             from: FeedPosition::default(),
             waits: false,
+            subscribes: true,
+            durable: None,
         };
         assert!(feed().subscribe(&mut subscription, rt.now()).is_some());
         subscription.from = feed().end();

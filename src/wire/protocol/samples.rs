@@ -5,9 +5,7 @@ use std::borrow::Cow;
 use super::moving::{Pull, ShardOf};
 use super::scan::ScanOptions;
 use super::*;
-use crate::base::changefeed::durable::{
-    ChangesRequest, ChangesResponse, DurablePosition, DurableRequest, DurableResponse, StateReason,
-};
+use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
@@ -163,20 +161,22 @@ fn paxos_messages() -> Vec<Message<'static>> {
 const FEED_POSITION: FeedPosition = FeedPosition { feed: 9, number: 258 };
 
 fn feed_request(exact: bool, durable: Option<DurableRequest>) -> WatchMessage<'static> {
-    let feed = FeedRequest {
+    let request = FeedRequest {
         shard: 3,
         keys: WatchedKeys { prefix: (*b"a").into(), exact },
         slices: exact.then(|| Box::new(Slices::ALL)),
         from: FEED_POSITION,
         waits: !exact,
+        subscribes: false,
+        durable,
     };
-    WatchMessage::FeedRequest(Box::new(ChangesRequest { feed, durable }))
+    WatchMessage::FeedRequest(Box::new(request))
 }
 
 fn feed_response(more: bool, durable: Option<DurableResponse>) -> WatchMessage<'static> {
     let rows = rows().into_iter().filter(|_| more).collect();
-    let feed = FeedResponse { rows, next: FEED_POSITION, more, lost: !more };
-    WatchMessage::FeedResponse(Cow::Owned(ChangesResponse { feed, durable }))
+    let response = FeedResponse { rows, next: FEED_POSITION, more, lost: !more, durable };
+    WatchMessage::FeedResponse(Cow::Owned(response))
 }
 
 /// A request for a page of a catch-up, its response, and a refusal.

@@ -13,13 +13,12 @@
 //! durable response = flags u8, durable position or reason u8, [key], [next position]        4 NEXT, 8 REFUSES_WRITES
 //! ```
 //!
-//! [`crate::base::changefeed`] describes how a `FeedRequest` subscribes to expiries within this format.
+//! Feed ids are odd. A `FeedRequest` that subscribes to expiries names its feed with the lowest bit cleared, and names
+//! 2 instead of no feed.
 
 use std::borrow::Cow;
 
-use crate::base::changefeed::durable::{
-    ChangesRequest, ChangesResponse, DurablePosition, DurableRequest, DurableResponse, StateReason,
-};
+use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
@@ -35,9 +34,9 @@ pub(crate) enum WatchMessage<'a> {
     /// can add fields.
     Status { json: &'a [u8] },
     /// Requests the next changes from the change feed of one shard.
-    FeedRequest(Box<ChangesRequest>),
+    FeedRequest(Box<FeedRequest>),
     /// The reply to a change feed request.
-    FeedResponse(Cow<'a, ChangesResponse>),
+    FeedResponse(Cow<'a, FeedResponse>),
     /// Requests the responder's busiest keys and clients.
     TopRequest,
     /// The reply to `TopRequest`: the responder's `GET /top`.
@@ -99,15 +98,16 @@ impl<'a> WatchMessage<'a> {
     }
 }
 
-fn put_request(out: &mut Vec<u8>, ChangesRequest { feed, durable }: &ChangesRequest) {
-    out.push(u8::from(feed.keys.exact) | u8::from(feed.waits) << 1 | u8::from(feed.slices.is_some()) << 2);
-    out.extend(feed.shard.to_le_bytes());
-    put_position(out, feed.from);
-    put_prefixed(out, &feed.keys.prefix);
-    if let Some(slices) = &feed.slices {
+fn put_request(out: &mut Vec<u8>, request: &FeedRequest) {
+    out.push(u8::from(request.keys.exact) | u8::from(request.waits) << 1 | u8::from(request.slices.is_some()) << 2);
+    out.extend(request.shard.to_le_bytes());
+    let feed = if request.subscribes { (request.from.feed & !1).max(2) } else { request.from.feed };
+    put_position(out, FeedPosition { feed, ..request.from });
+    put_prefixed(out, &request.keys.prefix);
+    if let Some(slices) = &request.slices {
         out.extend(slices.to_bytes());
     }
-    let Some(DurableRequest { position, catch_up_after }) = durable else {
+    let Some(DurableRequest { position, catch_up_after }) = &request.durable else {
         return;
     };
     out.push(u8::from(position.is_some()) | u8::from(catch_up_after.is_some()) << 1);
@@ -119,29 +119,34 @@ fn put_request(out: &mut Vec<u8>, ChangesRequest { feed, durable }: &ChangesRequ
     }
 }
 
-fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<ChangesRequest, Malformed> {
+fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedRequest, Malformed> {
     let flags = read_flags(cursor, 7)?;
-    let feed = FeedRequest {
-        shard: cursor.u16()?,
-        from: read_position(cursor)?,
+    let shard = cursor.u16()?;
+    let from = read_position(cursor)?;
+    let subscribes = from.feed != 0 && from.feed & 1 == 0;
+    let request = FeedRequest {
+        shard,
+        from: FeedPosition { feed: from.feed | u64::from(subscribes), ..from },
+        subscribes,
+        durable: None,
         keys: WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact: flags & 1 != 0 },
         waits: flags & 2 != 0,
         slices: read_slices(cursor, flags & 4 != 0)?,
     };
     if kind == FEED_REQUEST {
-        return Ok(ChangesRequest { feed, durable: None });
+        return Ok(request);
     }
     let flags = read_flags(cursor, 3)?;
     let position = if flags & 1 == 0 { None } else { Some(DurablePosition::read(cursor)?) };
     let catch_up_after = read_bound(cursor, flags & 2 != 0)?.map(Box::from);
-    Ok(ChangesRequest { feed, durable: Some(DurableRequest { position, catch_up_after }) })
+    Ok(FeedRequest { durable: Some(DurableRequest { position, catch_up_after }), ..request })
 }
 
-fn put_response(out: &mut Vec<u8>, ChangesResponse { feed, durable }: &ChangesResponse) {
-    out.push(u8::from(feed.more) | u8::from(feed.lost) << 1);
-    put_position(out, feed.next);
-    put_rows(out, &feed.rows.iter().collect::<Vec<_>>());
-    let Some(DurableResponse { position, next, catch_up_after, refuses_writes }) = durable else {
+fn put_response(out: &mut Vec<u8>, response: &FeedResponse) {
+    out.push(u8::from(response.more) | u8::from(response.lost) << 1);
+    put_position(out, response.next);
+    put_rows(out, &response.rows.iter().collect::<Vec<_>>());
+    let Some(DurableResponse { position, next, catch_up_after, refuses_writes }) = &response.durable else {
         return;
     };
     out.push(
@@ -162,16 +167,17 @@ fn put_response(out: &mut Vec<u8>, ChangesResponse { feed, durable }: &ChangesRe
     }
 }
 
-fn read_response(kind: u8, cursor: &mut Cursor<'_>) -> Result<ChangesResponse, Malformed> {
+fn read_response(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedResponse, Malformed> {
     let flags = read_flags(cursor, 3)?;
-    let feed = FeedResponse {
+    let response = FeedResponse {
         next: read_position(cursor)?,
         rows: read_rows(cursor)?.iter().copied().collect(),
         more: flags & 1 != 0,
         lost: flags & 2 != 0,
+        durable: None,
     };
     if kind == FEED_RESPONSE {
-        return Ok(ChangesResponse { feed, durable: None });
+        return Ok(response);
     }
     let flags = read_flags(cursor, 15)?;
     let position =
@@ -179,7 +185,7 @@ fn read_response(kind: u8, cursor: &mut Cursor<'_>) -> Result<ChangesResponse, M
     let catch_up_after = read_bound(cursor, flags & 2 != 0)?.map(Box::from);
     let next = if flags & 4 == 0 { None } else { Some(DurablePosition::read(cursor)?) };
     let durable = DurableResponse { position, next, catch_up_after, refuses_writes: flags & 8 != 0 };
-    Ok(ChangesResponse { feed, durable: Some(durable) })
+    Ok(FeedResponse { durable: Some(durable), ..response })
 }
 
 fn put_position(out: &mut Vec<u8>, position: FeedPosition) {
@@ -189,4 +195,24 @@ fn put_position(out: &mut Vec<u8>, position: FeedPosition) {
 
 fn read_position(cursor: &mut Cursor<'_>) -> Result<FeedPosition, Malformed> {
     Ok(FeedPosition { feed: cursor.u64()?, number: cursor.u64()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subscription_clears_the_lowest_bit_of_the_feed() {
+        for (feed, subscribes, sent, received) in [(9, false, 9, 9), (9, true, 8, 9), (0, false, 0, 0), (0, true, 2, 3)]
+        {
+            let keys = WatchedKeys { prefix: Box::default(), exact: false };
+            let from = FeedPosition { feed, number: 1 };
+            let request = FeedRequest { shard: 0, keys, slices: None, from, waits: false, subscribes, durable: None };
+            let mut bytes = Vec::new();
+            put_request(&mut bytes, &request);
+            assert_eq!(bytes[3..11], u64::to_le_bytes(sent));
+            let read = read_request(FEED_REQUEST, &mut Cursor::new(&bytes)).unwrap();
+            assert_eq!((read.from.feed, read.subscribes), (received, subscribes));
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
 //! is idle again.
 
-use crate::base::changefeed::durable::ChangesResponse;
+use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::history::DisplacedPage;
@@ -209,7 +209,7 @@ pub(crate) enum PeerResponse {
     /// The peer's status, or its busiest keys and clients, as JSON.
     NodeStatus(Box<[u8]>),
     /// Changes from the peer's change feed.
-    Changes(Box<ChangesResponse>),
+    Changes(Box<FeedResponse>),
     /// The peer has promised this higher Paxos ballot.
     Preempted(Version),
     /// The proposer's decision on a forwarded write.
