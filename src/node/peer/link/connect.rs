@@ -86,7 +86,7 @@ impl Peers {
         }
         for core in 0..self.cores(node) as u16 {
             let link_id = LinkId { node, core };
-            if let LinkState::Idle(_) = self.link(link_id).state {
+            if let LinkState::Idle(Some(_)) = self.link(link_id).state {
                 self.connect(net, link_id, self.rt.now(), purged_ms);
             }
         }
