@@ -100,6 +100,8 @@
 //! }
 //! ```
 
+#![allow(rustdoc::private_intra_doc_links, reason = "these pages are for developers, and include private items")]
+
 pub mod base;
 pub mod checker;
 pub mod cli;

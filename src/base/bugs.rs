@@ -1,6 +1,6 @@
 //! Pure. Bugs that tests inject on purpose, to show that the tests would detect them.
 //!
-//! A debug build contains all of the bugs, switched off, and [`inject`] switches one on for the calling thread. In a
+//! A debug build contains all of the bugs, switched off, and `inject` switches one on for the calling thread. In a
 //! release build, [`is_active`] is the constant `false`. A Cargo feature or a `cfg` for each bug would need a separate
 //! build for each, and those builds would not be run.
 

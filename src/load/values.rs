@@ -138,7 +138,7 @@ impl Values {
         out.extend_from_slice(filler);
     }
 
-    /// Like [`Values::put`], for the inside of a JSON string.
+    /// Appends the value that write number `write` gives to a key, escaped for the inside of a JSON string.
     pub(super) fn put_escaped(&self, out: &mut Vec<u8>, rng: &mut fastrand::Rng, key: u64, write: u64) {
         let filler = self.put_head(out, self.sizes.draw(rng), key, write);
         let mut copied = 0;

@@ -56,7 +56,7 @@ pub(crate) struct DurableResponse {
     /// The position of the request, now with the shard's present run, WAL group and clock, or why no catch-up can begin
     /// there.
     pub position: Result<DurablePosition, StateReason>,
-    /// The position of a stream that has sent everything before [`FeedResponse::next`], if one is stored.
+    /// The position of a stream that has sent everything before `FeedResponse::next`, if one is stored.
     pub next: Option<DurablePosition>,
     /// The key after which a catch-up continues, or `None` at its end.
     pub catch_up_after: Option<Box<[u8]>>,

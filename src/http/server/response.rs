@@ -86,8 +86,7 @@ impl Frame {
         self.answer(out, date, status, ContentType::Text, extra, &body);
     }
 
-    /// Starts an answer of unknown length. For HTTP/1.0 it ends with the connection, so once this has been called look
-    /// at [`Stream::keep_alive`], not at the frame.
+    /// Starts an answer of unknown length. For HTTP/1.0 it ends with the connection, so the caller must close that.
     #[must_use]
     pub(crate) fn start(
         mut self,

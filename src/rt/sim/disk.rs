@@ -21,7 +21,7 @@
 //! [`Disk::rot_reads`] keeps flipping a bit in some reads of some files. A write that would exceed
 //! [`Disk::set_capacity`] writes a part and returns `StorageFull`.
 //!
-//! [`Disk::lie`] makes syncs of some paths do nothing but report success. It stands for a forgotten sync in the code
+//! `Disk::lie` makes syncs of some paths do nothing but report success. It stands for a forgotten sync in the code
 //! under test: tests show that every sync the code makes is one it needs.
 //!
 //! Not modelled: writes to the wrong place, bits that decay at rest (tests use [`Disk::flip`]).
@@ -165,7 +165,7 @@ impl Disk {
         self.with(|drive| drive.slowness = by);
     }
 
-    /// Clears all injected crashes, faults and delays, except those of [`Disk::lie`]. The capacity becomes unlimited.
+    /// Clears all injected crashes, faults and delays, except those of `Disk::lie`. The capacity becomes unlimited.
     pub(crate) fn heal(&self) {
         self.with(|drive| {
             drive.crash_at = None;

@@ -66,8 +66,9 @@ fn interrupt_apply(cluster: &TestCluster, prefix: &str, ttl: &str) {
     let responses = start_client(cluster, A, vec![txn(items)]);
     while !cluster.request(A, &get(&format!("/scan?prefix={prefix}&r=1"))).contains("new") {
         assert!(responses.borrow().is_empty(), "{responses:?}");
-        cluster.world.run_for(Duration::from_millis(8));
+        cluster.world.run_for(Duration::from_millis(2));
     }
+    assert!(responses.borrow().is_empty(), "the transaction has ended before it could be interrupted");
     cluster.world.kill(ip_of(A));
     slow_down(Duration::ZERO);
 }

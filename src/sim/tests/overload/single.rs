@@ -218,7 +218,7 @@ fn a_popular_key_does_not_get_the_writes_of_other_keys_refused() {
 #[ignore = "long run"]
 fn a_token_that_asks_for_little_keeps_its_reserve() {
     let mut tokens = Tokens::default();
-    tokens.add("busy", Right::Write, None);
+    tokens.add("busy", Right::Maintain, None);
     tokens.add("modest", Right::Write, None);
     let credentials = Latest::new(Credentials { tokens, tls: None, is_stale: false });
     let node = slow_node_with(1, move |config| config.credentials = Some(credentials.clone()));

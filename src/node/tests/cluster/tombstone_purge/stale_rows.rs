@@ -258,6 +258,8 @@ fn members_return_to_their_former_addresses() {
                 member.name.replace_range(2.., port);
             }
             assert_eq!(restart_with(&mut cluster, &[A, B, C], n.into()), 0);
+            // The new names give keys other replicas, which refuse reads until the rows have arrived.
+            cluster.world.run_for(Duration::from_secs(3));
             if port == "2" {
                 delete_half(&cluster, &[A, B, C]);
             }
