@@ -115,6 +115,7 @@ impl Admission<'_> {
     }
 
     /// The number of replicas for a level that counts all zones alike.
+    #[inline(always)]
     fn required_acks(self, level: ConsistencyLevel, default: u16) -> Result<RequiredAcks, Denied> {
         let replication_factor = self.replicas.replication_factor();
         match level.needed(default, replication_factor) {

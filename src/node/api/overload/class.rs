@@ -89,6 +89,7 @@ impl Class {
 
 impl Demand {
     /// Returns `None` if no limit applies to the operation.
+    #[inline(always)]
     pub(crate) fn of(op: &DataOp<'_>) -> Option<Demand> {
         let fingerprint = |key: &[u8]| KeyHash::of(key).fingerprint();
         let mut keys = Vec::new();

@@ -190,7 +190,7 @@ impl Overload {
         &mut self.queues[id.kind as usize][usize::from(id.index)]
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn queue_of(&mut self, class: Class) -> QueueId {
         let queues = &mut self.queues[class.kind as usize];
         let index = queues.iter().position(|queue| queue.class == class).unwrap_or(queues.len());
