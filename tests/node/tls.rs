@@ -6,8 +6,13 @@ use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
+
+use rustls::HandshakeKind;
+use rustls::client::{ClientSessionMemoryCache, ClientSessionStore, Resumption};
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 
 use crate::node::real_clients::{is_installed, runs};
 use crate::node::start::refused;
@@ -56,6 +61,48 @@ fn a_client_that_has_left_gets_no_signature_and_a_hello_may_arrive_in_parts() {
         stream.sock.write_all(&rest).expect("it is open");
     }
     waiting.iter_mut().for_each(put);
+}
+
+#[test]
+fn a_client_gets_the_key_exchange_that_it_prefers_after_one_hello() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    for groups in [&[X25519, SECP256R1, SECP384R1][..], &[SECP256R1, SECP384R1], &[SECP384R1, X25519], &[SECP384R1]] {
+        let mut stream = Authority::connect_with(authority.client_config(groups), node.port);
+        put(&mut stream);
+        assert_eq!(stream.conn.handshake_kind(), Some(HandshakeKind::Full), "{groups:?}");
+        assert_eq!(stream.conn.negotiated_key_exchange_group().map(|group| group.name()), Some(groups[0].name()));
+    }
+}
+
+/// Only a hello that waits its turn is dropped when its client has left.
+#[test]
+fn a_second_hello_waits_its_turn_too() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    let [mut left, mut waiting] = [(); 2].map(|()| {
+        // The first hello has a share only for P-256, although the client prefers X25519.
+        let hints = Arc::new(ClientSessionMemoryCache::new(32));
+        hints.set_kx_hint("localhost".try_into().expect("a name"), SECP256R1.name());
+        let mut config = authority.client_config(&[X25519, SECP256R1]);
+        config.resumption = Resumption::store(hints);
+        Authority::connect_with(config, node.port)
+    });
+    left.conn.write_tls(&mut left.sock).expect("the kernel takes the hello");
+    while left.conn.handshake_kind().is_none() {
+        assert!(left.conn.read_tls(&mut left.sock).expect("it is open") > 0);
+        left.conn.process_new_packets().expect("a request for a second hello");
+    }
+    node.signal("STOP");
+    left.conn.write_tls(&mut left.sock).expect("the kernel takes the hello");
+    left.sock.shutdown(Shutdown::Write).expect("it is open");
+    node.signal("CONT");
+    let mut answer = Vec::new();
+    left.sock.read_to_end(&mut answer).expect("the node closes the connection");
+    assert!(!answer.contains(&0x16), "a handshake record has come: {answer:?}");
+
+    put(&mut waiting);
+    assert_eq!(waiting.conn.handshake_kind(), Some(HandshakeKind::FullWithHelloRetryRequest));
 }
 
 /// Some of these connections move to another core before their first byte has been read.

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls::crypto::ring::{self, ALL_KX_GROUPS};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// Returns the TLS settings for a node that runs in a directory to which [`Authority::issue`] has written.
@@ -67,10 +69,20 @@ impl Authority {
 
     /// A connection to `localhost`, before its handshake.
     pub(crate) fn connect(&self, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
+        Authority::connect_with(self.client_config(ALL_KX_GROUPS), port)
+    }
+
+    /// The configuration of a client that trusts this authority, and prefers the key exchange `groups` in this order.
+    pub(crate) fn client_config(&self, groups: &[&'static dyn SupportedKxGroup]) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("an authority");
         #[expect(deprecated, reason = "there is only one provider")]
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let provider = CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() };
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
+        builder.expect("ring has both versions").with_root_certificates(roots).with_no_client_auth()
+    }
+
+    pub(crate) fn connect_with(config: ClientConfig, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
         let session = ClientConnection::new(Arc::new(config), "localhost".try_into().expect("a name"));
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("a running node accepts");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("it is open");

@@ -1,4 +1,4 @@
-//! Pure. The TLS connections whose first message waits for an answer.
+//! Pure. The TLS connections whose hello waits for an answer.
 //!
 //! The answer has a signature, which can take as long as thousands of requests. So the answers get at most half of the
 //! time of a busy core. The newest hello goes first, because its client is the most likely to be still waiting.

@@ -1,6 +1,8 @@
 //! A TLS layer over a core's sockets. A node without TLS runs none of this code.
 //!
 //! ```text
+//!                                               ┌──────┐ the client must send more of its hello, or a second one
+//!                                               ▼      │
 //! accepted ─▶ undetected ─ first byte 0x16 ─▶ hello ─ its turn ─▶ encrypted ◀─ outgoing
 //!               └─ any other ─▶ plaintext ◀─────────────────────────┘ TLS is optional and the peer has none: reconnect
 //! ```
@@ -37,9 +39,17 @@ pub(in crate::rt) struct TlsNet {
 pub(in crate::rt) enum State {
     /// The connection was accepted and has sent nothing yet, so it is unknown whether it uses TLS.
     Undetected,
-    /// What an accepted connection has sent of its handshake. With a whole record, it waits in the [`HelloQueue`].
-    Hello(Vec<u8>),
+    Hello(Hello),
     TlsConnection(Box<TlsConnection>),
+}
+
+/// An accepted connection for which the node has yet to sign. Its input is processed only when the [`HelloQueue`] gives
+/// it a turn.
+#[derive(Default)]
+pub(in crate::rt) struct Hello {
+    input: Vec<u8>,
+    /// The session that an earlier turn has begun.
+    session: Option<Box<Session>>,
 }
 
 pub(in crate::rt) struct TlsConnection {
@@ -72,7 +82,9 @@ impl TlsNet {
     pub(in crate::rt) fn progress(&self, token: Token) -> (bool, usize) {
         match self.states.get(&token) {
             Some(State::TlsConnection(open)) => (open.session.is_handshaking(), open.session.held_bytes()),
-            Some(State::Hello(hello)) => (true, hello.len()),
+            Some(State::Hello(hello)) => {
+                (true, hello.input.len() + hello.session.as_deref().map_or(0, Session::held_bytes))
+            }
             Some(State::Undetected) | None => (false, 0),
         }
     }
@@ -148,18 +160,18 @@ impl TlsNet {
             return Ok(0);
         };
         if matches!(state, State::Undetected) && buf[0] == FIRST_BYTE {
-            *state = State::Hello(Vec::new());
+            *state = State::Hello(Hello::default());
         }
         let State::Hello(hello) = state else {
             self.states.remove(&token);
             return if self.tls.is_required { Err(ErrorKind::Unsupported.into()) } else { Ok(count) };
         };
-        if hello.len() >= SCRATCH_BYTES {
+        if hello.input.len() >= SCRATCH_BYTES {
             return Err(io::Error::new(ErrorKind::InvalidData, "the client sends without waiting for the handshake"));
         }
-        let is_queued = has_whole_record(hello);
-        hello.extend_from_slice(&buf[..count]);
-        if !is_queued && has_whole_record(hello) {
+        let is_queued = hello.needs_turn();
+        hello.input.extend_from_slice(&buf[..count]);
+        if !is_queued && hello.needs_turn() {
             self.hellos.push(token);
             self.answer_hello();
         }
@@ -173,27 +185,29 @@ impl TlsNet {
             let began = self.net.now();
             let Some(token) = self.hellos.take_turn(began) else { return };
             if self.net.unread(token).is_ok_and(|unread| unread != Unread::End) {
-                self.begin_session(token);
+                if self.process_hello(token).is_err() {
+                    // The client sees that the handshake has failed, and closes the connection.
+                    self.net.shutdown_write(token);
+                }
                 return self.hellos.on_answered(began, self.net.now());
             }
         }
     }
 
-    fn begin_session(&mut self, token: Token) {
-        let Some(State::Hello(hello)) = self.states.get_mut(&token) else { return };
-        let hello = std::mem::take(hello);
-        let began = self.tls.accept().and_then(|session| {
-            self.states.insert(token, State::TlsConnection(TlsConnection::new(session)));
-            let processed = self.with(token, |connection, socket, _| {
-                connection.session.process_records(socket, &hello, &mut []);
-                Ok(())
-            });
-            processed.expect("it has a session")
-        });
-        if began.is_err() {
-            // The client sees that the handshake has failed, and closes the connection.
-            self.net.shutdown_write(token);
+    fn process_hello(&mut self, token: Token) -> io::Result<()> {
+        let Some(State::Hello(hello)) = self.states.get_mut(&token) else { return Ok(()) };
+        let Hello { input, session } = std::mem::take(hello);
+        let mut session = match session {
+            Some(session) => session,
+            None => Box::new(self.tls.accept(&input)?),
+        };
+        session.process_records(&mut Socket(&mut self.net, token), &input, &mut []);
+        if session.awaits_hello() {
+            hello.session = Some(session);
+            return Ok(());
         }
+        self.states.insert(token, State::TlsConnection(TlsConnection::new(*session)));
+        self.set_interest(token, true, false)
     }
 
     /// Reconnects without TLS. This is invisible to the caller, because none of its bytes have been accepted yet.
@@ -276,6 +290,13 @@ impl TlsNet {
         }
         let writable = has_unsent || connection.interest.1 && !is_handshaking;
         Some(self.net.set_interest(token, connection.interest.0, writable).and(outcome))
+    }
+}
+
+impl Hello {
+    /// A session begins with a whole record, which lists the client's key exchange groups.
+    fn needs_turn(&self) -> bool {
+        if self.session.is_some() { !self.input.is_empty() } else { has_whole_record(&self.input) }
     }
 }
 

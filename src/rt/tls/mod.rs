@@ -19,18 +19,24 @@ mod trust;
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::server::NoServerSessionStorage;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, NamedGroup, ServerConfig, ServerConnection};
 
 pub(crate) use self::certificate::{Certificates, Key};
 pub(crate) use self::error::TlsError;
 use self::session::Session;
 pub(crate) use self::trust::Trust;
 
+/// A client sends its share of the key exchange for the first of these groups.
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| provider(&[X25519, SECP256R1, SECP384R1]));
+
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; docs/tls.md says so")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+fn provider(groups: &[&'static dyn SupportedKxGroup]) -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() })
+}
 
 /// A TLS channel binding: bytes that only the two endpoints of one connection know (RFC 9266).
 pub(crate) type Binding = [u8; 32];
@@ -56,6 +62,9 @@ pub(crate) enum Mode {
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     server: Arc<ServerConfig>,
+    /// rustls chooses P-384 whenever both sides know it. That costs three times the CPU time, and a second hello from a
+    /// client that expected another group. So only clients that prefer P-384 get a configuration that has it.
+    server_with_p384: Arc<ServerConfig>,
     /// For links to other members.
     client: Arc<ClientConfig>,
     pub(super) is_required: bool,
@@ -66,17 +75,22 @@ impl Tls {
     /// Builds the configuration. An error explains why the key cannot be used with this chain, and is worded to follow
     /// the name of the key file.
     pub(crate) fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
-            .map_err(|error| diagnosis::explain_key(&key.0, &error))?;
-        server.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-        // Sessions are resumed with tickets that the clients keep, so the cores need no shared cache.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.ticketer = ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
+        let ticketer = ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
+        let server_with = |provider| -> Result<Arc<ServerConfig>, String> {
+            let mut server = ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
+                .map_err(|error| diagnosis::explain_key(&key.0, &error))?;
+            server.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+            // Sessions are resumed with tickets that the clients keep, so the cores need no shared cache.
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.ticketer = Arc::clone(&ticketer);
+            Ok(Arc::new(server))
+        };
         let expiry = chain.earliest_expiry(members.authorities());
         Ok(Tls {
-            server: Arc::new(server),
+            server: server_with(provider(&[X25519, SECP256R1]))?,
+            server_with_p384: server_with(Arc::clone(&PROVIDER))?,
             client: members.config(&[&TLS13]),
             is_required: mode == Mode::Require,
             expiry,
@@ -89,8 +103,13 @@ impl Tls {
         self.expiry
     }
 
-    pub(super) fn accept(&self) -> io::Result<Session> {
-        let connection = ServerConnection::new(Arc::clone(&self.server));
+    /// Starts a server session that suits the client's `hello`. The session has yet to process those bytes.
+    pub(super) fn accept(&self, hello: &[u8]) -> io::Result<Session> {
+        let config = match preferred_group(hello) {
+            Some(NamedGroup::secp384r1) | None => &self.server_with_p384,
+            Some(_) => &self.server,
+        };
+        let connection = ServerConnection::new(Arc::clone(config));
         Ok(Session::new(connection.map_err(io::Error::other)?.into()))
     }
 
@@ -98,4 +117,16 @@ impl Tls {
     pub(super) fn dial(&self, authority: &str) -> io::Result<Session> {
         trust::dial(&self.client, authority)
     }
+}
+
+/// Returns the first key exchange group of a hello that the node supports, or `None` if the hello is incomplete.
+fn preferred_group(mut hello: &[u8]) -> Option<NamedGroup> {
+    let mut acceptor = Acceptor::default();
+    while acceptor.read_tls(&mut hello).ok()? > 0 {
+        if let Some(accepted) = acceptor.accept().ok()? {
+            let is_supported = |group: &NamedGroup| PROVIDER.kx_groups.iter().any(|known| known.name() == *group);
+            return accepted.client_hello().named_groups()?.iter().copied().find(is_supported);
+        }
+    }
+    None
 }

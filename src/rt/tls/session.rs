@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 
-use rustls::Connection;
+use rustls::{Connection, HandshakeKind};
 
 use super::Binding;
 use super::diagnosis::explain;
@@ -67,6 +67,15 @@ impl Session {
 
     pub(in crate::rt) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking() && self.failure.is_none()
+    }
+
+    /// True while a server has yet to sign: the client's hello is incomplete, or it has been asked for a second one.
+    pub(in crate::rt) fn awaits_hello(&self) -> bool {
+        let has_answered = match self.connection.handshake_kind() {
+            Some(HandshakeKind::FullWithHelloRetryRequest) => self.connection.negotiated_key_exchange_group().is_some(),
+            kind => kind.is_some(),
+        };
+        self.is_handshaking() && !has_answered
     }
 
     /// True if `read` can return data, the end of the stream or an error without reading the socket.

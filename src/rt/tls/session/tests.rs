@@ -82,7 +82,7 @@ fn transfer([from, to]: &mut [Session; 2], mut text: &[u8], capacity: usize) -> 
 }
 
 fn pair(client: &Tls, name: &str, server: &Tls) -> [Session; 2] {
-    [client.dial(name).unwrap(), server.accept().unwrap()]
+    [client.dial(name).unwrap(), server.accept(&[]).unwrap()]
 }
 
 fn all_arrives(length: usize, capacity: usize) -> bool {
