@@ -30,10 +30,18 @@ tests:
         values: "0+900x15"
       - series: kvstore_requests_total{instance="a:1", op="scan"}
         values: "0+100x15"
+      - series: kvstore_request_keys_total{instance="a:1", op="mget"}
+        values: "0x15"
+      - series: kvstore_mgets_total{instance="a:1"}
+        values: "0x15"
       - series: kvstore_failed_reads_total{instance="a:1"}
         values: "0+50x15"
       - series: kvstore_requests_total{instance="b:1", op="get"}
         values: "0+900x15"
+      - series: kvstore_request_keys_total{instance="b:1", op="mget"}
+        values: "0x15"
+      - series: kvstore_mgets_total{instance="b:1"}
+        values: "0x15"
       - series: kvstore_failed_reads_total{instance="b:1"}
         values: "0+0x15"
       # One client's 501s and probes: five times as many errors as accepted requests, all of which succeed.
@@ -213,6 +221,10 @@ tests:
         values: "0+60000x15"
       - series: kvstore_requests_total{instance="b:1", op="txn"}
         values: "0x15"
+      - series: kvstore_request_keys_total{instance="a:1", op="mget"}
+        values: "0x15"
+      - series: kvstore_mgets_total{instance="a:1"}
+        values: "0x15"
       - series: kvstore_shed_requests_total{instance="a:1", kind="scan"}
         values: "0+600x15"
     alert_rule_test:
@@ -222,6 +234,32 @@ tests:
           - exp_labels: { severity: warning, instance: "a:1", kind: scan }
             exp_annotations:
               summary: "a:1 refuses 10 scan requests a second for overload; send fewer, or add capacity"
+  - name: of ten multi-gets a second with 500 keys each, eight are refused and one fails
+    interval: 1m
+    input_series:
+      - series: kvstore_shed_requests_total{instance="a:1", kind="mget"}
+        values: "0+480x15"
+      - series: kvstore_failed_reads_total{instance="a:1"}
+        values: "0+60x15"
+      - series: kvstore_mgets_total{instance="a:1"}
+        values: "0+600x15"
+      - series: kvstore_requests_total{instance="a:1", op="get"}
+        values: "0+60000x15"
+      - series: kvstore_request_keys_total{instance="a:1", op="mget"}
+        values: "0+60000x15"
+    alert_rule_test:
+      - alertname: KvstoreOverloaded
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1", kind: mget }
+            exp_annotations:
+              summary: "a:1 refuses 8 mget requests a second for overload; send fewer, or add capacity"
+      - alertname: KvstoreReadErrors
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations:
+              summary: "a:1 fails 10% of its reads"
   - name: a disk is saturated for a moment, then by writes, and then by reads
     interval: 1m
     input_series:

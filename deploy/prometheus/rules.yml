@@ -107,11 +107,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} writes faster than it compacts; its writes are slowed"
 
-      # The refusals of a kind exceed a hundredth of the accepted gets, scans or writes, and one in ten seconds.
+      # The refusals of a kind exceed a hundredth of the accepted reads, scans or writes, and one in ten seconds.
+      # kvstore_requests_total counts each key of an /mget as a get, so those keys are replaced by their requests.
       - alert: KvstoreOverloaded
         expr: >-
           rate(kvstore_shed_requests_total{kind=~"get|mget"}[2m]) > on (instance) group_left
-          0.01 * sum by (instance) (rate(kvstore_requests_total{op="get"}[2m])) + 0.1
+          0.01 * (
+            sum by (instance) (rate(kvstore_requests_total{op="get"}[2m]))
+            - sum by (instance) (rate(kvstore_request_keys_total{op="mget"}[2m]))
+            + sum by (instance) (rate(kvstore_mgets_total[2m]))
+          ) + 0.1
           or rate(kvstore_shed_requests_total{kind=~"scan|past"}[2m]) > on (instance) group_left
           0.01 * sum by (instance) (rate(kvstore_requests_total{op="scan"}[2m])) + 0.1
           or rate(kvstore_shed_requests_total{kind!~"get|mget|scan|past"}[2m]) > on (instance) group_left
@@ -159,10 +164,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its writes"
 
+      # An /mget fails once, whatever its number of keys, so it counts as one request.
       - alert: KvstoreReadErrors
         expr: >
           sum by (instance) (rate(kvstore_failed_reads_total[5m]))
-          / (sum by (instance) (rate(kvstore_requests_total{op=~"get|scan"}[5m])) > 0) > 0.01
+          / (
+            sum by (instance) (rate(kvstore_requests_total{op=~"get|scan"}[5m]))
+            - sum by (instance) (rate(kvstore_request_keys_total{op="mget"}[5m]))
+            + sum by (instance) (rate(kvstore_mgets_total[5m]))
+            > 0
+          ) > 0.01
         for: 5m
         labels: { severity: warning }
         annotations:
