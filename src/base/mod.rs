@@ -24,6 +24,7 @@ pub(crate) mod rows;
 pub mod scan;
 pub(crate) mod slab;
 pub(crate) mod slices;
+pub(crate) mod spelling;
 #[cfg(test)]
 #[path = "../../tests/support/test_size.rs"]
 pub(crate) mod test_size;

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 
 use super::flag::{Operands, Syntax};
+use crate::base::spelling;
 
 /// A subcommand, as `kvstore -help` lists it.
 pub(in crate::cli) struct Subcommand {
@@ -130,16 +131,8 @@ pub(in crate::cli) fn move_command_first(argv: &mut [OsString], syntax_of: fn(&[
 pub(super) fn nearest_command(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
     let by_synonym = COMMANDS.iter().find(|command| command.synonyms.contains(&&*word)).map(|command| command.name);
-    let distance = |name: &str| strsim::damerau_levenshtein(name, &word);
-    let nearest = || {
-        COMMANDS
-            .iter()
-            .map(|command| (distance(command.name), command.name))
-            .min()
-            .filter(|(distance, name)| distance * 2 < name.len())
-            .map(|(_, name)| name)
-    };
-    by_synonym.or_else(nearest)
+    let names = COMMANDS.iter().map(|command| command.name);
+    by_synonym.or_else(|| spelling::nearest(&word, names, |name| (name.len() - 1) / 2))
 }
 
 #[cfg(test)]

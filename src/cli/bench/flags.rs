@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Arg, Command};
 
+use crate::base::spelling;
 use crate::base::units::parse_seconds;
 use crate::cli::StartError;
 use crate::cli::args::flag::{Flag, HELP, Syntax, flag};
@@ -119,7 +120,7 @@ pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
     let foreign = FOREIGN_FLAGS.iter().find(|(names, _)| names.contains(&typed));
     let is_alike = |flag: &&str| {
         let flag = flag.trim_start_matches('-');
-        flag.starts_with(typed) || strsim::damerau_levenshtein(flag, typed) * 3 <= flag.len()
+        flag.starts_with(typed) || spelling::nearest(typed, [flag], |flag| flag.len() / 3).is_some()
     };
     match (foreign, suggested.filter(is_alike)) {
         (Some((_, text)), _) => format!("{text} {HELP_HINT}"),

@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 
 use super::settings::{SETTINGS, Setting, Source};
+use crate::base::spelling;
 use crate::cli::StartError;
 
 /// The prefixes that the names of settings have, and that users confuse.
@@ -76,18 +77,13 @@ fn intended_setting(name: &str) -> Option<&'static Setting> {
 
 /// Returns the setting whose name is closest to `name`, ignoring case, if any is similar enough to suggest it.
 pub(in crate::cli) fn nearest_setting(name: &str) -> Option<&'static Setting> {
-    nearest(&name.to_ascii_uppercase(), CHARS_PER_SUGGESTED_EDIT)
+    nearest(name, CHARS_PER_SUGGESTED_EDIT)
 }
 
 /// Returns the closest setting that takes at most one edit for each `chars_per_edit` characters of its name.
 fn nearest(name: &str, chars_per_edit: usize) -> Option<&'static Setting> {
-    // A distance costs the product of both lengths, in time and in memory.
-    let candidates = SETTINGS.iter().filter(|row| name.len() <= 2 * row.env.len());
-    candidates
-        .map(|row| (strsim::damerau_levenshtein(row.env, name), row))
-        .filter(|(distance, row)| *distance <= (row.env.len() / chars_per_edit).max(1))
-        .min_by_key(|(distance, _)| *distance)
-        .map(|(_, row)| row)
+    let edits_max = |setting: &str| (setting.len() / chars_per_edit).max(1);
+    spelling::nearest(name, SETTINGS.iter().map(|row| row.env), edits_max).and_then(Setting::named)
 }
 
 fn without_prefix(name: &str) -> Option<&str> {

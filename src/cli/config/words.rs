@@ -3,7 +3,7 @@
 //! An error completes a sentence about its line. It quotes nothing that could be a token.
 
 use crate::base::limits::KEY_BYTES_MAX;
-use crate::base::text;
+use crate::base::{spelling, text};
 use crate::http::query::decode_path;
 
 /// Characters that a prefix must encode, because they look like a wildcard, a separator or a quotation mark.
@@ -20,11 +20,10 @@ pub(super) fn words_of(line: &str) -> Result<Vec<&str>, String> {
 /// Describes a word that is none of the `known` ones, and names the nearest of them.
 pub(super) fn unknown_word(word: &str, known: &[&str]) -> String {
     let name = word.split(['=', ':']).next().unwrap_or(word);
-    let lower_case = name.to_ascii_lowercase();
-    let distances = known.iter().map(|known| (strsim::osa_distance(known.trim_end_matches('='), &lower_case), known));
-    match distances.min() {
-        Some((..=TYPOS_MAX, nearest)) => format!("has an unknown word {name:?}; did you mean {nearest}?"),
-        _ => format!("has an unknown word, which is none of {}", known.join(" ")),
+    let nearest = spelling::nearest(name, known.iter().map(|known| known.trim_end_matches('=')), |_| TYPOS_MAX);
+    match known.iter().find(|known| Some(known.trim_end_matches('=')) == nearest) {
+        Some(meant) => format!("has an unknown word {name:?}; did you mean {meant}?"),
+        None => format!("has an unknown word, which is none of {}", known.join(" ")),
     }
 }
 
