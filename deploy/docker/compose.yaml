@@ -1,4 +1,4 @@
-# Three nodes on one machine: docker compose -f deploy/docker/compose.yaml up
+# Three nodes on one machine: BUILDAH_FORMAT=docker docker compose -f deploy/docker/compose.yaml up
 #
 # They share its cores and its disk, so this shows how a cluster behaves and not how fast it is. Where the engine's
 # seccomp profile refuses io_uring, the nodes use epoll; compose.io-uring.yaml allows io_uring.

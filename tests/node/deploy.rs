@@ -245,6 +245,20 @@ fn the_image_is_built_with_its_scripts_and_without_local_settings() {
     }
 }
 
+#[test]
+fn the_commands_for_podman_keep_the_health_check() {
+    for name in ["../README.md", "README.md", "docker/Dockerfile"] {
+        let text = file(name);
+        let builds: Vec<&str> = text.lines().filter(|line| line.contains("docker build")).collect();
+        assert!(!builds.is_empty(), "{name}");
+        assert!(builds.iter().all(|line| line.contains("BUILDAH_FORMAT=docker ")), "{name}: {builds:?}");
+    }
+    let dockerfile = file("docker/Dockerfile");
+    let check = dockerfile.lines().find(|line| line.starts_with("HEALTHCHECK")).expect("a health check");
+    let (_, command) = check.split_once(" CMD ").expect("a command");
+    assert!(file("README.md").contains(&format!("--health-cmd '{command}'")));
+}
+
 /// A file that cannot be parsed would be noticed only by those who use it.
 #[test]
 fn json_files_are_json() {
