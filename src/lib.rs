@@ -19,12 +19,13 @@
 //! | wire    | base                        | yes  | the encoding of messages between nodes
 //! | store   | base rt                     |      | one LSM tree, owned by one core
 //! | cluster | base wire                   | yes  | replication as state machines: ring, quorums, hints, Paxos
-//! | node    | base rt http wire store cluster |  | the server: joins connections, state machines and stores
+//! | data_dir | base rt store cluster      |      | the identity of a data directory, and the format of its backups
+//! | node    | base rt http wire store cluster data_dir | | the server: joins connections, state machines and stores
 //! | remote  | base rt http                |      | an HTTP client for the commands
 //! | checker | base rt http remote         |      | checks the responses that clients got against the guarantees
 //! | load    | base rt http remote checker |      | the load generator, which knows a server only through HTTP
-//! | sim     | base rt http wire store cluster node checker | | whole clusters in one thread, with seeded faults
-//! | cli     | base rt http wire store cluster node remote checker load sim | | flags, settings and commands
+//! | sim     | base rt http wire store cluster data_dir node checker | | whole clusters in one thread, with seeded faults
+//! | cli     | base rt http wire store cluster data_dir node remote checker load sim | | flags, settings and commands
 //! ```
 //!
 //! Only `rt` uses glommio, `std::fs`, `std::net`, `std::thread` or a clock, and only `rt` shares memory between cores.
@@ -106,6 +107,7 @@ pub mod base;
 pub mod checker;
 pub mod cli;
 pub mod cluster;
+pub(crate) mod data_dir;
 pub mod http;
 pub(crate) mod load;
 pub mod node;

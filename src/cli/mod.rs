@@ -51,6 +51,7 @@ use self::args::flag::Syntax;
 use self::args::subcommand::{expand_help_and_version, move_command_first};
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
+use crate::data_dir::DirError;
 use crate::rt::log::journald;
 
 /// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
@@ -69,6 +70,12 @@ impl fmt::Display for StartError {
 }
 
 impl std::error::Error for StartError {}
+
+impl From<DirError> for StartError {
+    fn from(DirError { error, hint }: DirError) -> StartError {
+        StartError::new(error, hint)
+    }
+}
 
 impl StartError {
     /// Creates an error with exit code 1: the host, the data directory or the settings prevent a start.

@@ -25,8 +25,9 @@ use super::StartError;
 use super::offline::offline_dir::{OfflineDir, with_failure_exit};
 use super::offline::{damage_report, offline_dir};
 use crate::base::checksummed;
+use crate::data_dir::DirError;
 use crate::node::shared::backup_files::LABEL;
-use crate::rt::{blocking_fs, linux, tree};
+use crate::rt::{blocking_fs, tree};
 use crate::store::offline;
 use crate::store::offline::{Damage, Lost, LostWrites};
 
@@ -167,8 +168,5 @@ fn check_shards(
 
 /// Returns a function that converts an I/O error on `path` into an error with exit code 3.
 pub(super) fn io_failure(path: &Path) -> impl Fn(io::Error) -> StartError {
-    move |error| {
-        let hint = linux::remedy(error.kind());
-        with_failure_exit(StartError::new(format!("{}: {error}", path.display()), hint))
-    }
+    move |error| with_failure_exit(DirError::io(path)(error))
 }

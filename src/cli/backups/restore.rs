@@ -20,12 +20,12 @@ use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
-use crate::cli::offline::incomplete::{INCOMPLETE, RESTORE};
 use crate::cli::offline::offline_dir::{LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit};
-use crate::cli::server::identity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
+use crate::data_dir::identity;
+use crate::data_dir::incomplete::{INCOMPLETE, RESTORE};
 use crate::node::peer::membership::members_file;
 use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, RecordedReplication, Restored};
 use crate::remote::split_scheme;
@@ -255,8 +255,7 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
 /// Refuses a path that holds neither a node's data nor backups. [`OfflineDir::open`] would also refuse it, but with
 /// advice about data directories.
 fn check_holds_data(dir: &Path) -> Result<(), StartError> {
-    let has = |name: &&str| tree::exists(&dir.join(name));
-    if IDENTITY.iter().chain(&["shards"]).any(has) || describe_nested(dir).is_some() {
+    if identity::exists(dir) || tree::exists(&dir.join("shards")) || describe_nested(dir).is_some() {
         return Ok(());
     }
     let why = if tree::exists(dir) { "is not a backup" } else { "does not exist" };
@@ -341,8 +340,7 @@ impl Source {
 /// Fails unless DATA_DIR is empty, or holds an interrupted restore on which no node has started.
 fn check_target(data_dir: &Path) -> Result<(), StartError> {
     let names = blocking_fs::list(data_dir).map_err(io_failure(data_dir))?;
-    let has_identity = names.iter().any(|name| IDENTITY.contains(&&**name));
-    let is_used = has_identity && (has_served(data_dir) || linux::hold_stopped(data_dir).is_err());
+    let is_used = identity::exists(data_dir) && (has_served(data_dir) || linux::hold_stopped(data_dir).is_err());
     let is_empty = names.iter().all(|name| HARMLESS.contains(&&**name));
     if is_empty || RESTORE.has_marked(data_dir) && !is_used {
         return Ok(());

@@ -14,8 +14,9 @@ use crate::cli::config::settings::Join;
 use crate::cli::server::identity::check_separator;
 use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::ring_name;
+use crate::data_dir::identity;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
-use crate::node::shared::backup_files::{IDENTITY, LABEL, RESTORED, RecordedReplication, Restored};
+use crate::node::shared::backup_files::{LABEL, RESTORED, RecordedReplication, Restored};
 use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
@@ -37,11 +38,10 @@ pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, St
 /// Gives a member that the backup has left out the group separator of its cluster. Its first start stores that in
 /// `NODE`. The restore cannot write that file, because only the member's own settings have its number of shards.
 fn restore_separator(settings: &mut Settings, dir: &Path, list: &MemberList) -> Result<(), StartError> {
-    let has_identity = IDENTITY.iter().any(|name| tree::exists(&dir.join(name)));
-    let Some(stored) = list.group_separator.filter(|_| !has_identity) else {
+    let Some(stored) = list.group_separator.filter(|_| !identity::exists(dir)) else {
         return Ok(());
     };
-    check_separator(dir, stored, settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR"))))?;
+    check_separator(settings, stored)?;
     settings.group_separator = Some(stored);
     Ok(())
 }
@@ -63,12 +63,11 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
     let Some(nested) = describe_nested(dir) else {
         return Ok(None);
     };
-    let has = |name: &str| tree::exists(&dir.join(name));
     let shown = dir.display();
-    if IDENTITY.into_iter().any(has) {
+    if identity::exists(dir) {
         return Ok(Some(format!("{nested}; the node does not use that data")));
     }
-    let what = if has(set::FILE) {
+    let what = if tree::exists(&dir.join(set::FILE)) {
         "is the backup of a whole cluster, not a data directory:"
     } else {
         "has no data of its own, but"

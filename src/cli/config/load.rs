@@ -14,6 +14,7 @@ use super::zones::adopt_replication_factor;
 use crate::base::text;
 use crate::cli::args::Args;
 use crate::cli::{StartError, invalid_setting};
+use crate::data_dir::identity;
 use crate::rt::blocking_fs;
 
 /// Loads the settings, and returns them with a warning if the data directory has a misleading name.
@@ -32,10 +33,7 @@ pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Option<Str
         }
     }
     adopt_replication_factor(&mut settings)?;
-    let holds_data = |dir: &str| {
-        let names = blocking_fs::list(Path::new(dir)).unwrap_or_default();
-        names.iter().any(|name| name == "NODE" || name == "NODE.bak")
-    };
+    let holds_data = |dir: &str| identity::exists(Path::new(dir));
     let dir_warning = resolve_data_dir(&mut settings, env_var, holds_data).map_err(invalid_setting)?;
     Ok((settings, dir_warning))
 }

@@ -17,9 +17,10 @@ use crate::cli::backups::stream;
 use crate::cli::backups::stream::read::{StreamError, StreamReader, advise_unpacking, open};
 use crate::cli::client::ndjson::escape_separators;
 use crate::cli::config::paths::check_input_path;
-use crate::cli::server::identity;
+use crate::cli::server::identity::describe_origin;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::data_dir::identity;
 use crate::rt::linux;
 use crate::store::offline;
 use crate::store::offline::{CheckStats, Damage};
@@ -125,7 +126,7 @@ impl Report {
         let nested = backups::describe_nested(&dir).filter(|_| !is_backup);
         let nested = nested.map(|path| format!("not checked, and not used by the node: {path}"));
         let groups = stopped.identity.and_then(|identity| identity.describe_groups(&dir));
-        let notes = [identity::describe_origin(&dir), groups, resharded, nested];
+        let notes = [describe_origin(&dir), groups, resharded, nested];
         for note in notes.iter().flatten().filter(|_| !self.json) {
             print_to(out, &format!("{}\n", escape(note)));
         }

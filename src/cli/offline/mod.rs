@@ -2,7 +2,6 @@
 
 pub(crate) mod check;
 pub(super) mod damage_report;
-pub(super) mod incomplete;
 pub(super) mod offline_dir;
 pub(super) mod reshard;
 pub(crate) mod salvage;

@@ -7,9 +7,8 @@ use crate::base::checksummed;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::config::Settings;
 use crate::cli::config::paths::{check_input_path, check_output_path};
-use crate::cli::server::identity;
-use crate::cli::server::identity::{NodeFiles, NodeIdentity};
 use crate::cli::{StartError, backups};
+use crate::data_dir::identity::{self, NodeFiles, NodeIdentity};
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::repair::hint_log::folder_in_use;
@@ -143,7 +142,8 @@ pub(super) fn layout() -> Layout {
 
 /// Changes the exit code of `error` to [`EXIT_UNREADABLE`]. A hint that was written for a node's start no longer
 /// advises its flag `-dir`.
-pub(in crate::cli) fn with_failure_exit(error: StartError) -> StartError {
+pub(in crate::cli) fn with_failure_exit(error: impl Into<StartError>) -> StartError {
+    let error = error.into();
     StartError { exit: EXIT_UNREADABLE, hint: error.hint.replace("another -dir", "another directory"), ..error }
 }
 

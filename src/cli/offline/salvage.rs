@@ -14,16 +14,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::damage_report;
-use super::incomplete::SALVAGE;
 use super::offline_dir::{Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::cli::args::flag::{Syntax, flag};
 use crate::cli::backups::io_failure;
-use crate::cli::server::identity;
-use crate::cli::server::identity::NodeIdentity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to};
+use crate::data_dir::identity::{self, NodeIdentity};
+use crate::data_dir::incomplete::SALVAGE;
 use crate::node::peer::purge_file;
 use crate::node::repair::hint_row::hint_format;
 use crate::rt::threaded::wall_ms;
@@ -47,7 +46,7 @@ pub(crate) fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, 
     let source = OfflineDir::open(&dir)?;
     let partitioner = partitioner_of(&source, separator)?;
     SALVAGE.mark(&new).map_err(io_failure(&new))?;
-    let _lock = linux::lock_dir(&new).map_err(|error| with_failure_exit(error.into()))?;
+    let _lock = linux::lock_dir(&new).map_err(with_failure_exit)?;
     let mut losses = Vec::new();
     for damage in &source.damages {
         report_damage(damage, &mut losses, out);
@@ -84,7 +83,7 @@ pub(crate) fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, 
         write_losses(&dir, &new, &copied.losses)?;
     }
     copy_purge_file(&dir, &new)?;
-    identity::finalize(&new, copied.identity, wall_ms()).map_err(with_failure_exit)?;
+    identity::write(&new, copied.identity, wall_ms()).map_err(with_failure_exit)?;
     SALVAGE.unmark(&new).map_err(io_failure(&new))?;
     let new = escape(&new.display().to_string());
     let lost = match copied.losses.len() {

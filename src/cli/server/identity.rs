@@ -1,183 +1,55 @@
-//! The file `NODE`, which holds the identity of a data directory and is written when the directory is created.
-//!
-//! ```text
-//! {"format":1,"node_uuid":"9f86d081884c7d659a2feaa0c55ad015","shards":2,"created_ms":1764000000000}\n
-//! crc32:1a2b3c4d\n                                 see base/checksummed.rs
-//! ```
-//!
-//! The shard count and the optional `group_separator` determine the shard of each key, so they are fixed for the life
-//! of the directory. A later start with other values is rejected, while the number of cores may change. `kvstore
-//! reshard` copies the identity to a new directory and writes `RESHARDED` to the old one, on which no node starts
-//! afterwards.
-//!
-//! A directory that has shards but no `NODE` is rejected. It is either the wrong mount or corrupt, and serving an empty
-//! store from it would look like data loss. `NODE.bak` has the same content as `NODE`. Either file suffices, and a bad
-//! one is rewritten from the other.
-//!
-//! The first start writes a durable `CURRENT` for every shard, and only then `NODE`. So if `NODE` exists, a shard
-//! without `CURRENT` has lost its files and does not open. A crash before `NODE` is written leaves only empty shards,
-//! which the next start creates again.
+//! Opens the identity of the data directory, and compares it with the settings.
 
-use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
-use crate::base::checksummed;
-use crate::base::checksummed::node_format::{self, NODE_FORMAT};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
 use crate::cli::backups::label::read_label;
-use crate::cli::config::settings::Source;
-use crate::cli::offline::incomplete::check_not_incomplete;
+use crate::cli::config::Settings;
+use crate::data_dir::identity::{self, NodeIdentity, OpenedIdentity};
 use crate::node::peer::membership::epoch_file;
-use crate::node::shared::backup_files;
-use crate::rt::linux::{random_u64, remedy};
-use crate::rt::{blocking_fs, tree};
-use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
+use crate::rt::threaded::wall_ms;
+use crate::rt::tree;
 
-/// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
-pub(in crate::cli) const RESHARDED: &str = "RESHARDED";
-
-/// The identity of a data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeIdentity {
-    pub node_uuid: u128,
-    pub shards: u16,
-    pub partitioner: Partitioner,
-}
-
-impl NodeIdentity {
-    /// If the directory has a group separator, returns a message that names it.
-    pub(in crate::cli) fn describe_groups(self, dir: &Path) -> Option<String> {
-        self.partitioner.has_groups().then(|| format!("{} has {}", dir.display(), self.partitioner))
+/// Reads or creates the identity. Without `-shards`, a new directory gets a shard for each of the `cores`.
+pub(super) fn open_identity(settings: &Settings, cores: usize) -> Result<OpenedIdentity, StartError> {
+    let dir = Path::new(&settings.dir);
+    let requested = settings.shards.unwrap_or(cores.min(SHARDS_MAX.into()) as u16);
+    let new = NodeIdentity::random(requested, settings.group_separator.unwrap_or(Partitioner::UNGROUPED));
+    let opened = identity::open_or_create(dir, new, wall_ms())?;
+    let shards = opened.identity.shards;
+    if settings.shards.is_some() && requested != shards {
+        let source = settings.source("KVSTORE_SHARDS");
+        let unit = if shards == 1 { "shard" } else { "shards" };
+        let error =
+            format!("KVSTORE_SHARDS ({source}): {} was created with {shards} {unit}, not {requested}", dir.display());
+        let hint = format!(
+            "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely, and kvstore \
+             reshard changes the number of shards"
+        );
+        return Err(StartError::new(error, hint).caused_by_settings());
     }
-
-    /// Generates the identity of a new directory.
-    pub(in crate::cli) fn random(shards: u16, partitioner: Partitioner) -> NodeIdentity {
-        NodeIdentity { node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()), shards, partitioner }
-    }
+    check_separator(settings, opened.identity.partitioner)?;
+    Ok(opened)
 }
 
-/// The JSON content of `NODE`.
-#[derive(Serialize, Deserialize)]
-struct NodeRecord {
-    format: u32,
-    node_uuid: String,
-    shards: u16,
-    created_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    group_separator: Option<Partitioner>,
-}
-
-/// The result of [`open_or_create`].
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct OpenedIdentity {
-    pub identity: NodeIdentity,
-    /// True if the directory is new, and the identity was just created.
-    pub created: bool,
-    /// If `NODE` or `NODE.bak` was corrupt or missing, a description of that and of the repair.
-    pub warning: Option<String>,
-}
-
-/// The reason why `NODE` or `NODE.bak` cannot be used.
-#[derive(Debug, PartialEq, Eq)]
-enum NodeFileError {
-    Absent,
-    Invalid(checksummed::InvalidFile),
-    Unreadable(io::ErrorKind, String),
-}
-
-/// Reads the identity of `dir`, or creates one. `requested` is the value of `-shards` with its source. Without it, a
-/// new directory gets `cores` shards. `separator` is the value of `-group-separator`. The caller must hold the
-/// directory lock.
-pub(crate) fn open_or_create(
-    dir: &Path,
-    requested: Option<(u16, Source)>,
-    separator: Option<(Partitioner, Source)>,
-    cores: usize,
-    now_ms: u64,
-) -> Result<OpenedIdentity, StartError> {
-    check_not_resharded(dir)?;
-    let paths = [dir.join("NODE"), dir.join("NODE.bak")];
-    let [one, two] = read_both(&paths);
-    let (identity, warning) = match (one, two) {
-        (Ok((one, _)), Ok((two, _))) if one != two => {
-            return Err(identity_mismatch(&paths));
-        }
-        (Ok((identity, _)), Ok(_)) => (identity, None),
-        (Ok((identity, bytes)), Err(bad)) => (identity, Some(repair(&bad, &paths[1], &paths[0], &bytes))),
-        (Err(bad), Ok((identity, bytes))) => (identity, Some(repair(&bad, &paths[0], &paths[1], &bytes))),
-        (Err(NodeFileError::Absent), Err(NodeFileError::Absent)) => {
-            check_not_incomplete(dir)?;
-            let shards = requested.map(|(shards, _)| shards);
-            let partitioner = separator.map_or(Partitioner::UNGROUPED, |(given, _)| given);
-            return create(dir, &paths, shards, partitioner, cores, now_ms);
-        }
-        (Err(one), Err(two)) => return Err(both_files_unusable(&paths, &one, &two)),
-    };
-    check_shard_count(dir, identity, requested)?;
-    check_separator(dir, identity.partitioner, separator)?;
-    Ok(OpenedIdentity { identity, created: false, warning })
-}
-
-/// Rejects a directory that `kvstore reshard` has copied, because it lacks the writes that the new directory has
-/// acknowledged since.
-pub(in crate::cli) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
-    let path = dir.join(RESHARDED);
-    let Some(bytes) = blocking_fs::read_small(&path).map_err(|error| io_error(&path, &error))? else {
+/// Refuses a group separator in the settings that differs from the one that the directory has.
+pub(in crate::cli) fn check_separator(settings: &Settings, stored: Partitioner) -> Result<(), StartError> {
+    let Some(requested) = settings.group_separator.filter(|requested| *requested != stored) else {
         return Ok(());
     };
-    let text = String::from_utf8_lossy(&bytes);
-    let details = text.lines().next().unwrap_or_default();
-    Err(StartError::new(
-        format!("{} was resharded and must not serve again: {details}", dir.display()),
-        format!(
-            "use the new directory; only if neither it nor a copy of it has ever served, delete it and then {}",
-            path.display()
-        ),
-    ))
-}
-
-/// The content and condition of `NODE` and `NODE.bak`.
-pub(in crate::cli) struct NodeFiles {
-    /// The identity, or `None` if neither file is usable.
-    pub(in crate::cli) identity: Option<NodeIdentity>,
-    /// Each unusable file, with the reason.
-    pub(in crate::cli) problems: Vec<(PathBuf, String)>,
-}
-
-/// Reads the identity without creating or repairing anything.
-pub(in crate::cli) fn inspect(dir: &Path) -> Result<NodeFiles, StartError> {
-    let paths = [dir.join("NODE"), dir.join("NODE.bak")];
-    let [one, two] = read_both(&paths);
-    let identity = match (&one, &two) {
-        (Ok((one, _)), Ok((two, _))) if one != two => return Err(identity_mismatch(&paths)),
-        (Ok((identity, _)), _) | (_, Ok((identity, _))) => Some(*identity),
-        (Err(one), Err(two)) => {
-            let is_fatal = |bad: &NodeFileError| {
-                !matches!(bad, NodeFileError::Absent | NodeFileError::Invalid(checksummed::InvalidFile::Damaged(_)))
-            };
-            if is_fatal(one) || is_fatal(two) {
-                return Err(both_files_unusable(&paths, one, two));
-            }
-            if (one, two) == (&NodeFileError::Absent, &NodeFileError::Absent) {
-                check_not_incomplete(dir)?;
-            }
-            None
-        }
-    };
-    let problems = paths.into_iter().zip([one, two]);
-    let problems = problems.filter_map(|(path, read)| Some((path, read.err()?.to_string())));
-    Ok(NodeFiles { identity, problems: problems.collect() })
+    let source = settings.source("KEY_GROUP_SEPARATOR");
+    let error =
+        format!("KEY_GROUP_SEPARATOR ({source}): {} was created with {stored}, not with {requested}", settings.dir);
+    let hint = "leave it out, or replace the directory if it has no data yet; the separator decides where keys are stored, \
+                so only export and import can change it";
+    Err(StartError::new(error, hint).caused_by_settings())
 }
 
 /// True if the directory has taken part in a membership change.
 pub(super) fn has_voted(dir: &Path) -> bool {
-    let node = blocking_fs::read_small(&dir.join("NODE")).ok().flatten().unwrap_or_default();
-    let is_marked = checksummed::decode(&node, NODE_FORMAT).is_ok_and(|fields| node_format::has_voted(&fields));
-    is_marked || blocking_fs::list(dir).unwrap_or_default().iter().any(|name| name == epoch_file::FILE)
+    identity::has_voted(dir) || tree::exists(&dir.join(epoch_file::FILE))
 }
 
 /// If the directory was restored from a backup, returns a log message that names the backup.
@@ -189,366 +61,22 @@ pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
     Some(format!("{} began as the backup {name} of {member}, made at {time}", dir.display()))
 }
 
-/// Returns the error for a `NODE` and a `NODE.bak` with different identities.
-fn identity_mismatch(paths: &[PathBuf; 2]) -> StartError {
-    StartError::new(
-        format!("{} and {} are of different nodes", paths[0].display(), paths[1].display()),
-        "one of them was copied here: move that one away, and keep it",
-    )
-}
-
-fn create(
-    dir: &Path,
-    paths: &[PathBuf],
-    requested: Option<u16>,
-    partitioner: Partitioner,
-    cores: usize,
-    now_ms: u64,
-) -> Result<OpenedIdentity, StartError> {
-    let shards_dir = dir.join("shards");
-    if !has_only_empty_shards(&shards_dir).map_err(|error| io_error(&shards_dir, &error))? {
-        return Err(StartError::new(
-            format!("{} holds shards but no NODE file", dir.display()),
-            "restore its NODE file, or name an empty directory with -dir",
-        ));
-    }
-    // A backup looks like a new directory when its creation has just begun, or its removal is nearly done.
-    if is_in_backup_folder(dir) {
-        return Err(StartError::new(
-            format!("{} is not a complete backup: it has no NODE file", dir.display()),
-            "kvstore backup -list shows which backups are complete",
-        ));
-    }
-    let shards = requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
-    let identity = NodeIdentity::random(shards, partitioner);
-    create_shards(dir, shards).map_err(|error| io_error(&shards_dir, &error))?;
-    write(paths, identity, now_ms)?;
-    Ok(OpenedIdentity { identity, created: true, warning: None })
-}
-
-/// True if `dir` is inside the folder in which another node keeps its backups.
-fn is_in_backup_folder(dir: &Path) -> bool {
-    let owner = dir.join("../..");
-    tree::exists(&owner.join("NODE")) && blocking_fs::is_within(dir, &owner.join(backup_files::FOLDER))
-}
-
-/// Writes the identity of a directory whose shards are complete, after which a node can start on it.
-pub(in crate::cli) fn finalize(dir: &Path, identity: NodeIdentity, now_ms: u64) -> Result<(), StartError> {
-    write(&[dir.join("NODE"), dir.join("NODE.bak")], identity, now_ms)
-}
-
-/// Writes both files, `NODE` last. After a crash between the two writes, `NODE.bak` alone describes the directory.
-fn write(paths: &[PathBuf], identity: NodeIdentity, now_ms: u64) -> Result<(), StartError> {
-    let bytes = encode(identity, now_ms);
-    for path in paths.iter().rev() {
-        blocking_fs::replace_small(path, &bytes).map_err(|error| io_error(path, &error))?;
-    }
-    Ok(())
-}
-
-/// Reads `NODE` and `NODE.bak`. A joining node writes its cluster's separator to `NODE.bak` first, and `NODE` counts if
-/// it was interrupted.
-fn read_both(paths: &[PathBuf; 2]) -> [Result<(NodeIdentity, Vec<u8>), NodeFileError>; 2] {
-    let [one, mut two] = paths.each_ref().map(|path| read(path));
-    if let (Ok((node, _)), Ok((backup, _))) = (&one, &two)
-        && node.node_uuid == backup.node_uuid
-        && !node.partitioner.has_groups()
-        && backup.partitioner.has_groups()
-    {
-        let why = checksummed::InvalidFile::damaged("its group separator never took effect");
-        two = Err(NodeFileError::Invalid(why));
-    }
-    [one, two]
-}
-
-/// Reads one of the two files, and returns its identity and its bytes.
-fn read(path: &Path) -> Result<(NodeIdentity, Vec<u8>), NodeFileError> {
-    match blocking_fs::read_small(path) {
-        Ok(Some(bytes)) => decode(&bytes).map(|identity| (identity, bytes)),
-        Ok(None) => Err(NodeFileError::Absent),
-        Err(error) => Err(NodeFileError::Unreadable(error.kind(), error.to_string())),
-    }
-}
-
-/// Overwrites the bad file with the content of the good one, and returns a warning. A failure does not prevent the
-/// start, because one file suffices.
-fn repair(bad: &NodeFileError, path: &Path, good: &Path, bytes: &[u8]) -> String {
-    let done = match blocking_fs::replace_small(path, bytes) {
-        Ok(()) => "written anew".to_string(),
-        Err(error) => format!("and cannot be written anew ({error})"),
-    };
-    format!("{}: {bad}; {done} from {}", path.display(), good.display())
-}
-
-fn both_files_unusable(paths: &[PathBuf; 2], one: &NodeFileError, two: &NodeFileError) -> StartError {
-    let error = format!("{}: {one}; {}: {two}", paths[0].display(), paths[1].display());
-    let hint = match (one, two) {
-        (NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. }), _)
-        | (_, NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. })) => {
-            "use a newer kvstore for this directory; it is left as it is"
-        }
-        (NodeFileError::Unreadable(kind, _), _) | (_, NodeFileError::Unreadable(kind, _)) => remedy(*kind),
-        _ => "restore NODE or NODE.bak of this directory from a backup",
-    };
-    StartError::new(error, hint)
-}
-
-/// True if `shards_dir` holds only empty shards, fully or partly created, as after a crash before `NODE` was written.
-fn has_only_empty_shards(shards_dir: &Path) -> io::Result<bool> {
-    for shard in blocking_fs::list(shards_dir)? {
-        let folder = shards_dir.join(shard);
-        let names = blocking_fs::list(&folder)?;
-        let tmp = format!("{CURRENT}{TMP_SUFFIX}");
-        let only_current = names.iter().all(|name| name == CURRENT || *name == tmp);
-        let current = blocking_fs::read_small(&folder.join(CURRENT))?;
-        if !only_current || current.is_some_and(|bytes| bytes != initial_current(0).1) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Creates all shards durably. The directory entry of `shards/` itself becomes durable with the sync that follows the
-/// write of `NODE`.
-fn create_shards(dir: &Path, shards: u16) -> io::Result<()> {
-    for shard in 0..shards {
-        let (path, bytes) = initial_current(shard);
-        let path = dir.join(path);
-        blocking_fs::create_dir(path.parent().unwrap_or(dir))?;
-        blocking_fs::replace_small(&path, &bytes)?;
-    }
-    blocking_fs::sync_dir(&dir.join("shards"))
-}
-
-fn io_error(path: &Path, error: &io::Error) -> StartError {
-    StartError::new(format!("{}: {error}", path.display()), remedy(error.kind()))
-}
-
-fn check_shard_count(dir: &Path, identity: NodeIdentity, requested: Option<(u16, Source)>) -> Result<(), StartError> {
-    let shards = identity.shards;
-    match requested {
-        Some((requested, source)) if requested != shards => Err(StartError::new(
-            format!(
-                "KVSTORE_SHARDS ({source}): {} was created with {shards} {}, not {requested}",
-                dir.display(),
-                if shards == 1 { "shard" } else { "shards" }
-            ),
-            format!(
-                "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely, and kvstore reshard changes the number of shards"
-            ),
-        ).caused_by_settings()),
-        _ => Ok(()),
-    }
-}
-
-/// Refuses a `requested` group separator that differs from the one that `dir` has.
-pub(in crate::cli) fn check_separator(
-    dir: &Path,
-    stored: Partitioner,
-    requested: Option<(Partitioner, Source)>,
-) -> Result<(), StartError> {
-    match requested {
-        Some((requested, source)) if requested != stored => Err(StartError::new(
-            format!(
-                "KEY_GROUP_SEPARATOR ({source}): {} was created with {stored}, not with {requested}",
-                dir.display()
-            ),
-            "leave it out, or replace the directory if it has no data yet; the separator decides where keys are stored, \
-             so only export and import can change it",
-        ).caused_by_settings()),
-        _ => Ok(()),
-    }
-}
-
-fn encode(identity: NodeIdentity, created_ms: u64) -> Vec<u8> {
-    let has_groups = identity.partitioner.has_groups();
-    let record = NodeRecord {
-        format: node_format::format_of(has_groups, false),
-        node_uuid: format!("{:032x}", identity.node_uuid),
-        shards: identity.shards,
-        created_ms,
-        group_separator: has_groups.then_some(identity.partitioner),
-    };
-    checksummed::encode(&record)
-}
-
-fn decode(bytes: &[u8]) -> Result<NodeIdentity, NodeFileError> {
-    let record: NodeRecord = checksummed::decode(bytes, NODE_FORMAT).map_err(NodeFileError::Invalid)?;
-    let damaged = |why: String| NodeFileError::Invalid(checksummed::InvalidFile::Damaged(why));
-    if record.shards == 0 || record.shards > SHARDS_MAX {
-        return Err(damaged(format!("{} shards are impossible", record.shards)));
-    }
-    let node_uuid = u128::from_str_radix(&record.node_uuid, 16).map_err(|error| damaged(error.to_string()))?;
-    Ok(NodeIdentity {
-        node_uuid,
-        shards: record.shards,
-        partitioner: record.group_separator.unwrap_or(Partitioner::UNGROUPED),
-    })
-}
-
-impl fmt::Display for NodeFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NodeFileError::Absent => f.write_str("missing"),
-            NodeFileError::Invalid(bad @ checksummed::InvalidFile::Damaged(_)) => {
-                write!(f, "damaged: {bad}")
-            }
-            NodeFileError::Invalid(bad @ checksummed::InvalidFile::Newer { .. }) => {
-                write!(f, "{bad}")
-            }
-            NodeFileError::Unreadable(_, why) => write!(f, "cannot be read: {why}"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::offline::incomplete::INCOMPLETE;
 
     #[test]
     fn the_identity_is_created_once_and_independent_of_the_cores() {
         let dir = tempfile::tempdir().unwrap();
-        let made = open_or_create(dir.path(), None, None, 1, 7).unwrap();
-        assert_eq!((made.identity.shards, made.created), (1, true));
-        let again = open_or_create(dir.path(), Some((1, Source::Environment)), None, 8, 8).unwrap();
-        assert_eq!((again.identity, again.created, again.warning), (made.identity, false, None));
-        let refused = open_or_create(dir.path(), Some((3, Source::Environment)), None, 1, 8).unwrap_err();
-        assert!(refused.error.starts_with("KVSTORE_SHARDS (environment): "), "{refused:?}");
-        assert!(refused.error.contains("created with 1 shard, not 3"), "{refused:?}");
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test damages files")]
-    fn either_file_suffices_and_the_other_is_repaired() {
-        let dir = tempfile::tempdir().unwrap();
-        let made = open_or_create(dir.path(), Some((5, Source::Default)), None, 2, 7).unwrap();
-        let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
-        let bytes = std::fs::read(&paths[0]).unwrap();
-        let damages: [fn(&Path); 2] =
-            [|path| std::fs::write(path, b"").unwrap(), |path| std::fs::remove_file(path).unwrap()];
-        for file in &paths {
-            for damage in damages {
-                damage(file);
-                let found = open_or_create(dir.path(), None, None, 2, 7).unwrap();
-                assert_eq!(found.identity, made.identity);
-                let warning = found.warning.expect("the repair is reported");
-                assert!(warning.starts_with(&format!("{}: ", file.display())), "{warning}");
-                assert_eq!(std::fs::read(file).unwrap(), bytes, "{warning}");
-                assert_eq!(open_or_create(dir.path(), None, None, 2, 7).unwrap().warning, None);
-            }
-        }
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test damages files")]
-    fn two_bad_files_are_both_named_with_a_fitting_hint() {
-        let dir = tempfile::tempdir().unwrap();
-        let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
-        let sealed = |record: &str| format!("{record}crc32:{:08x}\n", crc32fast::hash(record.as_bytes()));
-        let newer = sealed("{\"format\":5,\"name\":\"x\"}\n");
-        for (one, two, error, hint) in [
-            ("{}\n", "", "checksum does not match", "from a backup"),
-            (&newer, &newer, "written in format 5", "a newer kvstore"),
-        ] {
-            for (path, text) in paths.iter().zip([one, two]) {
-                std::fs::write(path, text).unwrap();
-            }
-            let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
-            for path in &paths {
-                let named = format!("{}: ", path.display());
-                assert!(refused.error.contains(&named), "{refused:?}");
-            }
-            assert!(refused.error.contains(error), "{refused:?}");
-            assert!(refused.hint.contains(hint), "{refused:?}");
-            assert_eq!(std::fs::read(&paths[0]).unwrap(), one.as_bytes());
-        }
-        let other = |node_uuid| encode(NodeIdentity { node_uuid, shards: 2, partitioner: Partitioner::UNGROUPED }, 7);
-        for (path, node_uuid) in paths.iter().zip([1, 2]) {
-            std::fs::write(path, other(node_uuid)).unwrap();
-        }
-        let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
-        assert!(refused.error.contains("different nodes"), "{refused:?}");
-    }
-
-    #[test]
-    fn a_separator_that_has_reached_only_the_backup_file_is_undone() {
-        let dir = tempfile::tempdir().unwrap();
-        let reopen = || open_or_create(dir.path(), None, None, 1, 7).unwrap();
-        let made = reopen().identity;
-        let partitioner = "::".parse().unwrap();
-        write(&[dir.path().join("NODE.bak")], NodeIdentity { partitioner, ..made }, 7).unwrap();
-        let found = reopen();
-        assert!(found.identity == made && found.warning.is_some());
-        assert_eq!(reopen().warning, None);
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test makes a directory")]
-    fn shards_without_identity_are_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("shards/0000");
-        std::fs::create_dir_all(&folder).unwrap();
-        for (name, bytes) in [("CURRENT", "MANIFEST-000001 2c0a2d8c\n"), ("wal", "")] {
-            std::fs::write(folder.join(name), bytes).unwrap();
-            let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
-            assert!(refused.error.contains("no NODE file"), "{refused:?}");
-            std::fs::remove_file(folder.join(name)).unwrap();
-        }
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test undoes half a start")]
-    fn shards_are_created_first_and_an_interrupted_creation_is_redone() {
-        let dir = tempfile::tempdir().unwrap();
-        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
-        let current = |shard| dir.path().join(initial_current(shard).0);
-        for shard in 0..3 {
-            assert_eq!(std::fs::read(current(shard)).unwrap(), initial_current(shard).1);
-        }
-        // Simulate a crash before `NODE` is written: one shard is complete, one partly created, and one missing.
-        for name in ["NODE", "NODE.bak"] {
-            std::fs::remove_file(dir.path().join(name)).unwrap();
-        }
-        std::fs::rename(current(1), current(1).with_extension("tmp")).unwrap();
-        std::fs::remove_dir_all(dir.path().join("shards/0002")).unwrap();
-        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
-        assert!((0..3).all(|shard| current(shard).exists()));
-        // Once `NODE` exists, no shard is created any more.
-        std::fs::remove_file(current(1)).unwrap();
-        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
-        assert!(!current(1).exists());
-    }
-
-    #[test]
-    fn an_unfinished_reshard_is_not_taken_for_a_new_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        blocking_fs::create_dir(&dir.path().join(INCOMPLETE).join("data")).unwrap();
-        assert!(!has_only_empty_shards(&dir.path().join("shards")).unwrap());
-        let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
-        assert!(refused.error.contains("reshard"), "{refused:?}");
-    }
-
-    #[test]
-    fn every_flipped_bit_is_noticed_and_the_bytes_are_golden() {
-        let identity = NodeIdentity {
-            node_uuid: 0x9f86_d081_884c_7d65_9a2f_eaa0_c55a_d015,
-            shards: 2,
-            partitioner: Partitioner::UNGROUPED,
+        let open = |shards, cores| {
+            open_identity(&Settings { dir: dir.path().display().to_string(), shards, ..Settings::defaults() }, cores)
         };
-        let bytes = encode(identity, 1_764_000_000_000);
-        assert_eq!(
-            bytes,
-            b"{\"format\":1,\"node_uuid\":\"9f86d081884c7d659a2feaa0c55ad015\",\"shards\":2,\"created_ms\":1764000000000}\ncrc32:8228c987\n"
-        );
-        assert_eq!(decode(&bytes), Ok(identity));
-        for at in 0..bytes.len() * 8 {
-            let mut bad = bytes.clone();
-            bad[at / 8] ^= 1 << (at % 8);
-            assert!(decode(&bad).is_err(), "bit {at}");
-        }
-        for len in 0..bytes.len() {
-            assert!(decode(&bytes[..len]).is_err(), "cut at {len}");
-        }
+        let made = open(None, 1).unwrap();
+        assert_eq!((made.identity.shards, made.created), (1, true));
+        let again = open(Some(1), 8).unwrap();
+        assert_eq!((again.identity, again.created, again.warning), (made.identity, false, None));
+        let refused = open(Some(3), 1).unwrap_err();
+        assert!(refused.error.starts_with("KVSTORE_SHARDS ("), "{refused:?}");
+        assert!(refused.error.contains("created with 1 shard, not 3"), "{refused:?}");
     }
 }

@@ -16,10 +16,11 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::identity::{describe_origin, has_voted, open_identity};
 use super::log::Log;
 use super::reload::{Reloaded, Reloader};
 use super::retained::Retained;
-use super::{banner, identity, monitoring};
+use super::{banner, monitoring};
 use crate::base::budget::countable_bytes;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
@@ -27,6 +28,7 @@ use crate::cli::config::Settings;
 use crate::cli::config::cluster::MemberSetup;
 use crate::cli::config::{cluster, cpus, memory, report};
 use crate::cli::{StartError, VERSION};
+use crate::data_dir::identity;
 use crate::node;
 use crate::node::NodeConfig;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
@@ -39,7 +41,6 @@ use crate::rt::disk::DiskSettings;
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
-use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve, tree};
 use crate::store::CacheGrowth;
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
@@ -64,8 +65,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 /// Runs a node until it is asked to stop. `warnings` are written to its log at startup.
 pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let dir = Path::new(&settings.dir);
-    let has_voted = identity::has_voted(dir);
-    let mut setup = cluster::validate_member(settings, has_voted).map_err(StartError::caused_by_settings)?;
+    let mut setup = cluster::validate_member(settings, has_voted(dir)).map_err(StartError::caused_by_settings)?;
     let reloader = Reloader::new(settings, setup.cluster.as_mut())?;
     linux::prepare_process();
     if settings.io_backend == Some(Backend::IoUring) {
@@ -222,7 +222,7 @@ fn run(
         identity.shards,
         cpus.len()
     ));
-    for note in [identity::describe_origin(dir), identity.describe_groups(dir)].iter().flatten() {
+    for note in [describe_origin(dir), identity.describe_groups(dir)].iter().flatten() {
         log.notice(note);
     }
     let reloaded = reloader.start(retained, log)?;
@@ -232,7 +232,7 @@ fn run(
     log.plain(banner::starting_on(
         Some(cores.backend),
         settings,
-        identity::has_voted(dir),
+        has_voted(dir),
         &banner::Facts {
             replication: setup.replication,
             shards: identity.shards,
@@ -250,13 +250,6 @@ fn run(
         start_peer_resolver(cluster, log)?;
     }
     serve_on(cores, &stop, settings, (config, &memory), log)
-}
-
-fn open_identity(settings: &Settings, cores: usize) -> Result<identity::OpenedIdentity, StartError> {
-    let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
-    let dir = Path::new(&settings.dir);
-    let separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
-    identity::open_or_create(dir, shards, separator, cores, wall_ms())
 }
 
 /// Warns if io_uring or direct I/O is unavailable, and names the fallback.

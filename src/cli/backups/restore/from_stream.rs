@@ -11,8 +11,8 @@ use crate::cli::backups::member_list::MemberList;
 use crate::cli::backups::set::MemberBackup;
 use crate::cli::backups::stream::name;
 use crate::cli::backups::stream::read::{StreamError, StreamReader, advise_unpacking, open};
-use crate::cli::offline::incomplete::INCOMPLETE;
 use crate::cli::offline::offline_dir::check_new_path;
+use crate::data_dir::incomplete::INCOMPLETE;
 use crate::node::shared::backup_files::is_data_file;
 use crate::rt::tree;
 

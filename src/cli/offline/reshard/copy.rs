@@ -1,6 +1,6 @@
 //! Writes the resharded data directory, in an order that makes an interruption safe.
 //!
-//! 1. The markers of `offline::incomplete`, which prevent a start on OUT until step 5.
+//! 1. The markers of `data_dir::incomplete`, which prevent a start on OUT until step 5.
 //! 2. The hints, the tables and the manifests.
 //! 3. The metadata files, except for `NODE`.
 //! 4. `DIR/RESHARDED`, which prevents a start on DIR from then on.
@@ -17,9 +17,9 @@ use serde_json::{Map, Value};
 use super::{hints, streaming};
 use crate::base::checksummed;
 use crate::base::checksummed::node_format::NODE_FORMAT;
-use crate::cli::offline::incomplete::INCOMPLETE;
 use crate::cli::offline::offline_dir::{contents, layout};
-use crate::cli::server::identity::{NodeIdentity, RESHARDED};
+use crate::data_dir::identity::{NodeIdentity, RESHARDED};
+use crate::data_dir::incomplete::INCOMPLETE;
 use crate::node::peer::membership::epoch_file;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::purge_file;

@@ -15,17 +15,16 @@ use std::process::ExitCode;
 
 use self::copy::{Copied, Plan};
 use super::damage_report;
-use super::incomplete::RESHARD;
 use super::offline_dir::{LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit};
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::backups::io_failure;
 use crate::cli::client::progress::Progress;
 use crate::cli::config::parse::integer;
-use crate::cli::server::identity;
-use crate::cli::server::identity::{NodeIdentity, RESHARDED};
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::data_dir::identity::{self, NodeIdentity, RESHARDED};
+use crate::data_dir::incomplete::RESHARD;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{blocking_fs, linux, tree};
 use crate::store::error::FileError;
@@ -58,7 +57,7 @@ pub(in crate::cli) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result
     let names = blocking_fs::list(&dir).map_err(io_failure(&dir))?;
     linux::prepare_process();
     RESHARD.mark(&out).map_err(io_failure(&out))?;
-    let _lock = linux::lock_dir(&out).map_err(|error| with_failure_exit(error.into()))?;
+    let _lock = linux::lock_dir(&out).map_err(with_failure_exit)?;
     let plan =
         Plan { marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)), dir, out, identity, shards };
     let copied = execute(&plan, quiet).map_err(|error| StartError {

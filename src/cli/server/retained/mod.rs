@@ -1,34 +1,17 @@
-//! The file `RETAINED`, with the settings and prefix rules that stay in force for a day after they have disappeared,
-//! because their absence would destroy data (docs/decisions/0050-retained-settings.md).
+//! Keeps settings and prefix rules in force for a day after they have disappeared, because their absence would destroy
+//! data (docs/decisions/0050-retained-settings.md).
 //!
-//! The day is measured on the monotonic clock, and begins again at each start, so no clock jump can end it. A node that
-//! has never had such a value has no file.
+//! The day is measured on the monotonic clock, and begins again at each start, so no clock jump can end it.
 
 mod values;
 
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
-use self::values::RetainedValues;
 use super::log::Log;
-use crate::base::checksummed;
 use crate::cli::config::Settings;
+use crate::data_dir::retained::{self, RetainedValues};
 use crate::node::api::prefix_rules::PrefixRules;
-use crate::rt::blocking_fs;
 use crate::rt::threaded::Clock;
-
-const FILE: &str = "RETAINED";
-const FORMAT: u32 = 1;
-/// The longest file that is read. It has room for the prefixes of several rules files.
-const FILE_BYTES_MAX: u64 = 64 << 20;
-
-#[derive(Serialize, Deserialize)]
-struct Content {
-    format: u32,
-    #[serde(flatten)]
-    values: RetainedValues,
-}
 
 /// The retained values of a data directory. The process must hold the lock of the directory.
 pub(super) struct Retained {
@@ -44,13 +27,13 @@ pub(super) struct Retained {
 impl Retained {
     /// Reads the file, and gives the absent settings their retained values.
     pub(super) fn open(settings: &mut Settings, log: &Log) -> Retained {
-        let path = Path::new(&settings.dir).join(FILE);
-        let stored = read(&path);
+        let path = Path::new(&settings.dir).join(retained::FILE);
+        let stored = retained::read(&path);
         if let Err(why) = &stored {
             log.warn(&format!("{}: {why}; it is written anew from the current settings", path.display()));
         }
         let mut values = stored.clone().unwrap_or_default();
-        for warning in values.apply_to_settings(settings) {
+        for warning in values::apply_to_settings(&mut values, settings) {
             log.warn(&warning);
         }
         Retained { path, clock: Clock::start(), log: log.clone(), values, stored: stored.ok(), has_write_failed: false }
@@ -63,7 +46,7 @@ impl Retained {
     /// Adds the exemptions from a `ttl` that `loaded` has lost. `loaded` is `None` on a node without rules.
     pub(super) fn complete(&mut self, loaded: Option<PrefixRules>) -> Option<PrefixRules> {
         let mut rules = loaded.as_ref().map(PrefixRules::by_prefix).unwrap_or_default();
-        for warning in self.values.apply_to_rules(&mut rules, self.clock.now()) {
+        for warning in values::apply_to_rules(&mut self.values, &mut rules, self.clock.now()) {
             self.log.warn(&warning);
         }
         self.save();
@@ -72,7 +55,7 @@ impl Retained {
 
     /// Forgets the values whose day is over. Returns true if the prefix rules must be completed again.
     pub(super) fn expire(&mut self, settings: &Settings) -> bool {
-        let has_exemption_ended = self.values.expire(settings, self.clock.now());
+        let has_exemption_ended = values::expire(&mut self.values, settings, self.clock.now());
         self.save();
         has_exemption_ended
     }
@@ -82,33 +65,12 @@ impl Retained {
         if self.stored.as_ref() == Some(&self.values) {
             return;
         }
-        let content = Content { format: FORMAT, values: self.values.clone() };
-        let written = blocking_fs::replace_small(&self.path, &checksummed::encode(&content));
+        let written = retained::write(&self.path, &self.values);
         match &written {
-            Ok(()) => self.stored = Some(content.values),
+            Ok(()) => self.stored = Some(self.values.clone()),
             Err(_) if self.has_write_failed => {}
             Err(error) => self.log.warn(&format!("{} cannot be written: {error}", self.path.display())),
         }
         self.has_write_failed = written.is_err();
-    }
-}
-
-fn read(path: &Path) -> Result<RetainedValues, String> {
-    let Some(bytes) = blocking_fs::read_within(path, FILE_BYTES_MAX).map_err(|error| error.to_string())? else {
-        return Ok(RetainedValues::default());
-    };
-    let content: Content = checksummed::decode(&bytes, FORMAT).map_err(|bad| bad.to_string())?;
-    Ok(content.values)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_format_is_read_and_written() {
-        let bytes = include_bytes!("../../../../tests/golden/format/retained-1.txt");
-        let content: Content = checksummed::decode(bytes, FORMAT).unwrap();
-        assert_eq!(checksummed::encode(&content), bytes);
     }
 }

@@ -3,111 +3,92 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::limits::RETAINED_SETTINGS_TIME;
 use crate::base::quote::quoted;
 use crate::base::time::{Instant, millis};
 use crate::base::units::{show_duration, show_size};
 use crate::cli::config::Settings;
 use crate::cli::config::settings::Source;
+use crate::data_dir::retained::{Exemption, RetainedValues};
 use crate::node::api::prefix_rules::Rule;
 
-/// The values whose absence would destroy data. The serialized names are stored on disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RetainedValues {
-    /// `GC_GRACE`, if it is above the default.
-    gc_grace_ms: Option<u64>,
-    /// `REQUEST_LOG_SIZE`, if it is above the default.
-    request_log_bytes: Option<u64>,
-    exemptions: BTreeMap<String, Exemption>,
+/// Gives each absent setting its retained value, and retains the values of the others. Returns the warnings.
+pub(super) fn apply_to_settings(values: &mut RetainedValues, settings: &mut Settings) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let warning = |name: &str, value: String| {
+        format!(
+            "{name} is no longer set; it stays {value} until the first start after this node has run for a day, \
+             because its default would discard data; set {name} to change it now"
+        )
+    };
+    if let Some(grace_ms) = values.gc_grace_ms
+        && settings.source("GC_GRACE") == Source::Default
+    {
+        settings.gc_grace = Duration::from_millis(grace_ms);
+        warnings.push(warning("GC_GRACE", show_duration(settings.gc_grace)));
+    }
+    if let Some(bytes) = values.request_log_bytes
+        && settings.source("REQUEST_LOG_SIZE") == Source::Default
+    {
+        settings.request_log_bytes = bytes;
+        warnings.push(warning("REQUEST_LOG_SIZE", show_size(bytes)));
+    }
+    let defaults = Settings::defaults();
+    values.gc_grace_ms = (settings.gc_grace > defaults.gc_grace).then_some(millis(settings.gc_grace));
+    values.request_log_bytes = Some(settings.request_log_bytes).filter(|bytes| *bytes > defaults.request_log_bytes);
+    warnings
 }
 
-/// A rule that lets the values of a prefix live longer than the rule of a shorter prefix would.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Exemption {
-    ttl_ms: Option<u64>,
-    outer_ttl_ms: u64,
-    /// When this process first found the rule missing.
-    #[serde(skip)]
-    missing_since: Option<Instant>,
+/// Retains the exemptions among `rules`, and adds those that are missing. Returns a warning for each added one.
+pub(super) fn apply_to_rules(
+    values: &mut RetainedValues,
+    rules: &mut BTreeMap<String, Rule>,
+    now: Instant,
+) -> Vec<String> {
+    // A rule that the file has applies at once, whatever it says.
+    values.exemptions.retain(|prefix, _| !rules.contains_key(prefix));
+    let mut warnings = Vec::new();
+    // Shorter prefixes come first, so a nested exemption finds the one around it already added.
+    for (prefix, exemption) in &mut values.exemptions {
+        exemption.missing_since.get_or_insert(now);
+        let outer = outer_rule(rules, prefix);
+        // Any other ttl around the prefix has been set on purpose.
+        if outer.ttl.map(millis) == Some(exemption.outer_ttl_ms) {
+            let ttl = exemption.ttl_ms.map(Duration::from_millis);
+            rules.insert(prefix.clone(), Rule { ttl, ..outer });
+            warnings.push(format!(
+                "the prefix {} has lost its rule; its writes keep ttl={} for a day, and then get ttl={}; a line \
+                 for the prefix in PREFIX_RULES_FILE applies at once",
+                quoted(prefix.as_bytes()),
+                ttl.map_or("none".to_owned(), show_duration),
+                show_duration(Duration::from_millis(exemption.outer_ttl_ms)),
+            ));
+        }
+    }
+    for (prefix, rule) in rules.iter() {
+        if let Some(outer_ttl) = outer_rule(rules, prefix).ttl
+            && rule.ttl.is_none_or(|ttl| ttl > outer_ttl)
+        {
+            let ttl_ms = rule.ttl.map(millis);
+            let exemption = Exemption { ttl_ms, outer_ttl_ms: millis(outer_ttl), missing_since: None };
+            values.exemptions.entry(prefix.clone()).or_insert(exemption);
+        }
+    }
+    warnings
 }
 
-impl RetainedValues {
-    /// Gives each absent setting its retained value, and retains the values of the others. Returns the warnings.
-    pub(super) fn apply_to_settings(&mut self, settings: &mut Settings) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let warning = |name: &str, value: String| {
-            format!(
-                "{name} is no longer set; it stays {value} until the first start after this node has run for a day, \
-                 because its default would discard data; set {name} to change it now"
-            )
-        };
-        if let Some(grace_ms) = self.gc_grace_ms
-            && settings.source("GC_GRACE") == Source::Default
-        {
-            settings.gc_grace = Duration::from_millis(grace_ms);
-            warnings.push(warning("GC_GRACE", show_duration(settings.gc_grace)));
+/// Forgets what has been missing for a day. `now` counts from the start of the process. Returns true if an
+/// exemption has ended.
+pub(super) fn expire(values: &mut RetainedValues, settings: &Settings, now: Instant) -> bool {
+    let is_over = |since: Instant| now.since(since) >= RETAINED_SETTINGS_TIME;
+    for (name, value) in [("GC_GRACE", &mut values.gc_grace_ms), ("REQUEST_LOG_SIZE", &mut values.request_log_bytes)] {
+        if is_over(Instant(0)) && settings.source(name) == Source::Default {
+            *value = None;
         }
-        if let Some(bytes) = self.request_log_bytes
-            && settings.source("REQUEST_LOG_SIZE") == Source::Default
-        {
-            settings.request_log_bytes = bytes;
-            warnings.push(warning("REQUEST_LOG_SIZE", show_size(bytes)));
-        }
-        let defaults = Settings::defaults();
-        self.gc_grace_ms = (settings.gc_grace > defaults.gc_grace).then_some(millis(settings.gc_grace));
-        self.request_log_bytes = Some(settings.request_log_bytes).filter(|bytes| *bytes > defaults.request_log_bytes);
-        warnings
     }
-
-    /// Retains the exemptions among `rules`, and adds those that are missing. Returns a warning for each added one.
-    pub(super) fn apply_to_rules(&mut self, rules: &mut BTreeMap<String, Rule>, now: Instant) -> Vec<String> {
-        // A rule that the file has applies at once, whatever it says.
-        self.exemptions.retain(|prefix, _| !rules.contains_key(prefix));
-        let mut warnings = Vec::new();
-        // Shorter prefixes come first, so a nested exemption finds the one around it already added.
-        for (prefix, exemption) in &mut self.exemptions {
-            exemption.missing_since.get_or_insert(now);
-            let outer = outer_rule(rules, prefix);
-            // Any other ttl around the prefix has been set on purpose.
-            if outer.ttl.map(millis) == Some(exemption.outer_ttl_ms) {
-                let ttl = exemption.ttl_ms.map(Duration::from_millis);
-                rules.insert(prefix.clone(), Rule { ttl, ..outer });
-                warnings.push(format!(
-                    "the prefix {} has lost its rule; its writes keep ttl={} for a day, and then get ttl={}; a line \
-                     for the prefix in PREFIX_RULES_FILE applies at once",
-                    quoted(prefix.as_bytes()),
-                    ttl.map_or("none".to_owned(), show_duration),
-                    show_duration(Duration::from_millis(exemption.outer_ttl_ms)),
-                ));
-            }
-        }
-        for (prefix, rule) in rules.iter() {
-            if let Some(outer_ttl) = outer_rule(rules, prefix).ttl
-                && rule.ttl.is_none_or(|ttl| ttl > outer_ttl)
-            {
-                let ttl_ms = rule.ttl.map(millis);
-                let exemption = Exemption { ttl_ms, outer_ttl_ms: millis(outer_ttl), missing_since: None };
-                self.exemptions.entry(prefix.clone()).or_insert(exemption);
-            }
-        }
-        warnings
-    }
-
-    /// Forgets what has been missing for a day. `now` counts from the start of the process. Returns true if an
-    /// exemption has ended.
-    pub(super) fn expire(&mut self, settings: &Settings, now: Instant) -> bool {
-        let is_over = |since: Instant| now.since(since) >= RETAINED_SETTINGS_TIME;
-        for (name, value) in [("GC_GRACE", &mut self.gc_grace_ms), ("REQUEST_LOG_SIZE", &mut self.request_log_bytes)] {
-            if is_over(Instant(0)) && settings.source(name) == Source::Default {
-                *value = None;
-            }
-        }
-        let count = self.exemptions.len();
-        self.exemptions.retain(|_, exemption| !exemption.missing_since.is_some_and(is_over));
-        self.exemptions.len() < count
-    }
+    let count = values.exemptions.len();
+    values.exemptions.retain(|_, exemption| !exemption.missing_since.is_some_and(is_over));
+    values.exemptions.len() < count
 }
 
 /// Returns the rule that the keys with `prefix` would have without a rule of their own.
@@ -125,7 +106,7 @@ mod tests {
     fn start(values: &mut RetainedValues, variables: &[(&str, &str)]) -> (Settings, usize) {
         let mut settings = Settings::defaults();
         settings.apply_environment(variables.iter().map(|(name, value)| (name.into(), value.into()))).unwrap();
-        let warnings = values.apply_to_settings(&mut settings);
+        let warnings = apply_to_settings(values, &mut settings);
         (settings, warnings.len())
     }
 
@@ -133,11 +114,11 @@ mod tests {
     fn an_absent_setting_keeps_its_higher_value_for_a_day() {
         let values = &mut RetainedValues::default();
         let (settings, _) = start(values, &[("GC_GRACE", "2000h"), ("REQUEST_LOG_SIZE", "1GB")]);
-        values.expire(&settings, Instant(0) + 100 * HOUR);
+        expire(values, &settings, Instant(0) + 100 * HOUR);
         for hours in [23, 24] {
             let (settings, warnings) = start(values, &[]);
             assert_eq!((settings.gc_grace, settings.request_log_bytes, warnings), (2000 * HOUR, 1 << 30, 2));
-            values.expire(&settings, Instant(0) + hours * HOUR);
+            expire(values, &settings, Instant(0) + hours * HOUR);
         }
         assert_eq!(start(values, &[]), (Settings::defaults(), 0));
     }
@@ -155,8 +136,8 @@ mod tests {
         let rule = |hours: u32| Rule { ttl: (hours > 0).then_some(hours * HOUR), ..Rule::default() };
         let mut rules = lines.iter().map(|(prefix, hours)| ((*prefix).to_owned(), rule(*hours))).collect();
         let now = Instant(0) + hour * HOUR;
-        values.expire(&Settings::defaults(), now);
-        values.apply_to_rules(&mut rules, now);
+        expire(values, &Settings::defaults(), now);
+        apply_to_rules(values, &mut rules, now);
         outer_rule(&rules, "a/b/c/key").ttl
     }
 

@@ -7,15 +7,15 @@
 use std::io;
 use std::path::Path;
 
-use crate::cli::StartError;
+use super::DirError;
 use crate::rt::{blocking_fs, tree};
 
 /// The parent of the second marker, which also holds the temporary files of `kvstore reshard`.
-pub(in crate::cli) const INCOMPLETE: &str = "shards/incomplete";
+pub(crate) const INCOMPLETE: &str = "shards/incomplete";
 
 /// A command that writes a data directory.
 #[derive(Clone, Copy)]
-pub(in crate::cli) struct Writer {
+pub(crate) struct Writer {
     command: &'static str,
     /// The name of its marker in [`INCOMPLETE`].
     inner: &'static str,
@@ -23,14 +23,13 @@ pub(in crate::cli) struct Writer {
     hint: &'static str,
 }
 
-pub(in crate::cli) const RESTORE: Writer =
-    Writer { command: "restore", inner: "restore", hint: "run kvstore restore again" };
-pub(super) const RESHARD: Writer = Writer {
+pub(crate) const RESTORE: Writer = Writer { command: "restore", inner: "restore", hint: "run kvstore restore again" };
+pub(crate) const RESHARD: Writer = Writer {
     command: "reshard",
     inner: "data",
     hint: "delete it and run kvstore reshard again; the old directory has all the data",
 };
-pub(super) const SALVAGE: Writer =
+pub(crate) const SALVAGE: Writer =
     Writer { command: "salvage", inner: "salvage", hint: "delete it and run kvstore salvage again" };
 
 impl Writer {
@@ -39,7 +38,7 @@ impl Writer {
     }
 
     /// Creates `dir` if it is missing. It appears with the first marker in it.
-    pub(in crate::cli) fn create(self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn create(self, dir: &Path) -> io::Result<()> {
         let dir = std::path::absolute(dir)?;
         let (Some(parent), Some(name), false) = (dir.parent(), dir.file_name(), tree::exists(&dir)) else {
             return Ok(());
@@ -52,18 +51,18 @@ impl Writer {
     }
 
     /// Creates `dir` if it is missing, and marks it durably.
-    pub(in crate::cli) fn mark(self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn mark(self, dir: &Path) -> io::Result<()> {
         self.create(dir)?;
         tree::create_dir(&dir.join(self.outer()))?;
         tree::create_dir(&dir.join(INCOMPLETE).join(self.inner))
     }
 
-    pub(in crate::cli) fn has_marked(self, dir: &Path) -> bool {
+    pub(crate) fn has_marked(self, dir: &Path) -> bool {
         tree::exists(&dir.join(self.outer())) || tree::exists(&dir.join(INCOMPLETE).join(self.inner))
     }
 
     /// Durably removes the markers, and `shards` if it has held nothing else.
-    pub(in crate::cli) fn unmark(self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn unmark(self, dir: &Path) -> io::Result<()> {
         tree::remove(&dir.join(INCOMPLETE))?;
         let shards = dir.join("shards");
         tree::remove_empty(&shards).or_else(|_| blocking_fs::sync_dir(&shards))?;
@@ -73,11 +72,11 @@ impl Writer {
 }
 
 /// Rejects the partial output of an interrupted command. Call this only for a directory without `NODE`.
-pub(in crate::cli) fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
+pub(super) fn check_not_incomplete(dir: &Path) -> Result<(), DirError> {
     let mut writers = [RESTORE, RESHARD, SALVAGE].into_iter();
     let Some(Writer { command, hint, .. }) = writers.find(|writer| writer.has_marked(dir)) else {
         return Ok(());
     };
     let error = format!("{} is incomplete: kvstore {command} has not finished it", dir.display());
-    Err(StartError::new(error, hint))
+    Err(DirError::new(error, hint))
 }
