@@ -81,6 +81,23 @@ impl<'a> Entry<'a> {
 }
 
 impl Rows {
+    /// True if these rows and `resume` continue a scan that has reached `after`. A page from another node must pass
+    /// this check: its reader relies on the order, and would request a `resume` that does not advance forever.
+    pub(crate) fn is_page_after(&self, after: Option<&[u8]>, resume: Option<&[u8]>, direction: Direction) -> bool {
+        let mut last = after;
+        for row in self.iter() {
+            if last.is_some_and(|last| direction.order(row.key, last).is_le()) {
+                return false;
+            }
+            last = Some(row.key);
+        }
+        match (resume, last) {
+            (Some(resume), Some(last)) if self.is_empty() => direction.order(resume, last).is_gt(),
+            (Some(resume), Some(last)) => direction.order(resume, last).is_ge(),
+            _ => true,
+        }
+    }
+
     /// Appends a row that has its value, in the form of `projection`.
     pub(crate) fn push_projected(&mut self, row: Row<'_>, projection: Projection) {
         match projection {

@@ -218,7 +218,8 @@ impl Merge {
     pub fn add(&mut self, at: usize, rows: Rows, resume: Option<Box<[u8]>>) -> Result<(), InvalidPage> {
         self.drop_spent_pages();
         let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
-        if stream.phase != Phase::Requested || !stream.is_valid_page(&rows, resume.as_deref(), self.direction) {
+        let is_valid = rows.is_page_after(stream.upto.as_deref(), resume.as_deref(), self.direction);
+        if stream.phase != Phase::Requested || !is_valid {
             return Err(InvalidPage);
         }
         let moves = stream.rows_left() == 0;
@@ -460,24 +461,6 @@ impl Stream {
             (None, _) if self.phase == Phase::Ended => Position::Ended,
             (None, Some(upto)) => Position::At(upto, KeyState::Examined),
             (None, None) => Position::NotStarted,
-        }
-    }
-
-    /// True if the page is a valid continuation of this stream. The page comes from another node, so it must be
-    /// checked: unordered rows would be emitted out of order, and a `resume` that does not advance would be requested
-    /// forever.
-    fn is_valid_page(&self, rows: &Rows, resume: Option<&[u8]>, direction: Direction) -> bool {
-        let mut last = self.upto.as_deref();
-        for row in rows.iter() {
-            if last.is_some_and(|last| direction.order(row.key, last).is_le()) {
-                return false;
-            }
-            last = Some(row.key);
-        }
-        match (resume, last) {
-            (Some(resume), Some(last)) if rows.is_empty() => direction.order(resume, last).is_gt(),
-            (Some(resume), Some(last)) => direction.order(resume, last).is_ge(),
-            _ => true,
         }
     }
 }

@@ -34,7 +34,7 @@ use std::net::IpAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::zone_replicas::ZoneReplicas;
-use crate::base::limits::{MEMBERS_MAX, TOPOLOGY_BYTES_MAX};
+use crate::base::limits::{MEMBERS_MAX, RING_NAME_BYTES_MAX, TOPOLOGY_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice};
 
@@ -104,6 +104,9 @@ impl Topology {
             check_word("zone", &member.zone)?;
             if member.name.is_empty() {
                 return Err("a member has an empty name".to_string());
+            }
+            if member.name.len() > RING_NAME_BYTES_MAX {
+                return Err(format!("a member's name has more than {RING_NAME_BYTES_MAX} bytes"));
             }
         }
         token_names.iter().try_for_each(|token_name| check_word("place", token_name))?;

@@ -124,6 +124,7 @@ fn invalid_topologies_are_rejected_with_a_reason() {
         ("a,b", 3, 10, "holds ','"),
         ("a \u{e9}", 3, 10, "holds '\u{e9}'"),
         ("a /east", 3, 10, "empty name"),
+        (&"n".repeat(260), 3, 10, "name has more than 259 bytes"),
         (&too_long, 3, 10, "more than 16384"),
     ] {
         let refused = Topology::new(members(text), replication_factor, virtual_nodes);

@@ -13,7 +13,7 @@ use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest, PageEnd};
-use crate::base::limits::STORED_KEY_BYTES_MAX;
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, STORED_KEY_BYTES_MAX};
 use crate::base::slices::Slices;
 use crate::wire::codec::{Malformed, put_rows, read_array, read_bytes, read_flags, read_rows};
 
@@ -94,6 +94,10 @@ fn put_page(out: &mut Vec<u8>, page: &DisplacedPage) {
 }
 
 fn read_page(cursor: &mut Cursor<'_>) -> Result<Box<DisplacedPage>, Malformed> {
+    // A member that passes the rows on ends its page with another position, which must fit the frame too.
+    if cursor.rest().len() > FRAME_BODY_BYTES_MAX - 2 * STORED_KEY_BYTES_MAX {
+        return Err(Malformed);
+    }
     let rows = read_rows(cursor)?;
     let until_ms = rows.iter().map(|_| cursor.varint()).collect::<Result<_, _>>()?;
     let end = match read_flags(cursor, LAST)? {

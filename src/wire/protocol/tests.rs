@@ -1,6 +1,7 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
+use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
 use crate::base::record::State;
@@ -241,6 +242,23 @@ fn checksums_distinguish_values_tombstones_and_absence() {
     assert_eq!(Message::digest_of(None), zero);
     for state in [State::Deleted, live(b"", true).state] {
         assert_ne!(Message::digest_of(Some(&entry(state))), zero);
+    }
+}
+
+#[test]
+fn a_page_of_history_leaves_room_to_be_passed_on() {
+    let value = vec![0; VALUE_BYTES_MAX];
+    for (spare_bytes, is_read) in [(64, false), (64 << 10, true)] {
+        let row = |value| Row {
+            key: b"k",
+            entry: Entry { version: Version::ZERO, state: State::Live { value, text: false } },
+        };
+        let rows = [row(&value[..]), row(&value[spare_bytes..])].into_iter().collect();
+        let page = DisplacedPage { rows, until_ms: vec![1, 2], end: PageEnd::Resume(vec![1]) };
+        let message = Message::History(HistoryMessage::Page(Box::new(page)));
+        let bytes = body(&message);
+        assert!(bytes.len() <= FRAME_BODY_BYTES_MAX);
+        assert_eq!(Message::read(message.kind(), &bytes).is_ok(), is_read);
     }
 }
 
