@@ -10,7 +10,9 @@ not been applied; otherwise it raises UnknownOutcome. docs/recipes.md shows what
 
 import base64
 import copy
+import errno
 import inspect
+import io
 import json
 import logging
 import math
@@ -24,15 +26,15 @@ import ssl
 import struct
 import threading
 import time
-import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
-from typing import Any, TypeVar
+from functools import cache
+from http.client import HTTPException, HTTPResponse
+from typing import Any, TypeVar, cast
 from urllib.parse import SplitResult, quote_plus, urlencode, urlsplit
 from uuid import UUID
 from weakref import WeakSet, WeakValueDictionary
@@ -47,7 +49,16 @@ Duration = str | float | timedelta
 
 # A watch asks for a line every second, so a silence of this length means that its connection is broken.
 HEARTBEAT_SILENCE_SECONDS = 4.0
+# A call is overdue once it has had no response for this long. Other nodes are then preferred, and a read is hedged.
+OVERDUE_SECONDS = 0.3
+# A hedge sends a read to a further node. A client saves up to this many, and earns them by its calls and with time.
+HEDGE_BURST = 100
+CALLS_PER_HEDGE = 50
+HEDGES_PER_SECOND = 1
+# An address has this long to accept a connection, and the TLS handshake as long again.
 CONNECT_SECONDS = 3.0
+# If an address of a name has not accepted a connection after this time, the next is tried too.
+NEXT_ADDRESS_SECONDS = 0.25
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
 # A client may have this many failed retries at once, and then RETRIES_PER_SECOND.
@@ -78,14 +89,17 @@ REBALANCE_SECONDS = 10.0
 PROBE_SECONDS = 0.5
 # While all other nodes fail, a silent one is asked this often whether it is ready.
 PROBE_INTERVAL_SECONDS = 2.0
-# A silent node has this long to answer, because it may be distant and the only one that is left.
+# A silent node has up to this long to answer, because it may be distant and the only one that is left.
 SILENT_PROBE_SECONDS = 2.0
 # A node accepts a query of 16 KiB. This leaves room for the parameters that are not keys.
 ENCODED_KEYS_MAX = 16_000
 # A cursor takes up to 5.4 KiB of a query.
 ENCODED_RANGE_MAX = 10_000
-# The packages in which the timeout of a socket is raised.
-SOCKET_PACKAGES = ("socket", "ssl", "http", "gevent", "eventlet")
+# The headers of a scan's page hold a key twice.
+HEAD_BYTES_MAX = 128 * 1024
+RECEIVE_BYTES = 64 * 1024
+# The system call poll takes its timeout as 31 bits of milliseconds.
+WAIT_SECONDS_MAX = 2_000_000
 
 _log = logging.getLogger("kvstore")
 
@@ -344,15 +358,13 @@ class Client:
         try:
             while not watch.has_ended:
                 self._cluster.rebalance(self._timeout)
-                node = self._cluster.choose_node(self._timeout)
                 try:
-                    for line in watch.lines_from(node):
+                    for line in watch.lines_from(self._cluster):
                         reported.clear()
                         yield line
                 except Unavailable as error:
                     if watch.has_ended:
                         return
-                    node.mark_failed()
                     self._cluster.check_certificates()
                     if str(error) not in reported:
                         reported.add(str(error))
@@ -372,6 +384,8 @@ class Client:
         locked_keys: Sequence[str] = (),
         only_reads: bool = False,
     ) -> tuple[HTTPResponse, bytes]:
+        if idempotency_key is not None and not idempotency_key.isprintable():
+            raise ValueError("an idempotency key must consist of printable characters")
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
         is_write = method != "GET" and not only_reads
@@ -391,6 +405,15 @@ class _Request:
     is_write: bool = False
     # The keys for which a node makes the request wait behind other transactions and conditional writes.
     locked_keys: Sequence[str] = ()
+    # The caller reads the body of the response line by line. Such a request is never overdue.
+    is_watch: bool = False
+
+    def encoded(self, host: str) -> bytes:
+        fields = {"Host": host, "Accept-Encoding": "identity", **self.headers}
+        if self.method == "POST":
+            fields["Content-Length"] = str(len(self.data or b""))
+        lines = [f"{self.method} {self.target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
+        return "\r\n".join([*lines, "", ""]).encode("latin-1") + (self.data or b"")
 
 
 class _Cluster:
@@ -403,7 +426,8 @@ class _Cluster:
         self._nodes: list[_Node] = []
         self.set_nodes(addresses)
         self._preferred = self._nodes[0]
-        self._budget = _RetryBudget()
+        self._retries = _Budget(RETRY_BURST, RETRIES_PER_SECOND)
+        self._hedges = _Budget(HEDGE_BURST, HEDGES_PER_SECOND)
         self._patience = _Patience()
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
@@ -431,6 +455,7 @@ class _Cluster:
     def send(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         called_at = time.monotonic()
+        self._hedges.add(1 / CALLS_PER_HEDGE)
         try:
             return self._retry(request, timeout, retry_for)
         except Error:
@@ -460,16 +485,17 @@ class _Cluster:
             if self._times_closed != times_closed:
                 raise failure
             backoff = min(2 * backoff, LONGEST_PAUSE_SECONDS)
-            if self._budget.take(failure):
+            # Each retry takes a token, and gives it back unless it finds the node unavailable.
+            if self._retries.take(RESERVED_RETRIES if failure.code in ("damaged", "unavailable") else 0):
                 try:
                     answer = self._attempt(request, timeout, started_at, queue_deadline)
                 except Unavailable as error:
                     failure = error
                 except Error:
-                    self._budget.give_back()
+                    self._retries.add(1)
                     raise
                 else:
-                    self._budget.give_back()
+                    self._retries.add(1)
                     return answer
 
     def pause_after(self, failure: Unavailable, backoff: float) -> float:
@@ -483,14 +509,17 @@ class _Cluster:
     ) -> tuple[HTTPResponse, bytes]:
         while True:
             queued_at = time.monotonic()
-            with self._turn(request, queue_deadline):
+            with self._turn(request, queue_deadline) as end_turn:
                 delay = self._patience.delay(started_at, queued_at)
                 if delay == 0:
-                    return self._send_once(request, timeout)
+                    self.probe_silent_nodes(timeout, started_at)
+                    done = self._write(request, timeout, end_turn) if request.is_write else self.read(request, timeout)
+                    return done.response, done.body
             time.sleep(min(delay, max(0, queue_deadline - time.monotonic())))
 
     @contextmanager
-    def _turn(self, request: _Request, queue_deadline: float) -> Iterator[None]:
+    def _turn(self, request: _Request, queue_deadline: float) -> Iterator[Callable[[], None]]:
+        """Waits in the queues of the request's keys, and yields a function that ends the turn early."""
         keys = sorted(set(request.locked_keys))
         limit = TRANSACTIONS_PER_KEY if request.target.startswith("/txn") else REQUESTS_PER_KEY
         queues = [_key_queues.setdefault((os.getpid(), id(self), key, limit), _KeyQueue(limit)) for key in keys]
@@ -499,29 +528,88 @@ class _Cluster:
             # A request waits only in the longest of its queues, so it holds up no other key meanwhile.
             for queue in queues:
                 turns.enter_context(queue.turn(queue_deadline if queue is queues[0] else None))
-            yield
+            yield turns.close
 
-    def _send_once(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
-        node = self.choose_node(timeout)
+    def read(self, request: _Request, timeout: float, is_wanted: Callable[[], bool] = lambda: True) -> "_Exchange":
+        """Sends a read to the best node. While no answer comes, it asks the others too, as far as the budget allows."""
+        untried = self._ranked_nodes()
+        with self._race(request, timeout) as race:
+            race.add(untried.pop(0))
+            while not (winner := race.wait()):
+                if not race.exchanges or not is_wanted():
+                    raise race.failure
+                if untried and self._hedges.take():
+                    untried.sort(key=self._rank)
+                    race.add(untried.pop(0))
+            return winner
+
+    def _write(
+        self, request: _Request, timeout: float, end_turn: Callable[[], None], may_move: bool = True
+    ) -> "_Exchange":
+        """Sends a write to a node that answers. If connecting is overdue, it chooses once more."""
+        node = self._node_for_write(timeout)
+        with self._race(request, timeout) as race:
+            exchange = race.add(node)
+            while not race.wait():
+                if not race.exchanges:
+                    raise race.failure
+                if len(self._nodes) == 1:
+                    continue
+                if may_move and not exchange.was_sent:
+                    break
+                if node.is_quiet():
+                    # The next writes of the key can go to another node.
+                    end_turn()
+            else:
+                return exchange
+        return self._write(request, timeout, end_turn, may_move=False)
+
+    def _node_for_write(self, timeout: float) -> "_Node":
+        """Returns the best node if it is known to answer. Otherwise, it probes one node after the other."""
+        untried = self._ranked_nodes()
+        if len(untried) == 1 or untried[0].is_answering():
+            return untried[0]
+        with self._race(self._probe, timeout) as race:
+            while untried or race.exchanges:
+                if untried:
+                    race.add(untried.pop(0))
+                winner = race.wait()
+                # A node that is not ready may still serve the write, so it is the last resort.
+                if winner or not untried:
+                    answering = [node for node in self._ranked_nodes() if node.is_answering()]
+                    if answering:
+                        return answering[0]
+                if winner:
+                    return winner.node
+            raise race.failure
+
+    @contextmanager
+    def _race(self, request: _Request, timeout: float) -> Iterator["_Race"]:
+        race = _Race(request, timeout)
+        is_interrupted = False
         try:
-            return node.request(request, timeout)
-        except (Unavailable, UnknownOutcome):
-            node.mark_failed()
+            yield race
+        except BaseException as error:
+            # KeyboardInterrupt and the timeouts of web frameworks give up a request too.
+            is_interrupted = not isinstance(error, Error)
             raise
         finally:
-            self._limit_idle_connections(node)
+            for exchange in race.exchanges:
+                exchange.give_up(is_interrupted)
+            self._limit_idle_connections()
 
-    def _limit_idle_connections(self, current: "_Node") -> None:
-        nodes = self._nodes
-        for node in nodes:
-            while node is not current and node.idle and sum(len(other.idle) for other in nodes) > IDLE_CONNECTIONS_MAX:
-                node.close_oldest()
+    def _limit_idle_connections(self) -> None:
+        for _ in range(sum(len(node.idle) for node in self._nodes) - IDLE_CONNECTIONS_MAX):
+            min(self._nodes, key=lambda node: (not node.idle, node.answered_at)).close_oldest()
 
     def rebalance(self, timeout: float) -> None:
         """Moves to a random node from time to time, and after a fork. It also closes the expired connections."""
         now = time.monotonic()
         if now < self._rebalanced_at + REBALANCE_SECONDS and self._rebalanced_in_pid == os.getpid():
             return
+        if self._rebalanced_in_pid != os.getpid():
+            for node in self._nodes:
+                node.forget_parent()
         self._rebalanced_at = now
         self._rebalanced_in_pid = os.getpid()
         for node in self._nodes:
@@ -532,34 +620,45 @@ class _Cluster:
             self._move_if_ready(node, min(timeout, PROBE_SECONDS))
 
     def _move_if_ready(self, node: "_Node", timeout: float) -> bool:
-        try:
-            node.request(self._probe, timeout)
-        except Error:
+        with self._race(self._probe, timeout) as race:
+            exchange = race.add(node)
+            while race.exchanges:
+                race.wait()
+        if race.winner is None or exchange.response.status != 200:
             node.mark_failed()
             return False
         node.failed_at = -math.inf
         self._preferred = node
         return True
 
-    def choose_node(self, timeout: float) -> "_Node":
-        """Returns the node for the next attempt. If even the best one is failing, a silent one may be ready again."""
+    def probe_silent_nodes(self, timeout: float, started_at: float) -> None:
+        """If even the best node is failing or overdue, this finds out whether a silent one is ready again."""
+        if len(self._nodes) == 1:
+            return
         best = self._best_node()
-        if not best.is_failing or len(self._nodes) == 1:
-            return best
+        if best.is_silent or not (best.is_failing or best.is_overdue()):
+            return
+        # A call that has only just begun must not spend its caller's time on a node that may still be frozen.
+        seconds = min(timeout, SILENT_PROBE_SECONDS, max(OVERDUE_SECONDS, time.monotonic() - started_at))
         for node in self._nodes:
             if node.is_silent and time.monotonic() > node.failed_at + PROBE_INTERVAL_SECONDS:
                 # This keeps other threads from waiting for the same node.
                 node.mark_failed()
-                if self._move_if_ready(node, min(timeout, SILENT_PROBE_SECONDS)):
+                if self._move_if_ready(node, seconds):
                     break
-        return self._best_node()
 
     def _best_node(self) -> "_Node":
-        return min(self._nodes, key=lambda node: (node.is_silent, node.failed_at, node is not self._preferred))
+        return min(self._nodes, key=self._rank)
+
+    def _ranked_nodes(self) -> list["_Node"]:
+        return sorted(self._nodes, key=self._rank)
+
+    def _rank(self, node: "_Node") -> tuple[float, ...]:
+        return node.is_silent, node.is_overdue(), node.failed_at, not node.has_answered(), node is not self._preferred
 
     def check_certificates(self) -> None:
         """Gives up if a certificate is untrusted, unless another node is still untried or has answered before."""
-        if all(node.certificate_error or (node.is_silent and node.answers == 0) for node in self._nodes):
+        if all(node.certificate_error or (node.is_silent and not node.has_answered()) for node in self._nodes):
             for node in self._nodes:
                 if error := node.certificate_error:
                     raise Unavailable(f"cannot connect to {node.name}: {error}") from error
@@ -633,29 +732,31 @@ class _Patience:
         return max(0, started_at + DEADLINES_OUTLASTED * self._deadline - now) if is_late else 0
 
 
-class _RetryBudget:
-    """A token bucket. Each retry takes a token, and gives it back unless it finds the node unavailable.
+class _Budget:
+    """A token bucket.
 
     It has no lock, because a fork could copy one while it is held. Threads that race may miscount a token.
     """
 
-    def __init__(self) -> None:
-        self._tokens = float(RETRY_BURST)
+    def __init__(self, burst: int, per_second: int) -> None:
+        self._burst = burst
+        self._per_second = per_second
+        self._tokens = float(burst)
         self._filled_at = time.monotonic()
 
-    def take(self, failure: Unavailable) -> bool:
+    def take(self, reserved: int = 0) -> bool:
+        """Takes a token, unless fewer than `reserved` would remain."""
         now = time.monotonic()
-        earned = max(0, now - self._filled_at) * RETRIES_PER_SECOND
+        earned = max(0, now - self._filled_at) * self._per_second
         self._filled_at = now
-        self._tokens = min(RETRY_BURST, self._tokens + earned)
-        reserved = RESERVED_RETRIES if failure.code in ("damaged", "unavailable") else 0
+        self._tokens = min(self._burst, self._tokens + earned)
         if self._tokens < reserved + 1:
             return False
         self._tokens -= 1
         return True
 
-    def give_back(self) -> None:
-        self._tokens += 1
+    def add(self, tokens: float) -> None:
+        self._tokens += tokens
 
 
 @dataclass(frozen=True)
@@ -705,86 +806,401 @@ class _Watch:
         self.has_ended = False
         self._headers = headers
         self._connection: _Connection | None = None
+        self._failing_since: float | None = None
 
     def end(self) -> None:
         self.has_ended = True
         if self._connection is not None:
             self._connection.interrupt()
 
-    def lines_from(self, node: "_Node") -> Iterator[Json]:
+    def lines_from(self, cluster: _Cluster) -> Iterator[Json]:
         """Yields the lines of one connection, and raises an Error when it ends."""
-        request = _Request("GET", _target("/watch", {**self.query, "heartbeat": "1s"}), None, self._headers)
-        connection = self._connection = node.connect(HEARTBEAT_SILENCE_SECONDS)
+        target = _target("/watch", {**self.query, "heartbeat": "1s"})
+        request = _Request("GET", target, None, self._headers, is_watch=True)
+        self._failing_since = self._failing_since or time.monotonic()
+        cluster.probe_silent_nodes(HEARTBEAT_SILENCE_SECONDS, self._failing_since)
+        exchange = cluster.read(request, HEARTBEAT_SILENCE_SECONDS, is_wanted=lambda: not self.has_ended)
+        self._failing_since = None
+        node = exchange.node
+        connection = self._connection = exchange.connection
+        failure = Unavailable(f"the stream from {node.name} has ended")
         try:
             with closing(connection):
-                response = connection.send(request, HEARTBEAT_SILENCE_SECONDS)
-                node.mark_answered()
-                if response.status != 200:
-                    raise _error(response, response.read(), is_write=False)
                 while not self.has_ended and not connection.is_inherited():
-                    text = response.readline()
+                    text = exchange.response.readline()
                     # A line without its end was cut off by a broken connection.
                     if not text.endswith(b"\n"):
                         break
                     line = json.loads(text)
                     if "error" in line:
-                        raise Unavailable(f"{node.name}: {line.get('message')}", line["error"])
+                        failure = Unavailable(f"{node.name}: {line.get('message')}", line["error"])
+                        break
                     self.query["after"] = line.get("next", self.query["after"])
                     yield line
         except (OSError, HTTPException) as error:
             if _is_callers_timeout(error):
                 raise
             if not self.has_ended:
-                node.mark_silent()
+                node.mark_unanswered(error)
             raise Unavailable(f"no answer from {node.name}: {error}") from error
-        raise Unavailable(f"the stream from {node.name} has ended")
+        if not self.has_ended:
+            node.mark_failed()
+        raise failure
+
+
+class _Race:
+    """The exchanges of one request with one or more nodes. The caller's thread serves all of them."""
+
+    def __init__(self, request: _Request, timeout: float) -> None:
+        self._request = request
+        self._timeout = timeout
+        # Those that are still under way.
+        self.exchanges: list[_Exchange] = []
+        self.winner: _Exchange | None = None
+        self.failure = Unavailable("no node has answered")
+
+    def add(self, node: "_Node") -> "_Exchange":
+        exchange = _Exchange(node, self._request, self._timeout)
+        self.exchanges.append(exchange)
+        return exchange
+
+    def wait(self) -> "_Exchange | None":
+        """Returns the first exchange that succeeds, or None once one is Unavailable or OVERDUE_SECONDS have passed."""
+        until = time.monotonic() + OVERDUE_SECONDS
+        while True:
+            for exchange in self.exchanges:
+                try:
+                    if not exchange.advance():
+                        continue
+                    self.winner = exchange
+                except Unavailable as error:
+                    self.failure = error
+                self.exchanges.remove(exchange)
+                return self.winner
+            now = time.monotonic()
+            if now >= until:
+                return None
+            awaited = [pair for exchange in self.exchanges for pair in exchange.connection.awaited()]
+            _ready(awaited, min(until, *(exchange.wake_at() for exchange in self.exchanges)) - now)
+
+
+class _Exchange:
+    """One request to one node. It does not block until the head of the response has arrived."""
+
+    response: HTTPResponse
+
+    def __init__(self, node: "_Node", request: _Request, timeout: float) -> None:
+        self.node = node
+        self.was_sent = False
+        self.body = b""
+        self._request = request
+        self._unsent = memoryview(request.encoded(node.host_header))
+        self._timeout = timeout
+        self._began_at = time.monotonic()
+        self._deadline = self._began_at + timeout
+        self._has_ended = False
+        self.connection = node.take_connection()
+
+    def wake_at(self) -> float:
+        return min(self._deadline, self.connection.wake_at())
+
+    def advance(self) -> bool:
+        """Does what is possible without waiting. Returns whether the request has succeeded, and raises if it fails."""
+        try:
+            if not self._has_head():
+                if time.monotonic() < self._deadline:
+                    return False
+                raise _timed_out()
+            self.node.pending.pop(self, None)
+            self.response = self.connection.response(self._timeout)
+            is_streaming = self._request.is_watch and self.response.status == 200
+            if not is_streaming:
+                self.body = self.response.read()
+        except (OSError, HTTPException) as error:
+            if _is_callers_timeout(error):
+                self.connection.reset()
+                raise
+            raise self._fail(error) from error
+        except BaseException:
+            # The connection may be in the middle of a step.
+            self.connection.reset()
+            raise
+        self._has_ended = True
+        self.node.mark_answered()
+        if not is_streaming:
+            self.node.keep_idle(self.connection, self.response.will_close)
+        return self._check_status()
+
+    def _has_head(self) -> bool:
+        if not self._unsent:
+            return self.connection.receive_head()
+        if not self._request.is_watch:
+            self.node.pending[self] = self._began_at
+        if self.connection.open():
+            self.was_sent = True
+            self.node.certificate_error = None
+            if count := self.connection.send(self._unsent):
+                self._unsent = self._unsent[count:]
+                self._deadline = time.monotonic() + self._timeout
+        return False
+
+    def _check_status(self) -> bool:
+        if self.response.status == 200:
+            return True
+        error = _error(self.response, self.body, self._request.is_write)
+        if isinstance(error, Unavailable | UnknownOutcome):
+            self.node.mark_failed()
+        elif self._request.target == "/ready":
+            # A proxy may refuse the path of a probe, and still pass the other requests on.
+            return True
+        raise error
+
+    def _fail(self, error: Exception) -> Error:
+        self.node.mark_unanswered(error)
+        self._end(keeps_connection=isinstance(error, TimeoutError))
+        if not self.was_sent:
+            self.node.certificate_error = error if isinstance(error, ssl.SSLCertVerificationError) else None
+            return Unavailable(f"cannot connect to {self.node.name}: {error}")
+        kind = UnknownOutcome if self._request.is_write else Unavailable
+        return kind(f"no answer from {self.node.name}: {error}")
+
+    def give_up(self, is_interrupted: bool) -> None:
+        """Ends an exchange for which nobody waits any longer."""
+        if self._has_ended:
+            return
+        is_overdue = time.monotonic() >= self.node.pending.get(self, math.inf) + OVERDUE_SECONDS
+        # Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
+        if is_overdue or (is_interrupted and self.node.is_quiet()):
+            self.node.mark_silent()
+        self._end(keeps_connection=True)
+
+    def _end(self, keeps_connection: bool) -> None:
+        self._has_ended = True
+        self.node.pending.pop(self, None)
+        # The next call goes on with a connection that is not open yet, or callers in a hurry would never get one.
+        if keeps_connection and not self.was_sent and self.connection.is_reusable():
+            self.node.keep_idle(self.connection)
+        else:
+            self.connection.reset()
 
 
 class _Connection:
-    """An open connection. One thread uses it at a time, and only in the process that has opened it."""
+    """A connection that is opened step by step. One thread uses it at a time, and only in the process that made it."""
 
-    def __init__(self, http: HTTPConnection) -> None:
-        self._http = http
-        self._socket: socket.socket = http.sock
+    def __init__(self, host: str, port: int, tls: "_Tls | None") -> None:
+        self._host = host
+        self._port = port
+        self._tls = tls
         self._pid = os.getpid()
-        self._used_at = time.monotonic()
-        _sockets.add(self._socket)
+        # The addresses of the host that have not been tried, or None before the lookup.
+        self._addresses: list[Any] | None = None
+        # One socket for each address that is being tried, and then only the one that has connected.
+        self._sockets: list[socket.socket] = []
+        self._event = selectors.EVENT_WRITE
+        self._is_connected = False
+        self._is_open = False
+        self._has_responded = False
+        # When the last address was tried, the handshake began, or a request was sent.
+        self._active_at = time.monotonic()
+        self._received = b""
 
-    def send(self, request: _Request, timeout: float) -> HTTPResponse:
-        self._used_at = time.monotonic()
-        self._socket.settimeout(timeout)
-        self._http.request(request.method, request.target, request.data, request.headers)
-        return self._http.getresponse()
+    def awaited(self) -> list[tuple[socket.socket, int]]:
+        """Returns the events for which the next step waits."""
+        return [(sock, self._event) for sock in self._sockets]
+
+    def wake_at(self) -> float:
+        """Returns when the next step is due even without an event."""
+        if self._is_open:
+            return math.inf
+        return self._active_at + (NEXT_ADDRESS_SECONDS if self._addresses else CONNECT_SECONDS)
+
+    def open(self) -> bool:
+        """Goes on connecting, and returns whether a request can be sent."""
+        if not self._is_connected:
+            self._connect()
+        if self._is_connected and not self._is_open:
+            with self._until_blocked(selectors.EVENT_READ):
+                if isinstance(self._sockets[0], ssl.SSLSocket):
+                    self._sockets[0].do_handshake()
+                self._is_open = True
+        if not self._is_open and not self._addresses and time.monotonic() >= self.wake_at():
+            raise _timed_out()
+        return self._is_open
+
+    def _connect(self) -> None:
+        if self._addresses is None:
+            self._addresses = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        code = 0
+        for tcp in _ready(self.awaited(), 0):
+            self._sockets.remove(tcp)
+            code = tcp.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if code == 0:
+                self._adopt(tcp)
+                return
+            tcp.close()
+        while self._addresses and (code or not self._sockets or time.monotonic() >= self.wake_at()):
+            family, _, _, _, address = self._addresses.pop(0)
+            code = self._try_address(family, address)
+        if not self._sockets:
+            raise OSError(code, os.strerror(code))
+
+    def _try_address(self, family: int, address: Any) -> int:
+        """Begins to connect, and returns the number of the error if that fails at once."""
+        try:
+            tcp = socket.socket(family)
+        except OSError as error:
+            if error.errno is None:
+                raise
+            return error.errno
+        _sockets.add(tcp)
+        tcp.setblocking(False)
+        code = tcp.connect_ex(address)
+        if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):
+            tcp.close()
+            return code
+        self._sockets.append(tcp)
+        self._active_at = time.monotonic()
+        return 0
+
+    def _adopt(self, tcp: socket.socket) -> None:
+        self.close()
+        self._addresses = []
+        self._sockets = [tcp]
+        tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._tls:
+            self._sockets = [self._tls.wrap(tcp, self._host)]
+            _sockets.add(self._sockets[0])
+        self._is_connected = True
+        self._active_at = time.monotonic()
+
+    @contextmanager
+    def _until_blocked(self, event: int) -> Iterator[None]:
+        """Ends a step that would block, and notes what it waits for. That is `event`, unless TLS needs another."""
+        self._event = event
+        try:
+            yield
+        except BlockingIOError:
+            pass
+        except ssl.SSLWantReadError:
+            self._event = selectors.EVENT_READ
+        except ssl.SSLWantWriteError:
+            self._event = selectors.EVENT_WRITE
+
+    def send(self, data: memoryview) -> int:
+        """Sends what fits into the socket's buffer, and returns the number of bytes."""
+        self._active_at = time.monotonic()
+        count = 0
+        with self._until_blocked(selectors.EVENT_WRITE):
+            count = self._sockets[0].send(data)
+        if count == len(data):
+            self._event = selectors.EVENT_READ
+        return count
+
+    def receive_head(self) -> bool:
+        """Returns whether the head of the final response has arrived. It skips those with a status of 1xx."""
+        while True:
+            end = re.search(rb"\n\r?\n", self._received)
+            if end and not re.match(rb"\S+ +1", self._received):
+                return True
+            if end:
+                self._received = self._received[end.end() :]
+            elif len(self._received) > HEAD_BYTES_MAX:
+                raise HTTPException("the head of the response is too long")
+            elif (data := self._receive(RECEIVE_BYTES)) is None:
+                return False
+            elif data:
+                self._received += data
+            else:
+                raise HTTPException("the connection was closed without a response")
+
+    def _receive(self, size: int) -> bytes | None:
+        with self._until_blocked(selectors.EVENT_READ):
+            return self._sockets[0].recv(size)
+        return None
+
+    def response(self, timeout: float) -> HTTPResponse:
+        """Parses the head that has arrived. A read of the body fails after a silence of `timeout`."""
+        if self._tls and not self._has_responded:
+            self._tls.session = cast(ssl.SSLSocket, self._sockets[0]).session
+        self._has_responded = True
+        response = HTTPResponse(cast(socket.socket, _Input(self, timeout)))
+        response.begin()
+        return response
+
+    def read(self, size: int, timeout: float) -> bytes:
+        if self._received:
+            first, self._received = self._received[:size], self._received[size:]
+            return first
+        while (data := self._receive(size)) is None:
+            if not _ready(self.awaited(), timeout):
+                raise _timed_out()
+        return data
 
     def is_inherited(self) -> bool:
         # A server that forks in C, as uWSGI does, may not run the hooks of os.register_at_fork.
         return self._pid != os.getpid()
 
     def is_reusable(self) -> bool:
-        if self.is_inherited() or self._http.sock is None or self._socket.fileno() < 0:
+        if self.is_inherited() or self._received or not self._sockets or self._sockets[0].fileno() < 0:
             return False
-        if time.monotonic() > self._used_at + IDLE_SECONDS:
+        if time.monotonic() >= self._active_at + (IDLE_SECONDS if self._is_open else CONNECT_SECONDS):
             return False
         # An idle connection is readable if the node has closed it. A write sent there would have an unknown outcome.
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._socket, selectors.EVENT_READ)
-            return not selector.select(timeout=0)
+        return not self._is_open or not _ready([(self._sockets[0], selectors.EVENT_READ)], 0)
 
     def interrupt(self) -> None:
         """Wakes the thread that reads from the connection."""
         if not self.is_inherited():
             # SSLSocket.shutdown would take the state of TLS away from that thread.
             with suppress(OSError):
-                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+                socket.socket.shutdown(self._sockets[0], socket.SHUT_RDWR)
 
     def reset(self) -> None:
         """Closes the connection and discards unsent bytes, which the kernel would deliver when a partition ends."""
-        with suppress(OSError):
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        for sock in self._sockets:
+            with suppress(OSError):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
 
     def close(self) -> None:
-        self._http.close()
+        for sock in self._sockets:
+            sock.close()
+
+
+class _Input(io.RawIOBase):
+    """A connection in the form in which HTTPResponse reads it."""
+
+    def __init__(self, connection: _Connection, timeout: float) -> None:
+        self._connection = connection
+        self._timeout = timeout
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data = self._connection.read(min(len(buffer), RECEIVE_BYTES), self._timeout)
+        buffer[: len(data)] = data
+        return len(data)
+
+
+@dataclass
+class _Tls:
+    """The context for a node, or None for the default one, and the session that its next connection resumes."""
+
+    context: ssl.SSLContext | None
+    session: ssl.SSLSession | None = None
+
+    def wrap(self, tcp: socket.socket, host: str) -> ssl.SSLSocket:
+        context = self.context or _default_context()
+        return context.wrap_socket(tcp, server_hostname=host, do_handshake_on_connect=False, session=self.session)
+
+
+@cache
+def _default_context() -> ssl.SSLContext:
+    return ssl.create_default_context()
 
 
 class _Node:
@@ -792,22 +1208,50 @@ class _Node:
 
     def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
         url = _url(address)
-        self._is_https = url.scheme == "https"
-        if tls is not None and not self._is_https:
+        is_https = url.scheme == "https"
+        if tls is not None and not is_https:
             raise ValueError(f"tls needs https:// URLs, but got {address}")
-        self._tls = tls
+        self._host = url.hostname or ""
+        self._port = url.port or (443 if is_https else 80)
+        self._tls = _Tls(tls) if is_https else None
         self._is_retired = False
         self.idle: deque[_Connection] = deque()
+        # The start of each exchange that waits for the head of its response.
+        self.pending: dict[_Exchange, float] = {}
         self.name = url.netloc
+        self.host_header = url.netloc if url.netloc.isascii() else f"{self._host.encode('idna').decode()}:{self._port}"
         self.origin = (url.scheme, url.netloc)
+        self.answered_at = -math.inf
         self.failed_at = -math.inf
         self.is_failing = False
         self.is_silent = False
-        self.answers = 0
         self.certificate_error: ssl.SSLCertVerificationError | None = None
 
+    def __getstate__(self) -> Json:
+        """Leaves out what another process cannot use."""
+        return {**vars(self), "idle": deque(), "pending": {}, "_tls": self._tls and _Tls(self._tls.context)}
+
+    def forget_parent(self) -> None:
+        """Forgets the exchanges of the parent process, and that the node has answered it, perhaps long ago."""
+        self.pending = {}
+        self.answered_at = -math.inf
+
+    def has_answered(self) -> bool:
+        return self.answered_at > -math.inf
+
+    def is_overdue(self) -> bool:
+        # Other threads change the dictionary, so this takes a copy.
+        return time.monotonic() >= min(self.pending.copy().values(), default=math.inf) + OVERDUE_SECONDS
+
+    def is_quiet(self) -> bool:
+        return time.monotonic() >= self.answered_at + OVERDUE_SECONDS
+
+    def is_answering(self) -> bool:
+        """Says whether the node can be given a write. An overloaded one has overdue calls, but answers others."""
+        return self.has_answered() and not self.is_silent and not (self.is_quiet() and self.is_overdue())
+
     def mark_answered(self) -> None:
-        self.answers += 1
+        self.answered_at = time.monotonic()
         self.is_failing = False
         self.is_silent = False
 
@@ -820,53 +1264,15 @@ class _Node:
         """Ranks the node last until it answers, even behind those that refuse requests."""
         self.mark_failed()
         self.is_silent = True
-        # After a reboot of the node's host, each idle connection would fail a write.
-        self.close_idle()
 
-    def _mark_unanswered(self, error: Exception, answers_before: int) -> None:
-        # An overloaded node leaves single requests unanswered while it serves others.
-        if isinstance(error, TimeoutError) and self.answers > answers_before:
-            self.mark_failed()
-        else:
-            self.mark_silent()
+    def mark_unanswered(self, error: Exception) -> None:
+        self.mark_silent()
+        if not isinstance(error, TimeoutError):
+            # After a reboot of the node's host, each idle connection would fail a write.
+            self.close_idle()
 
-    def request(self, request: _Request, timeout: float) -> tuple[HTTPResponse, bytes]:
-        connection = self._take_idle() or self.connect(timeout)
-        answers_before = self.answers
-        try:
-            response = connection.send(request, timeout)
-            body = response.read()
-        except BaseException as error:
-            # KeyboardInterrupt and the timeouts of web frameworks give up a request too.
-            connection.reset()
-            if not isinstance(error, OSError | HTTPException):
-                raise
-            self._mark_unanswered(error, answers_before)
-            if _is_callers_timeout(error):
-                raise
-            kind = UnknownOutcome if request.is_write else Unavailable
-            raise kind(f"no answer from {self.name}: {error}") from error
-        self.mark_answered()
-        self._keep_idle(connection)
-        if response.status != 200:
-            raise _error(response, body, request.is_write)
-        return response, body
-
-    def connect(self, timeout: float) -> _Connection:
-        http = HTTPSConnection(self.name, context=self._tls) if self._is_https else HTTPConnection(self.name)
-        http.timeout = min(timeout, CONNECT_SECONDS)
-        answers_before = self.answers
-        try:
-            http.connect()
-        except OSError as error:
-            http.close()
-            self._mark_unanswered(error, answers_before)
-            if _is_callers_timeout(error):
-                raise
-            self.certificate_error = error if isinstance(error, ssl.SSLCertVerificationError) else None
-            raise Unavailable(f"cannot connect to {self.name}: {error}") from error
-        self.certificate_error = None
-        return _Connection(http)
+    def take_connection(self) -> _Connection:
+        return self._take_idle() or _Connection(self._host, self._port, self._tls)
 
     def _take_idle(self) -> _Connection | None:
         while True:
@@ -878,11 +1284,11 @@ class _Node:
                 return connection
             connection.close()
 
-    def _keep_idle(self, connection: _Connection) -> None:
-        if len(self.idle) < IDLE_CONNECTIONS_PER_NODE:
-            self.idle.append(connection)
-        else:
+    def keep_idle(self, connection: _Connection, will_close: bool = False) -> None:
+        if will_close or len(self.idle) >= IDLE_CONNECTIONS_PER_NODE:
             connection.close()
+        else:
+            self.idle.append(connection)
         if self._is_retired:
             self.close_idle()
 
@@ -923,13 +1329,22 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited_sockets)
 
 
+def _ready(awaited: Sequence[tuple[socket.socket, int]], seconds: float) -> list[socket.socket]:
+    """Waits for the first of the events, and returns the sockets that have theirs."""
+    # For a single wait, poll needs fewer system calls than epoll. Windows and eventlet lack it.
+    with getattr(selectors, "PollSelector", selectors.DefaultSelector)() as selector:
+        for sock, event in awaited:
+            selector.register(sock, event, data=sock)
+        return [key.data for key, _ in selector.select(min(seconds, WAIT_SECONDS_MAX))]
+
+
+def _timed_out() -> TimeoutError:
+    return TimeoutError(errno.ETIMEDOUT, "timed out")
+
+
 def _is_callers_timeout(error: Exception) -> bool:
-    """Tells a TimeoutError of the caller's signal handler from that of a socket, by where it was raised."""
-    if not isinstance(error, TimeoutError) or error.errno is not None:
-        return False
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    package = frames[-1].f_globals.get("__name__", "").partition(".")[0]
-    return package not in SOCKET_PACKAGES
+    """Tells a TimeoutError of the caller's signal handler from those of the client and the kernel."""
+    return isinstance(error, TimeoutError) and error.errno is None
 
 
 def _url(address: str) -> SplitResult:
@@ -1032,12 +1447,12 @@ def _error(response: HTTPResponse, body: bytes, is_write: bool) -> Error:
         fields = dict(json.loads(body))
     except (TypeError, ValueError):
         fields = {}
-    code = fields.get("error", "")
+    code = fields["error"] if isinstance(fields.get("error"), str) else ""
     message = f"{response.status}: {fields.get('message') or body.decode(errors='replace').strip()}"
-    is_declined_by_node = response.status == 503 and response.getheader("Server") == "kvstore"
-    is_unexplained = response.status >= 500 and not code and not is_declined_by_node
-    is_partial_batch = response.status >= 500 and "failed_items" in fields
-    if is_write and (fields.get("outcome") == "unknown" or is_unexplained or is_partial_batch):
+    # A gateway's JSON may have the field "error" too, so only the outcome proves that a node has refused the write.
+    is_plain_refusal = response.status == 503 and not fields and response.getheader("Server") == "kvstore"
+    is_refusal = is_plain_refusal or (fields.get("outcome") == "not_applied" and "failed_items" not in fields)
+    if is_write and (fields.get("outcome") == "unknown" or (response.status >= 500 and not is_refusal)):
         return UnknownOutcome(message, code)
     if response.status in (429, 502, 503, 504):
         return Unavailable(message, code, _seconds(response, "Retry-After") or 0)

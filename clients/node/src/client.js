@@ -12,7 +12,7 @@ import { watch } from "./watch.js";
 
 /** @import * as api from "./api.js" */
 /** @import { Settings } from "./cluster.js" */
-/** @import { Request } from "./node.js" */
+/** @import { Request } from "./exchange.js" */
 
 const { base64, checkedKey, checkOptions, duration, target } = encoding;
 

@@ -5,9 +5,11 @@ import { setImmediate } from "node:timers/promises";
 
 import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
 import { Patience } from "./patience.js";
-import { KeyQueues, RequestQueue, RetryBudget, sleep } from "./waiting.js";
+import { Race } from "./race.js";
+import { Budget, KeyQueues, RequestQueue, sleep } from "./waiting.js";
 
-/** @import { Answer, Node, Request } from "./node.js" */
+/** @import { Answer, Exchange, Request } from "./exchange.js" */
+/** @import { Node } from "./node.js" */
 /** @typedef {{ consistency: string, timeoutMs: number, retryForMs: number }} Settings */
 /**
  * @typedef {object} RetryRules
@@ -16,10 +18,17 @@ import { KeyQueues, RequestQueue, RetryBudget, sleep } from "./waiting.js";
  * @property {AbortSignal} [closing] The value that `Cluster.closing` had at `continuesFrom`.
  */
 
-// This also limits the connections to each node.
+// The requests that are stuck at a silent node do not count.
 const CONCURRENT_REQUESTS = 64;
 // A client keeps this many idle connections to all its nodes together.
 const IDLE_CONNECTIONS_MAX = 128;
+// A client may have this many failed retries at once, and then RETRIES_PER_SECOND.
+const RETRY_BURST = 100;
+const RETRIES_PER_SECOND = 10;
+// A hedge sends a read to a further node. A client saves up to this many, and earns them by its requests and with time.
+const HEDGE_BURST = 100;
+const REQUESTS_PER_HEDGE = 50;
+const HEDGES_PER_SECOND = 1;
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
 // This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
@@ -41,7 +50,9 @@ const WAITING_CALLS_SHARE = 0.5;
 
 export class Cluster {
   #closing = new AbortController();
-  #budget = new RetryBudget();
+  // Each retry takes a token, and gives it back unless it finds the node unavailable.
+  #retries = new Budget(RETRY_BURST, RETRIES_PER_SECOND);
+  #hedges = new Budget(HEDGE_BURST, HEDGES_PER_SECOND);
   #queue = new RequestQueue(CONCURRENT_REQUESTS);
   #writeQueues = new KeyQueues(WRITES_PER_KEY);
   #transactionQueues = new KeyQueues(TRANSACTIONS_PER_KEY);
@@ -50,6 +61,8 @@ export class Cluster {
   /** @type {Node[]} */
   #nodes = [];
   #calls = 0;
+  /** The requests that have left the queues because their node is silent. */
+  #stuck = 0;
   #maxCalls;
   #createNode;
 
@@ -84,8 +97,8 @@ export class Cluster {
    * @type {<T>(start: () => Promise<T>) => Promise<T>}
    */
   async call(start) {
-    if (this.#calls >= this.#maxCalls) {
-      throw new Unavailable(`the client has ${this.#calls} calls in progress, which is its maxCalls`);
+    if (this.#calls - this.#stuck >= this.#maxCalls) {
+      throw new Unavailable(`the client has ${this.#maxCalls} calls in progress, which is its maxCalls`);
     }
     this.#calls += 1;
     try {
@@ -112,6 +125,7 @@ export class Cluster {
    */
   async request(request, settings, rules = {}) {
     this.rebalance();
+    this.#hedges.add(1 / REQUESTS_PER_HEDGE);
     const startedAt = rules.continuesFrom ?? performance.now();
     try {
       return await this.#retry(request, settings, startedAt, rules);
@@ -129,7 +143,7 @@ export class Cluster {
     for (let backoff = FIRST_PAUSE_MS; ; backoff = Math.min(2 * backoff, LONGEST_PAUSE_MS)) {
       const isFallback = continuesFrom !== undefined && failure === undefined;
       const isRetry = isFallback || failure !== undefined;
-      if (!isRetry || this.#budget.take(reservedFrom(failure))) {
+      if (!isRetry || this.#retries.take(reservedFrom(failure))) {
         failure = undefined;
         try {
           return await this.#attempt(request, settings, startedAt, closing);
@@ -142,12 +156,12 @@ export class Cluster {
         } finally {
           // A fallback that finds the key for which the merged request has failed has served its purpose.
           if (isRetry && (failure === undefined || (isFallback && isKeyUnavailable(failure)))) {
-            this.#budget.giveBack();
+            this.#retries.add(1);
           }
         }
       }
       const pause = this.pauseAfter(failure, backoff);
-      const isCrowded = this.#calls > WAITING_CALLS_SHARE * this.#maxCalls && !this.#budget.has(reservedFrom(failure));
+      const isCrowded = this.#calls > WAITING_CALLS_SHARE * this.#maxCalls && !this.#retries.has(reservedFrom(failure));
       if (isCrowded || performance.now() + pause > startedAt + settings.retryForMs) {
         throw failure ?? new Unavailable("the budget for retries is used up");
       }
@@ -175,9 +189,9 @@ export class Cluster {
     while (true) {
       const queuedAt = performance.now();
       let delayMs = 0;
-      const answer = await this.#inTurn(request, deadline, async () => {
+      const answer = await this.#inTurn(request, deadline, async (endTurn) => {
         delayMs = request.signal ? this.#patience.delayMs(startedAt, queuedAt) : 0;
-        return delayMs > 0 ? undefined : this.#send(request, timeoutMs, closing);
+        return delayMs > 0 ? undefined : this.#send(request, timeoutMs, closing, endTurn);
       });
       if (answer) {
         return answer;
@@ -187,43 +201,139 @@ export class Cluster {
     }
   }
 
-  /** @template T @param {Request} request @param {number} deadline @param {() => Promise<T>} run */
-  #inTurn({ target, lockedKeys = [], signal }, deadline, run) {
+  /**
+   * Calls `run` in the request's turn, and passes it a function that ends the turn early.
+   * @template T @param {Request} request @param {number} deadline @param {(endTurn: () => void) => Promise<T>} run
+   */
+  async #inTurn({ target, lockedKeys = [], signal }, deadline, run) {
     const keyQueues = target.startsWith("/txn") ? this.#transactionQueues : this.#writeQueues;
     // The keys come first, so that a request takes no connection while it waits for a key.
-    return keyQueues.run(lockedKeys, deadline, signal, async () => {
+    const leaveKeys = await keyQueues.enter(lockedKeys, deadline, signal);
+    try {
       await this.#queue.enter(deadline, signal);
-      try {
-        return await run();
-      } finally {
+    } catch (error) {
+      leaveKeys();
+      throw error;
+    }
+    let hasLeft = false;
+    const endTurn = () => {
+      if (!hasLeft) {
+        hasLeft = true;
+        this.#stuck += 1;
         this.#queue.leave();
+        leaveKeys();
       }
-    });
+    };
+    try {
+      return await run(endTurn);
+    } finally {
+      endTurn();
+      this.#stuck -= 1;
+    }
   }
 
-  /** @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing */
-  async #send(request, timeoutMs, closing) {
-    if (request.isWrite) {
-      // After a whole turn of the event loop, the pool knows which of its connections have been closed.
-      await setImmediate();
-      await setImmediate();
-    }
-    request.signal?.throwIfAborted();
-    const node = this.bestNode();
-    const answersBefore = node.answers;
-    try {
-      return await node.request(request, timeoutMs);
-    } catch (error) {
-      // A caller whose own timeout is shorter than the client's must get away from a frozen node too.
-      if (request.signal?.aborted && node.answers === answersBefore && this.#nodes.length > 1) {
-        node.probe(BACKGROUND_PROBE_MS, closing);
+  /** @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing @param {() => void} endTurn */
+  async #send(request, timeoutMs, closing, endTurn) {
+    /** @param {Node} node */
+    const onOverdue = (node) => {
+      this.probeSilentNodes(closing);
+      if (node.isQuiet && this.#nodes.length > 1) {
+        // The calls that wait behind this one can go to another node.
+        endTurn();
       }
+    };
+    try {
+      const send = request.isWrite ? this.#write : this.read;
+      const exchange = await send.call(this, request, timeoutMs, onOverdue);
+      return await exchange.answer;
+    } catch (error) {
       if (error instanceof Unavailable || error instanceof UnknownOutcome) {
         this.probeSilentNodes(closing);
       }
       throw error;
     } finally {
-      this.#limitIdleConnections(node);
+      this.#limitIdleConnections(this.bestNode());
+    }
+  }
+
+  /**
+   * Sends a read to the best node. While no response comes, it asks the others too, as far as the budget allows.
+   * @param {Request} request @param {number} timeoutMs @param {(node: Node) => void} [onOverdue]
+   */
+  async read(request, timeoutMs, onOverdue) {
+    const race = new Race(request, timeoutMs);
+    const first = race.add(this.bestNode());
+    const asked = [first.node];
+    try {
+      while (true) {
+        const winner = await race.wait();
+        if (winner) {
+          return winner;
+        }
+        if (race.exchanges.size === 0) {
+          throw race.failure;
+        }
+        if (![...race.exchanges].some((exchange) => exchange.hasHead)) {
+          onOverdue?.(first.node);
+          const next = this.#rankedNodes().find((node) => !asked.includes(node));
+          if (next && this.#hedges.take()) {
+            asked.push(race.add(next).node);
+          }
+        }
+      }
+    } finally {
+      race.end();
+    }
+  }
+
+  /**
+   * Sends a write to a node that answers. If connecting is overdue, it chooses once more.
+   * @param {Request} request @param {number} timeoutMs @param {(node: Node) => void} onOverdue
+   * @returns {Promise<Exchange>}
+   */
+  async #write(request, timeoutMs, onOverdue, mayMove = true) {
+    await poolsAreCurrent();
+    let node = this.bestNode();
+    if (this.#nodes.length > 1 && !node.isAnswering) {
+      const probed = await this.#probeInTurn(timeoutMs, request.signal);
+      await poolsAreCurrent();
+      node = this.#rankedNodes().find((other) => other.isAnswering) ?? probed;
+    }
+    const race = new Race(request, timeoutMs);
+    const exchange = race.add(node);
+    while (!(await race.wait())) {
+      if (race.exchanges.size === 0) {
+        throw race.failure;
+      }
+      if (mayMove && exchange.socket === undefined && this.#nodes.length > 1) {
+        race.end();
+        return this.#write(request, timeoutMs, onOverdue, false);
+      }
+      onOverdue(node);
+    }
+    return exchange;
+  }
+
+  /**
+   * Probes one node after the other, and returns one that has answered.
+   * @param {number} timeoutMs @param {AbortSignal | undefined} signal
+   */
+  async #probeInTurn(timeoutMs, signal) {
+    const untried = this.#rankedNodes();
+    const race = new Race({ target: "/ready", signal }, timeoutMs);
+    try {
+      while (untried.length > 0 || race.exchanges.size > 0) {
+        untried.splice(0, 1).forEach((node) => race.add(node));
+        const winner = await race.wait();
+        // A node that is not ready may still serve the write, so it is the last resort.
+        const node = winner?.node ?? (untried.length === 0 && this.#nodes.find((other) => other.isAnswering));
+        if (node) {
+          return node;
+        }
+      }
+      throw race.failure;
+    } finally {
+      race.end();
     }
   }
 
@@ -262,17 +372,27 @@ export class Cluster {
   }
 
   bestNode() {
-    return this.#nodes.reduce((best, node) => (node.isBetterThan(best) ? node : best));
+    return this.#nodes.reduce((best, node) => (node.compare(best) < 0 ? node : best));
+  }
+
+  #rankedNodes() {
+    return this.#nodes.toSorted((a, b) => a.compare(b));
   }
 
   /** Gives up if a certificate is untrusted, unless another node is still untried or has answered before. */
   checkCertificates() {
     const untrusted = this.#nodes.find((node) => node.pool.certificateError);
-    if (untrusted && this.#nodes.every((node) => node.pool.certificateError || (node.isSilent && node.answers === 0))) {
+    if (untrusted && this.#nodes.every((node) => node.pool.certificateError || (node.isSilent && !node.hasAnswered))) {
       const cause = untrusted.pool.certificateError;
       throw new Unavailable(`cannot connect to ${untrusted.name}: ${cause?.message}`, { cause });
     }
   }
+}
+
+/** After a whole turn of the event loop, the pools know which of their connections have been closed. */
+async function poolsAreCurrent() {
+  await setImmediate();
+  await setImmediate();
 }
 
 /**

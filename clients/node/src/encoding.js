@@ -3,7 +3,7 @@
 import { TextDecoder, types } from "node:util";
 
 /** @import * as api from "./api.js" */
-/** @import { Answer } from "./node.js" */
+/** @import { Answer } from "./exchange.js" */
 /** @typedef {{ key: string, version: string, value?: string, base64?: string, ends?: number }} Line */
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });

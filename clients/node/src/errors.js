@@ -4,7 +4,7 @@ import { withRow } from "./encoding.js";
 
 /** @import * as api from "./api.js" */
 /** @import { Line } from "./encoding.js" */
-/** @import { Answer } from "./node.js" */
+/** @import { Answer } from "./exchange.js" */
 /** @typedef {{ code?: string, status?: number, items?: api.TransactionResult[], cause?: unknown }} Details */
 
 /** @implements {api.KvError} */
@@ -51,14 +51,15 @@ export function errorOf({ status, headers, body }, isWrite) {
     // The answers of a proxy, and a few of a node, are not JSON.
   }
   const message = `${status}: ${fields.message ?? body.toString().trim()}`;
-  const details = { code: fields.error, status, items: fields.items?.map(withRow) };
+  const code = typeof fields.error === "string" ? fields.error : undefined;
+  const details = { code, status, items: Array.isArray(fields.items) ? fields.items.map(withRow) : undefined };
   if (status === 412) {
     return Object.assign(new ConditionFailed(message, details), { ttlSeconds: seconds(headers["x-kv-ttl"]) });
   }
-  const isDeclinedByNode = status === 503 && headers.server === "kvstore";
-  const isUnexplained = status >= 500 && !fields.error && !isDeclinedByNode;
-  const isPartialBatch = status >= 500 && fields.failed_items !== undefined;
-  if (isWrite && (fields.outcome === "unknown" || isUnexplained || isPartialBatch)) {
+  // A gateway's JSON may have the field "error" too, so only the outcome proves that a node has refused the write.
+  const isPlainRefusal = status === 503 && Object.keys(fields).length === 0 && headers.server === "kvstore";
+  const isRefusal = isPlainRefusal || (fields.outcome === "not_applied" && fields.failed_items === undefined);
+  if (isWrite && (fields.outcome === "unknown" || (status >= 500 && !isRefusal))) {
     return new UnknownOutcome(message, details);
   }
   if ([429, 502, 503, 504].includes(status)) {

@@ -7,12 +7,18 @@ import https from "node:https";
 import net from "node:net";
 import tls from "node:tls";
 
-import { startTimeout, Timeout } from "./waiting.js";
+import { deferred, startTimeout, Timeout } from "./waiting.js";
 
-// A node has this long to accept a connection once its name is resolved, and the TLS handshake as long again.
+/** @typedef {http.RequestOptions & { isWanted?: () => boolean }} ConnectOptions */
+
+// An address has this long to accept a connection, and the TLS handshake as long again.
 const CONNECT_MS = 3000;
+// If an address of a name has not accepted a connection after this time, the next is tried too.
+const NEXT_ADDRESS_MS = 250;
 // Proxies often close a connection that has been idle for 60 s. A write sent at that moment has an unknown outcome.
 const IDLE_MS = 50_000;
+// Each of these events makes a connection that has no request useless.
+const ENDINGS = ["data", "end", "error", "timeout"];
 
 export class Pool {
   /**
@@ -24,8 +30,21 @@ export class Pool {
   #tcpSockets = new WeakMap();
   /** @type {WeakSet<Error>} */
   #connectErrors = new WeakSet();
-  /** @type {Parameters<net.LookupFunction>[2][]} */
-  #awaitingLookup = [];
+  /**
+   * The connections whose requests were given up before they were open. The agent takes none without a request.
+   * @type {Set<net.Socket>}
+   */
+  #spares = new Set();
+  /**
+   * Connections share the lookup that is under way. One that is slower than the timeout thus serves a retry.
+   * @type {Promise<dns.LookupAddress[]> | undefined}
+   */
+  #lookup;
+  /**
+   * The TLS session that the next connection resumes.
+   * @type {Buffer | undefined}
+   */
+  #session;
   #protocol;
   #address;
   #tlsOptions;
@@ -43,18 +62,21 @@ export class Pool {
     this.#address = { host, port: Number(url.port || (isHttps ? 443 : 80)) };
     this.#tlsOptions = isHttps ? { ...this.#address, servername, secureContext } : undefined;
     this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: IDLE_MS });
-    this.#agent.createConnection = (/** @type {http.RequestOptions} */ options, done) => {
+    this.#agent.createConnection = (/** @type {ConnectOptions} */ options, done) => {
       if (options.agent !== this.#agent) {
         return this.#connectForInterceptor();
       }
-      this.#connect().then((socket) => done?.(null, socket), /** @type {(error: Error) => void} */ (done));
+      const connecting = this.#connectFor(options.isWanted);
+      connecting.then((socket) => done?.(null, socket), /** @type {(error: Error) => void} */ (done));
       return undefined;
     };
   }
 
-  /** @param {http.RequestOptions} options */
+  /** @param {http.RequestOptions} options @returns {http.ClientRequest} */
   request(options) {
-    return this.#protocol.request({ ...options, ...this.#address, agent: this.#agent });
+    const connection = { ...this.#address, agent: this.#agent, isWanted: () => !request.destroyed };
+    const request = this.#protocol.request({ ...options, ...connection });
+    return request;
   }
 
   /**
@@ -70,7 +92,8 @@ export class Pool {
 
   /** The idle connections, the oldest first. */
   get idle() {
-    return Object.values(this.#agent.freeSockets).flatMap((sockets = []) => sockets.filter((s) => !s.destroyed));
+    const used = Object.values(this.#agent.freeSockets).flatMap((sockets = []) => sockets);
+    return [...used, ...this.#spares].filter((socket) => !socket.destroyed);
   }
 
   closeIdle() {
@@ -89,35 +112,93 @@ export class Pool {
   }
 
   /**
-   * Lets connections share the lookup that is under way. One that is slower than the timeout thus serves a retry.
-   * @type {net.LookupFunction}
+   * Returns a connection for a request. If that is given up meanwhile, the connection is finished and kept, or callers
+   * in a hurry would never get one.
+   * @param {(() => boolean) | undefined} isWanted
    */
-  #lookup = (host, options, done) => {
-    this.#awaitingLookup.push(done);
-    if (this.#awaitingLookup.length === 1) {
-      dns.lookup(host, options, (...result) => this.#awaitingLookup.splice(0).forEach((next) => next(...result)));
+  async #connectFor(isWanted) {
+    const spare = [...this.#spares].find((socket) => !socket.destroyed);
+    if (spare) {
+      this.#spares.delete(spare);
+      ENDINGS.forEach((event) => spare.off(event, destroy));
+      return spare.setTimeout(0).ref();
     }
-  };
+    const socket = await this.#connect();
+    if (isWanted?.() !== false) {
+      return socket;
+    }
+    ENDINGS.forEach((event) => socket.on(event, destroy));
+    this.#spares.add(socket.setTimeout(IDLE_MS).unref());
+    socket.once("close", () => this.#spares.delete(socket));
+    if (this.#agent.maxFreeSockets === 0) {
+      socket.destroy();
+    }
+    throw new Error("the request was given up");
+  }
 
   /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */
   async #connect() {
-    const tcp = net.connect({ ...this.#address, noDelay: true, lookup: this.#lookup });
+    const tcp = await this.#connectToAny([...(await this.#addresses())]);
     let socket = tcp;
-    await once(this.#supervise(tcp, "connect"), "connect");
     if (this.#tlsOptions) {
-      socket = tls.connect({ ...this.#tlsOptions, socket: tcp });
+      socket = tls.connect({ ...this.#tlsOptions, socket: tcp, session: this.#session });
+      socket.on("session", (session) => (this.#session = session));
       await once(this.#supervise(socket, "secureConnect"), "secureConnect");
     }
     this.#tcpSockets.set(socket, tcp);
     return socket;
   }
 
+  #addresses() {
+    this.#lookup ??= new Promise((resolve, reject) => {
+      dns.lookup(this.#address.host, { all: true }, (error, addresses) => (error ? reject(error) : resolve(addresses)));
+    }).finally(() => (this.#lookup = undefined));
+    return this.#lookup;
+  }
+
+  /**
+   * Tries the addresses in turn. Unlike Node's `autoSelectFamily`, it goes on waiting for the earlier ones, which may
+   * just be distant.
+   * @param {dns.LookupAddress[]} untried @returns {Promise<net.Socket>}
+   */
+  async #connectToAny(untried) {
+    const { promise, resolve, reject } = deferred();
+    /** @type {Set<net.Socket>} */
+    const connecting = new Set();
+    /** @type {NodeJS.Timeout | undefined} */
+    let timer;
+    const tryNext = async () => {
+      clearTimeout(timer);
+      const tcp = net.connect({ host: untried.shift()?.address, port: this.#address.port, noDelay: true });
+      connecting.add(tcp);
+      timer = untried.length > 0 ? setTimeout(tryNext, NEXT_ADDRESS_MS) : undefined;
+      try {
+        await once(this.#supervise(tcp, "connect"), "connect").finally(() => connecting.delete(tcp));
+        resolve(tcp);
+      } catch (error) {
+        if (untried.length > 0) {
+          tryNext();
+        } else if (connecting.size === 0) {
+          reject(error);
+        }
+      }
+    };
+    tryNext();
+    try {
+      return await promise;
+    } finally {
+      clearTimeout(timer);
+      untried.length = 0;
+      connecting.forEach((tcp) => tcp.destroy(new Error("another address was faster")));
+    }
+  }
+
   /** Returns a socket that is still connecting. nock and msw replace the agent, and cannot wait for a connection. */
   #connectForInterceptor() {
     if (this.#tlsOptions) {
-      return this.#supervise(tls.connect({ ...this.#tlsOptions, lookup: this.#lookup }), "secureConnect");
+      return this.#supervise(tls.connect(this.#tlsOptions), "secureConnect");
     }
-    return this.#supervise(net.connect({ ...this.#address, lookup: this.#lookup }), "connect");
+    return this.#supervise(net.connect(this.#address), "connect");
   }
 
   /**
@@ -125,15 +206,7 @@ export class Pool {
    * @param {net.Socket} socket @param {string} event
    */
   #supervise(socket, event) {
-    let cancelTimeout = () => {};
-    const limitTime = () => {
-      cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Timeout("connecting timed out")));
-    };
-    if (socket.connecting && this.#awaitingLookup.length > 0) {
-      socket.once("lookup", limitTime);
-    } else {
-      limitTime();
-    }
+    const cancelTimeout = startTimeout(CONNECT_MS, () => socket.destroy(new Timeout("connecting timed out")));
     const onError = (/** @type {Error} */ error) => {
       cancelTimeout();
       this.#connectErrors.add(error);
@@ -147,4 +220,9 @@ export class Pool {
       }
     });
   }
+}
+
+/** @this {net.Socket} */
+function destroy() {
+  this.destroy();
 }

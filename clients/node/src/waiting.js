@@ -4,8 +4,8 @@ import { clearImmediate, setImmediate } from "node:timers";
 
 import { Unavailable } from "./errors.js";
 
-const RETRY_BURST = 100;
-const RETRIES_PER_SECOND = 10;
+// A call is overdue once it has had no response for this long. Other nodes are then preferred, and a read is hedged.
+export const OVERDUE_MS = 300;
 
 /** A node has taken longer than one of the client's own timeouts. */
 export class Timeout extends Error {}
@@ -84,22 +84,31 @@ export function deferred() {
   return { promise, resolve, reject };
 }
 
-/** A token bucket. Each retry takes a token, and gives it back unless it finds the node unavailable. */
-export class RetryBudget {
-  #tokens = RETRY_BURST;
+/** A token bucket. */
+export class Budget {
   #filledAt = performance.now();
+  #tokens;
+  #burst;
+  #perSecond;
+
+  /** @param {number} burst @param {number} perSecond */
+  constructor(burst, perSecond) {
+    this.#tokens = burst;
+    this.#burst = burst;
+    this.#perSecond = perSecond;
+  }
 
   /** @param {number} reserved The tokens that must remain. */
   has(reserved) {
     const now = performance.now();
-    const earned = ((now - this.#filledAt) / 1000) * RETRIES_PER_SECOND;
-    this.#tokens = Math.min(RETRY_BURST, this.#tokens + earned);
+    const earned = ((now - this.#filledAt) / 1000) * this.#perSecond;
+    this.#tokens = Math.min(this.#burst, this.#tokens + earned);
     this.#filledAt = now;
     return this.#tokens >= reserved + 1;
   }
 
   /** @param {number} reserved The tokens that must remain. */
-  take(reserved) {
+  take(reserved = 0) {
     if (!this.has(reserved)) {
       return false;
     }
@@ -107,8 +116,9 @@ export class RetryBudget {
     return true;
   }
 
-  giveBack() {
-    this.#tokens += 1;
+  /** @param {number} tokens */
+  add(tokens) {
+    this.#tokens += tokens;
   }
 }
 
@@ -181,34 +191,32 @@ export class KeyQueues {
   }
 
   /**
-   * Runs `send` in its turn. It waits only in the longest of its queues, so it holds up no other key meanwhile.
-   * @template T
+   * Waits for a turn, and returns the function that ends it. It waits only in the longest of its queues, so it holds up
+   * no other key meanwhile.
    * @param {string[]} keys @param {number} deadline @param {AbortSignal | undefined} signal
-   * @param {() => Promise<T>} send
    */
-  async run(keys, deadline, signal, send) {
+  async enter(keys, deadline, signal) {
     const length = (/** @type {string} */ key) => this.#queues.get(key)?.length ?? 0;
     const longestFirst = [...new Set(keys)].sort().sort((a, b) => length(b) - length(a));
+    /** @type {Map<string, RequestQueue>} */
     const entered = new Map();
-    try {
-      for (const key of longestFirst) {
-        const queue = this.#queues.get(key) ?? new RequestQueue(this.#limit);
-        this.#queues.set(key, queue);
-        if (queue.tryEnter()) {
-          entered.set(key, queue);
-        } else if (key === longestFirst[0]) {
-          await queue.enter(deadline, signal);
-          entered.set(key, queue);
-        }
+    for (const key of longestFirst) {
+      const queue = this.#queues.get(key) ?? new RequestQueue(this.#limit);
+      this.#queues.set(key, queue);
+      if (queue.tryEnter()) {
+        entered.set(key, queue);
+      } else if (key === longestFirst[0]) {
+        await queue.enter(deadline, signal);
+        entered.set(key, queue);
       }
-      return await send();
-    } finally {
+    }
+    return () => {
       for (const [key, queue] of entered) {
         queue.leave();
         if (queue.length === 0) {
           this.#queues.delete(key);
         }
       }
-    }
+    };
   }
 }

@@ -6,7 +6,6 @@ import { deferred, onAbort, sleep } from "./waiting.js";
 
 /** @import { WatchOptions } from "./api.js" */
 /** @import { Cluster } from "./cluster.js" */
-/** @import { Node } from "./node.js" */
 /** @typedef {Record<string, string | undefined>} Query */
 
 // A watch asks for a line every second, so a silence of this length means that its connection is broken.
@@ -22,9 +21,8 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
   try {
     while (!ending.signal.aborted) {
       await cluster.rebalance();
-      const node = cluster.bestNode();
       try {
-        yield* linesFrom(node, query, ending.signal);
+        yield* linesFrom(cluster, query, ending.signal);
       } catch (error) {
         if (ending.signal.aborted) {
           break;
@@ -33,7 +31,6 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
           throw error;
         }
         cluster.checkCertificates();
-        node.markFailed();
         cluster.probeSilentNodes(ending.signal);
         await onBreak?.(error);
         await sleep(cluster.pauseAfter(error, LONGEST_PAUSE_MS), ending.signal);
@@ -47,17 +44,26 @@ export async function* watch(cluster, query, closing, { signal, onBreak }) {
 
 /**
  * Yields the lines of one connection, and keeps the last token in `query`.
- * @param {Node} node @param {Query} query @param {AbortSignal} signal
+ * @param {Cluster} cluster @param {Query} query @param {AbortSignal} signal
  */
-async function* linesFrom(node, query, signal) {
-  const request = { target: target("/watch", { ...query, heartbeat: "1s" }), signal };
-  for await (const text of node.stream(request, HEARTBEAT_SILENCE_MS)) {
-    signal.throwIfAborted();
-    const line = JSON.parse(text);
-    if ("error" in line) {
-      throw new Unavailable(`${node.name}: ${line.message}`, { code: line.error });
+async function* linesFrom(cluster, query, signal) {
+  const request = { target: target("/watch", { ...query, heartbeat: "1s" }), isWatch: true, signal };
+  const exchange = await cluster.read(request, HEARTBEAT_SILENCE_MS);
+  await exchange.answer;
+  try {
+    for await (const text of exchange.lines()) {
+      signal.throwIfAborted();
+      const line = JSON.parse(text);
+      if ("error" in line) {
+        throw new Unavailable(`${exchange.node.name}: ${line.message}`, { code: line.error });
+      }
+      query.after = line.next ?? query.after;
+      yield withRow(line);
     }
-    query.after = line.next ?? query.after;
-    yield withRow(line);
+  } catch (error) {
+    if (error instanceof Unavailable) {
+      exchange.node.markFailed();
+    }
+    throw error;
   }
 }

@@ -477,16 +477,18 @@ def sharing():
         raise KeyboardInterrupt
 
     with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("random.shuffle"):
-        shared = Client([f"127.0.0.1:{silent.getsockname()[1]}", NODES[0]], timeout=1)
-        with mock.patch("http.client.HTTPResponse.begin", side_effect=fork_and_interrupt), raises(KeyboardInterrupt):
+        shared = Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=1)
+        interruption = mock.patch("kvstore._Connection.receive_head", side_effect=fork_and_interrupt)
+        with interruption, raises(KeyboardInterrupt):
             shared.put("interrupted", "")
         assert_reset(silent)
         with raises(UnknownOutcome):
             shared.put("timed out", "")
         assert_reset(silent)
-        with mock.patch("socket.create_connection", wraps=socket.create_connection) as connect:
-            ThreadPoolExecutor(1).submit(shared.get, "a").result()
-        assert connect.call_args_list[0].args[0] != silent.getsockname()
+        shared.set_nodes([f"127.0.0.1:{silent.getsockname()[1]}", NODES[0]])
+        with mock.patch("socket.getaddrinfo", wraps=socket.getaddrinfo) as look_up:
+            ThreadPoolExecutor(1).submit(shared.with_options(timeout=10).get, "a").result()
+        assert look_up.call_args_list[0].args != silent.getsockname()
 
 
 @contextmanager

@@ -93,6 +93,17 @@ fn the_go_client_handles_calls_tokens_tls_and_stale_connections() {
 
 #[test]
 #[ignore = "long run"]
+fn the_python_and_node_clients_avoid_a_silent_node() {
+    run_scenarios("silence", &["python", "node"], &[]);
+}
+
+#[test]
+fn the_python_and_node_clients_are_not_misled_by_gateways() {
+    run_scenarios("gateways", &["python", "node"], &[]);
+}
+
+#[test]
+#[ignore = "long run"]
 fn all_clients_outlast_restarts_freezes_and_kills() {
     run_scenarios("faults", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
 }

@@ -1,7 +1,7 @@
 // Tests what only the Node.js client has. The node in NODE limits CLIENT_TOKEN to keys that begin with "own/".
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import dns from "node:dns";
 import { getEventListeners, once } from "node:events";
@@ -278,7 +278,7 @@ test("aborted gets do not lead back to a frozen node", async (t) => {
   }
   const client = new Client([(await stub(t, answer)).name, (await stub(t, answer)).name]);
   t.after(() => client.close());
-  await assert.rejects(client.delete("a"), { name: "UnknownOutcome" });
+  await client.delete("a");
   let now = performance.now();
   t.mock.method(performance, "now", () => now);
   for (let round = 0; round < 20; round++) {
@@ -363,6 +363,61 @@ test("a slow lookup is shared, and does not count as connecting", async (t) => {
   const client = new Client([`localhost:${server.address().port}`], { timeoutMs: 60_000, retryForMs: 0 });
   await Promise.all([client.delete("a"), client.withOptions({ timeoutMs: 1000, retryForMs: 60_000 }).get("b")]);
   assert.equal(lookups, 1);
+});
+
+/** Resolves to a port that drops the packets of new connections, because its queue is full. */
+async function unreachablePort(t) {
+  const program = `
+    import { createServer } from "node:net";
+    const server = createServer().listen({ host: "127.0.0.1", port: 0, backlog: 1 }, () => {
+      process.stdout.write(String(server.address().port), () => process.kill(process.pid, "SIGSTOP"));
+    });`;
+  const child = spawn(process.execPath, ["--input-type=module", "-e", program]);
+  t.after(() => child.kill("SIGKILL"));
+  const port = Number(await once(child.stdout, "data"));
+  const fillers = times(2, () => net.connect(port, "127.0.0.1").on("error", () => {}));
+  t.after(() => fillers.forEach((socket) => socket.destroy()));
+  await Promise.all(fillers.map((socket) => once(socket, "connect")));
+  return port;
+}
+
+test("each address of a name gets its turn", async (t) => {
+  const server = await stub(t, (response) => response.end());
+  const ports = { dropping: await unreachablePort(t), serving: server.address().port };
+  const addresses = ["dropping", "dropping", "serving", "dropping"].map((address) => ({ address }));
+  t.mock.method(dns, "lookup", (_host, _options, done) => done(null, addresses));
+  const { connect } = net;
+  t.mock.method(net, "connect", ({ host }) => connect(ports[host], "127.0.0.1"));
+  await new Client(["name:1"], { timeoutMs: 60_000, retryForMs: 0 }).delete("a");
+});
+
+test("a write whose connection is overdue goes to another node", async (t) => {
+  const writes = [];
+  const first = await stub(t, (response) => response.end());
+  const second = await stub(t, (response, { url }) => response.end(String(writes.push(url.split("?")[0]))));
+  const client = new Client([first.name], { timeoutMs: 60_000, retryForMs: 0 });
+  await client.delete("a");
+  await setImmediate();
+  client.close();
+  client.setNodes([first.name, second.name]);
+  const dropping = await unreachablePort(t);
+  const { connect } = net;
+  t.mock.method(net, "connect", ({ port }) => connect(port === first.address().port ? dropping : port, "127.0.0.1"));
+  await client.delete("a");
+  assert.equal(writes.at(-1), "/delete");
+});
+
+test("a connection whose caller has left is finished, and serves the next call", async (t) => {
+  const server = await stub(t, (response) => response.end());
+  const controller = new AbortController();
+  const sockets = record(t, "net.client.socket", ({ socket }) => (controller.abort(), socket));
+  const client = new Client([server.name]);
+  await assert.rejects(client.delete("a", { signal: controller.signal }), { name: "AbortError" });
+  if (sockets[0].connecting) {
+    await once(sockets[0], "connect");
+  }
+  await client.delete("a");
+  assert.equal(sockets.length, 1);
 });
 
 test("only gets with the same options are merged", async (t) => {

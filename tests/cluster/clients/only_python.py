@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 import unittest
+from contextlib import contextmanager
 from datetime import date, datetime, timedelta
 from enum import Enum, IntFlag
 from ipaddress import ip_network
@@ -14,11 +15,26 @@ from pathlib import Path
 from unittest import mock
 
 import kvstore
-from kvstore import Client, Row, UnknownOutcome
-from servers import Relay, running, silent, stub
+from kvstore import Client, Row, Unavailable, UnknownOutcome
+from servers import Relay, down, running, silent, stub, unreachable
 
 NODE = os.environ["NODE"]
 TOKEN = os.environ["CLIENT_TOKEN"]
+
+
+@contextmanager
+def recorded_probes():
+    """Yields a list to which the timeout of each probe is added."""
+    timeouts = []
+    race = kvstore._Race
+
+    def record(request, timeout):
+        if request.target == "/ready":
+            timeouts.append(timeout)
+        return race(request, timeout)
+
+    with mock.patch("kvstore._Race", record):
+        yield timeouts
 
 
 class PythonClient(unittest.TestCase):
@@ -108,17 +124,14 @@ class PythonClient(unittest.TestCase):
 
     def test_old_connections_end_without_a_call_to_their_node(self):
         with stub() as first, stub() as second, Client([first.name]) as kv:
-            connect = socket.create_connection
-            sockets = []
-            with mock.patch("socket.create_connection", lambda *args: sockets.append(connect(*args)) or sockets[-1]):
-                kv.delete("a")
+            kv.delete("a")
             kv.set_nodes([first.name, second.name])
             first.usual_answer = (429, '{"error":"rate_limited"}')
             kv.delete("a")
             later = mock.patch("time.monotonic", return_value=time.monotonic() + 51)
             with later, mock.patch("secrets.choice", lambda nodes: next(n for n in nodes if n.name == second.name)):
                 kv.delete("a")
-            self.assertEqual((len(first.requests), sockets[0].fileno()), (2, -1))
+            self.assertEqual((len(first.requests), first.ended.get(timeout=40)), (2, first.clients[0]))
 
     def test_a_fork_does_not_wait_behind_the_requests_of_its_parent(self):
         one_at_a_time = mock.patch("kvstore.REQUESTS_PER_KEY", 1)
@@ -138,7 +151,7 @@ class PythonClient(unittest.TestCase):
         clock.monotonic.return_value = 0
         enter_queue = kvstore._KeyQueue.turn
 
-        def give_up(*_):
+        def give_up(*_, **__):
             clock.monotonic.return_value += 100
             raise KeyboardInterrupt
 
@@ -147,7 +160,7 @@ class PythonClient(unittest.TestCase):
             return enter_queue(*arguments)
 
         with mock.patch("kvstore.time", clock), stub() as server, Client([server.name], timeout=600) as kv:
-            with mock.patch("socket.create_connection", give_up), self.assertRaises(KeyboardInterrupt):
+            with mock.patch("socket.getaddrinfo", give_up), self.assertRaises(KeyboardInterrupt):
                 kv.delete("a")
             with mock.patch("kvstore._KeyQueue.turn", wait_in_queue):
                 clock.sleep.side_effect = KeyboardInterrupt
@@ -173,24 +186,73 @@ class PythonClient(unittest.TestCase):
             self.assertIn("/delete", second.requests)
 
     def test_a_probe_waits_no_longer_than_the_timeout(self):
-        connect = mock.patch("socket.create_connection", wraps=socket.create_connection)
         last_node = mock.patch("secrets.choice", lambda nodes: nodes[-1])
         with stub() as first, stub() as second, Client([first.name, second.name], timeout=0.4) as kv:
-            with connect as connections, mock.patch("kvstore.REBALANCE_SECONDS", 0), last_node:
+            with recorded_probes() as timeouts, mock.patch("kvstore.REBALANCE_SECONDS", 0), last_node:
                 kv.get("a")
-            self.assertEqual({call.args[1] for call in connections.call_args_list}, {0.4})
-            self.assertIn("/ready", first.requests + second.requests)
+            self.assertEqual(timeouts[0], 0.4)
 
-    def test_a_silent_node_gets_two_seconds_to_answer_while_the_others_fail(self):
-        connect = mock.patch("socket.create_connection", wraps=socket.create_connection)
-        intervals = mock.patch.multiple("kvstore", PROBE_INTERVAL_SECONDS=0, REBALANCE_SECONDS=3600)
-        with intervals, stub(None) as distant, stub() as busy, Client([distant.name, busy.name], retry_for=60) as kv:
-            busy.usual_answer = (429, '{"error":"rate_limited"}')
+    def test_a_silent_node_gets_more_time_to_answer_the_longer_the_others_refuse(self):
+        clock = mock.Mock(wraps=time)
+        clock.monotonic.return_value = 0
+
+        def pause(_):
+            clock.monotonic.return_value += 3
+
+        with mock.patch("kvstore.time", clock), stub(None) as distant, stub() as busy:
+            clock.sleep.side_effect = pause
+            kv = Client([distant.name], retry_for=5)
             with self.assertRaises(UnknownOutcome):
                 kv.delete("a")
-            with connect as connections:
+            distant.usual_answer, busy.usual_answer = None, (429, '{"error":"rate_limited"}')
+            kv.set_nodes([distant.name, busy.name])
+            with self.assertRaises(Unavailable):
+                kv.with_options(retry_for=0).get("a")
+            pause(0)
+            with recorded_probes() as timeouts, self.assertRaises(Unavailable):
+                kv.get("a")
+            self.assertEqual(timeouts[:2], [0.3, 2])
+
+    def test_each_address_of_a_name_gets_its_turn(self):
+        with stub() as server, unreachable() as dropping, down() as refusing:
+            addresses = [dropping, refusing, server.name]
+            ports = [address.split(":")[1] for address in addresses]
+            found = [socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)[0] for port in ports]
+            with mock.patch("socket.getaddrinfo", return_value=found), mock.patch("kvstore.CONNECT_SECONDS", 600):
+                Client(["name:1"], timeout=60, retry_for=0).delete("a")
+
+    def test_a_write_whose_connection_is_overdue_goes_to_another_node(self):
+        with stub() as first, stub() as second, unreachable() as dropping:
+            kv = Client([first.name], timeout=60, retry_for=0)
+            kv.delete("a")
+            kv.close()
+            kv.set_nodes([first.name, second.name])
+            ports = {first.server_port: dropping.split(":")[1]}
+            look_up = socket.getaddrinfo
+
+            def redirect(_host, port, **options):
+                return look_up("127.0.0.1", ports.get(port, port), **options)
+
+            with mock.patch("socket.getaddrinfo", redirect), mock.patch("kvstore.CONNECT_SECONDS", 600):
                 kv.delete("a")
-            self.assertEqual(min(call.args[1] for call in connections.call_args_list), 2)
+            self.assertEqual(second.calls, ["/delete"])
+
+    def test_the_next_call_finishes_a_connection_whose_caller_has_left(self):
+        with stub() as server, Client([server.name]) as kv, mock.patch("kvstore.CONNECT_SECONDS", 600):
+            with mock.patch("kvstore._Exchange.wake_at", side_effect=KeyboardInterrupt):
+                self.assertRaises(KeyboardInterrupt, kv.delete, "a")
+            with mock.patch("socket.getaddrinfo", self.fail):
+                kv.delete("b")
+            self.assertEqual(server.requests, ["/delete"])
+
+    def test_a_large_read_that_a_node_does_not_take_in_is_hedged(self):
+        with socket.create_server(("127.0.0.1", 0)) as frozen, stub() as server, mock.patch("random.shuffle"):
+            kv = Client([f"127.0.0.1:{frozen.getsockname()[1]}", server.name], timeout=600)
+            self.assertEqual(kv.mget(["k" * 20_000_000]), {})
+
+    def test_an_idempotency_key_cannot_add_a_header(self):
+        with self.assertRaises(ValueError):
+            self.kv.put("a", "", idempotency_key="a\r\nX-KV-After: 1")
 
     def test_the_timeout_of_a_signal_handler_reaches_the_caller(self):
         def give_up(*_):
@@ -200,9 +262,9 @@ class PythonClient(unittest.TestCase):
         with silent() as server:
             kv = Client([server.name], retry_for=0)
             calls = [lambda: kv.get("a"), lambda: kv.put("a", ""), lambda: next(kv.watch("a", on_break=self.fail))]
-            for step in ["socket.create_connection", "http.client.HTTPResponse.begin"]:
+            for step in ["socket.getaddrinfo", "kvstore._ready", "kvstore._Connection.receive_head"]:
                 for call in calls:
-                    alarm = mock.patch(step, side_effect=lambda *_: signal.raise_signal(signal.SIGALRM))
+                    alarm = mock.patch(step, side_effect=lambda *_, **__: signal.raise_signal(signal.SIGALRM))
                     with alarm, self.assertRaises(TimeoutError):
                         call()
 

@@ -5,7 +5,7 @@ import socket
 import ssl
 import struct
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from queue import SimpleQueue
 from socketserver import BaseRequestHandler, ThreadingTCPServer
@@ -33,41 +33,64 @@ class StubHandler(BaseHTTPRequestHandler):
         self.do_POST()
 
     def do_POST(self):
-        self.server.requests.append(self.path.partition("?")[0])
-        self.server.last_target = self.path
-        self.server.clients.append(self.client_address)
-        if b"held" in self.path.encode() + self.rfile.read(int(self.headers.get("Content-Length", 0))):
-            self.server.held.put(self.path)
-            self.server.release.wait()
-        answer = self.server.answers.pop(0) if self.server.answers else self.server.usual_answer
-        self.server.was_asked.set()
+        server = self.server
+        path = self.path.partition("?")[0]
+        server.requests.append(path)
+        server.last_target = self.path
+        server.clients.append(self.client_address)
+        text = self.path.encode() + self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if server.freezes_at(text):
+            server.is_frozen = True
+        if server.is_frozen or b"held" in text:
+            server.held.put(self.path)
+            server.release.wait()
+        answer = server.answers.pop(0) if server.answers and path != "/ready" else server.usual_answer
+        server.was_asked.set()
         if answer is None:
             self.close_connection = True
             return
-        status, body, *headers = answer
-        self.send_response_only(status)
-        self.send_header("Content-Length", len(body))
-        for name, value in headers:
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(body.encode())
+        status, body, *headers = answer(self.path) if callable(answer) else answer
+        # The client may have reset the connection while the request was held.
+        with suppress(ConnectionError):
+            server.before_answer(self.wfile)
+            self.send_response_only(status)
+            self.send_header("Content-Length", len(body))
+            for name, value in headers:
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+    def handle(self):
+        with suppress(ConnectionError):
+            super().handle()
 
 
 class Stub(ThreadingHTTPServer):
-    request_queue_size = 256
+    request_queue_size = 512
+
+    @property
+    def calls(self):
+        """The paths of the requests, without the probes."""
+        return [path for path in self.requests if path != "/ready"]
 
 
 def stub(*answers, tls=None):
     """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`.
 
-    For an answer of None, it closes the connection. A request with the word "held" is added to `held`, and waits for
-    the event `release`. The client of each connection that has ended is added to `ended`.
+    An answer may be a function of the request's target. For None, it closes the connection. A probe always gets the
+    usual answer. The client of each connection that has ended is added to `ended`.
+
+    A request with the word "held" is added to `held`, and waits for the event `release`. So do all requests while the
+    server `is_frozen`, which it becomes at the first for whose target and body `freezes_at` is true.
     """
     server = Stub(("127.0.0.1", 0), StubHandler)
     if tls:
         server.socket = tls.wrap_socket(server.socket, server_side=True)
     server.answers = list(answers)
     server.usual_answer = (200, "")
+    server.is_frozen = False
+    server.freezes_at = lambda _text: False
+    server.before_answer = lambda _output: None
     server.requests = []
     server.clients = []
     server.held = SimpleQueue()
@@ -78,11 +101,32 @@ def stub(*answers, tls=None):
 
 
 @contextmanager
+def stubs(count, usual_answer):
+    """Runs servers that share `held` and `release`. The first that gets a request with the word "freeze" freezes."""
+    first_to_freeze = threading.Lock()
+    with ExitStack() as stack:
+        servers = [stack.enter_context(stub()) for _ in range(count)]
+        for server in servers:
+            server.usual_answer = usual_answer
+            server.held, server.release = servers[0].held, servers[0].release
+            server.freezes_at = lambda text: b"freeze" in text and first_to_freeze.acquire(blocking=False)
+        stack.callback(servers[0].release.set)
+        yield servers
+
+
+@contextmanager
 def down():
     """Yields an address that refuses connections."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{reserved.getsockname()[1]}"
+
+
+@contextmanager
+def unreachable():
+    """Yields an address that drops the packets of new connections, because its queue is full."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        yield f"127.0.0.1:{full.getsockname()[1]}"
 
 
 class SilentHandler(BaseRequestHandler):

@@ -25,7 +25,7 @@ from unittest import TestCase
 import kvstore
 from drivers import GoClient, NodeClient, RustClient
 from kvstore import ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
-from servers import Relay, down, running, silent, stub
+from servers import Relay, down, running, silent, stub, stubs
 
 NODES = sys.argv[2].split(",")
 TOKEN = os.environ["CLIENT_TOKEN"]
@@ -48,6 +48,10 @@ FROM_NODE = ("Server", "kvstore")
 RATE_LIMITED = (429, '{"error":"rate_limited"}')
 OVERLOADED = (503, '{"error":"overloaded","outcome":"not_applied"}', FROM_NODE, ("Retry-After", "1"))
 NO_ITEMS = (200, '{"items":[]}', ("X-KV-Version", "1"))
+# This serves as the answer to any call but an increment, and as a page of a scan.
+ANY_ANSWER = (200, '{"items":[],"next":"a"}\n', ("X-KV-Version", "1"))
+# A call that has been held for this long is overdue, even if the client's timers are late.
+SURELY_OVERDUE_SECONDS = 4 * kvstore.OVERDUE_SECONDS
 raises = TestCase().assertRaises
 
 
@@ -324,10 +328,10 @@ def a_node_that_has_not_refused_is_tried_at_once(Client, key):
     with stub(refusal) as first, stub() as second:
         second.answers = first.answers
         Client([first.name, second.name]).delete(key)
-        assert first.requests == second.requests == ["/delete"]
+        assert first.calls == second.calls == ["/delete"]
     with stub(refusal) as first, stub(refusal) as second, raises(Unavailable):
         Client([first.name, second.name]).delete(key)
-    assert first.requests == second.requests == ["/delete"]
+    assert first.calls == second.calls == ["/delete"]
 
 
 def one_timeout_does_not_drop_a_node_that_answers_other_calls(Client, key):
@@ -574,11 +578,12 @@ def a_client_moves_between_the_nodes_that_are_ready(Client, key):
 
 def a_silent_node_stays_last_until_it_is_ready(Client, key):
     with stub() as mute, stub() as busy:
-        mute.usual_answer, busy.usual_answer = None, RATE_LIMITED
+        # Both are ready, so that the write reaches the mute node, at once or after a refusal.
+        mute.answers, busy.answers = [None], [RATE_LIMITED] * RUSH
         kv = Client([mute.name, busy.name], retry_for=FOR_EVER)
         with raises(UnknownOutcome):
             kv.delete(key)
-        busy.usual_answer = (200, "")
+        mute.usual_answer = None
         for _ in range(10):
             Client.skip(11)
             busy.answers = [RATE_LIMITED]
@@ -588,6 +593,201 @@ def a_silent_node_stays_last_until_it_is_ready(Client, key):
         Client.skip(3)
         kv.delete(key)
         assert mute.requests[-2:] == ["/ready", "/delete"]
+
+
+def names(servers):
+    return [server.name for server in servers]
+
+
+def frozen_one(servers):
+    (frozen,) = [server for server in servers if server.is_frozen]
+    return frozen
+
+
+def a_read_at_a_frozen_node_is_answered_by_another(Client, key):
+    for read in [
+        lambda kv: kv.get("freeze"),
+        lambda kv: kv.mget(["freeze"]),
+        lambda kv: list(kv.scan("freeze")),
+        lambda kv: kv.transaction({"key": "freeze"}),
+        lambda kv: next(kv.watch("freeze")),
+    ]:
+        with stubs(3, ANY_ANSWER) as servers:
+            kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+            kv.delete(key)
+            read(kv)
+            assert frozen_one(servers)
+            kv.close()
+
+
+def a_node_that_has_lost_a_read_gets_no_write(Client, key):
+    with stubs(3, ANY_ANSWER) as servers:
+        kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+        kv.delete(key)
+        kv.get("freeze")
+        frozen = frozen_one(servers)
+        frozen.requests.clear()
+        for _ in range(10):
+            kv.delete(key)
+        assert "/delete" not in frozen.requests
+
+
+def a_late_answer_reaches_no_other_call(Client, key):
+    def echo(target):
+        return 200, target, ("X-KV-Version", "1")
+
+    with stubs(2, echo) as servers:
+        kv = Client(names(servers), timeout=FOR_EVER)
+        kv.get("freeze")
+        frozen = frozen_one(servers)
+        kv.set_nodes([frozen.name])
+        threading.Timer(kvstore.OVERDUE_SECONDS, frozen.release.set).start()
+        for name in ["first", "second"]:
+            assert name.encode() in kv.get(name).value
+
+
+def writes_that_are_stuck_at_a_frozen_node_hold_up_no_others(Client, key):
+    for write, limit in [
+        (lambda kv: kv.put("k", "", condition="absent"), kvstore.REQUESTS_PER_KEY),
+        (lambda kv: kv.transaction({"key": "k", "by": 1}), kvstore.TRANSACTIONS_PER_KEY),
+        (lambda kv: kv.put("k", ""), CONCURRENT_REQUESTS),
+    ]:
+        with ThreadPoolExecutor(limit) as pool, stubs(3, ANY_ANSWER) as servers:
+            kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+            kv.delete(key)
+            (frozen,) = [server for server in servers if server.calls]
+            frozen.is_frozen = True
+            stuck = start_all(pool, [partial(write, kv)] * limit)
+            # On a busy machine, the first may be overdue before the last is sent.
+            while sum(len(server.calls) for server in servers) <= limit:
+                time.sleep(0.01)
+            time.sleep(SURELY_OVERDUE_SECONDS)
+            sent_before = frozen.calls
+            for _ in range(5):
+                write(kv)
+            assert frozen.calls == sent_before
+            frozen.release.set()
+            for call in stuck:
+                call.result()
+            assert sum(len(server.calls) for server in servers) == 1 + limit + 5
+
+
+def a_node_stays_overdue_after_its_write_has_timed_out(Client, key):
+    with stubs(2, ANY_ANSWER) as servers:
+        kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+        # On a busy machine, the time may be over before the write is sent.
+        while not any(server.is_frozen for server in servers):
+            with suppress(Unavailable, UnknownOutcome):
+                kv.with_options(timeout=2 * kvstore.OVERDUE_SECONDS).delete("freeze")
+        for _ in range(10):
+            kv.put(key, "")
+        assert "/put" not in frozen_one(servers).requests
+
+
+def a_client_that_starts_during_a_freeze_loses_no_call(Client, key):
+    def first_calls(number):
+        kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+        if number % 2:
+            kv.get(key)
+        kv.put(key, "")
+
+    with ThreadPoolExecutor(POOLED_CONNECTIONS) as pool, stubs(3, ANY_ANSWER) as servers:
+        servers[0].is_frozen = servers[1].is_frozen = True
+        list(pool.map(first_calls, range(POOLED_CONNECTIONS)))
+        assert [server.requests.count("/put") for server in servers] == [0, 0, POOLED_CONNECTIONS]
+
+
+def a_client_of_one_node_sends_no_probe_and_no_hedge(Client, key):
+    with ThreadPoolExecutor(1) as pool, stubs(1, ANY_ANSWER) as (server,):
+        kv = Client([server.name], timeout=FOR_EVER)
+        kv.delete(key)
+        read = pool.submit(kv.get, "held")
+        server.held.get()
+        time.sleep(SURELY_OVERDUE_SECONDS)
+        kv.delete(key)
+        server.release.set()
+        read.result()
+        assert server.requests == ["/delete", "/get", "/delete"]
+
+
+def hedges_have_a_budget(Client, key):
+    """All nodes are slow, as in an overload. Without a budget, each read would go to all three."""
+    rounds, reads = 3, 50
+    with ThreadPoolExecutor(reads) as pool, stubs(3, ANY_ANSWER) as servers:
+        began = time.monotonic()
+        kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+        for number in range(rounds):
+            release = threading.Event()
+            for server in servers:
+                server.release = release
+            try:
+                unsent = {f"held-{number}-{read}" for read in range(reads)}
+                calls = start_all(pool, [partial(lambda prefix: list(kv.scan(prefix)), prefix) for prefix in unsent])
+                while unsent:
+                    unsent.discard(re.search(r"held-\d+-\d+", servers[0].held.get())[0])
+                time.sleep(SURELY_OVERDUE_SECONDS)
+            finally:
+                release.set()
+            assert [call.result() for call in calls] == [[]] * reads
+        hedges = sum(len(server.calls) for server in servers) - rounds * reads
+        earned = rounds * reads / kvstore.CALLS_PER_HEDGE + kvstore.HEDGES_PER_SECOND * (time.monotonic() - began)
+        # Python's threads may miscount a few tokens.
+        assert 0 < hedges <= 1.1 * kvstore.HEDGE_BURST + earned, hedges
+
+
+def a_write_is_not_repeated_after_the_error_of_a_gateway(Client, key):
+    errors = [
+        (504, '{"error":"Gateway Timeout"}'),
+        (504, '{"error":{"code":504,"message":"upstream timed out"}}'),
+        (503, '{"error":"overloaded","message":"no healthy upstream"}'),
+        # A gateway may pass on the node's name.
+        (503, '{"error":"Service Unavailable"}', FROM_NODE),
+        (502, '{"error":"Bad Gateway"}', FROM_NODE),
+        (500, '{"error":"Internal Server Error"}'),
+    ]
+    for error in errors:
+        for write in [lambda kv: kv.incr(key), lambda kv: kv.transaction({"key": key, "by": 1})]:
+            with stub(error) as server, raises(UnknownOutcome):
+                write(Client([server.name]))
+            assert len(server.requests) == 1, error
+    with stub(*errors[:-1], (404, '{"error":"not_found"}')) as server:
+        assert Client([server.name]).get(key) is None
+
+
+def an_interim_response_is_not_the_answer(Client, key):
+    def send_hints(output):
+        output.write(b"HTTP/1.1 103 Early Hints\r\nLink: </a>; rel=preload\r\n\r\nHTTP/1.1 102 Processing\r\n\r\n")
+        # A client that takes these for the answer has then sent its next request.
+        time.sleep(0.02)
+
+    with stub() as server:
+        server.before_answer = send_hints
+        server.usual_answer = lambda target: (200, target, ("X-KV-Version", "1"))
+        kv = Client([server.name], retry_for=0)
+        for name in ["first", "second", "third"]:
+            assert name.encode() in kv.get(name).value
+            assert kv.put(name, "") == "1"
+        assert len(server.requests) == 6 and len(set(server.clients)) == 1
+        server.usual_answer = ANY_ANSWER
+        assert next(kv.watch(key))["next"] == "a"
+        kv.close()
+
+
+def one_timeout_ends_no_other_connection(Client, key):
+    with ThreadPoolExecutor(2) as pool, stubs(1, ANY_ANSWER) as (server,):
+        kv = Client([server.name], timeout=FOR_EVER, retry_for=0)
+        calls = start_all(pool, [partial(kv.delete, "held")] * 2)
+        for _ in calls:
+            server.held.get()
+        server.release.set()
+        for call in calls:
+            call.result()
+        opened = set(server.clients)
+        server.release = threading.Event()
+        with raises(UnknownOutcome):
+            kv.with_options(timeout=SURELY_OVERDUE_SECONDS).delete("held")
+        kv.delete(key)
+        assert set(server.clients) == opened
 
 
 def new_watches_move_between_the_nodes(Client, key):
@@ -633,9 +833,37 @@ def a_watch_resumes_at_its_token(Client, key):
         assert "after=a" in server.last_target and "heartbeat=1s" in server.last_target
 
 
-def calls():
+def run(scenarios):
     numbers = count(10)
-    for scenario in [
+    for scenario in scenarios:
+        for language, Client in CLIENTS.items():
+            print(f"{language}: {scenario.__name__}", file=sys.stderr)
+            scenario(Client, f"{language}{next(numbers)}")
+
+
+def silence():
+    """Stubs stand in for nodes that are frozen or slow."""
+    scenarios = [
+        a_read_at_a_frozen_node_is_answered_by_another,
+        a_node_that_has_lost_a_read_gets_no_write,
+        a_late_answer_reaches_no_other_call,
+        writes_that_are_stuck_at_a_frozen_node_hold_up_no_others,
+        a_node_stays_overdue_after_its_write_has_timed_out,
+        a_client_that_starts_during_a_freeze_loses_no_call,
+        a_client_of_one_node_sends_no_probe_and_no_hedge,
+        hedges_have_a_budget,
+        one_timeout_ends_no_other_connection,
+    ]
+    run(scenarios)
+
+
+def gateways():
+    """Stubs stand in for proxies."""
+    run([a_write_is_not_repeated_after_the_error_of_a_gateway, an_interim_response_is_not_the_answer])
+
+
+def calls():
+    scenarios = [
         keys_and_values_are_exact,
         a_scan_pages_from_the_longest_start,
         a_scan_pages_within_the_longest_prefix,
@@ -672,10 +900,8 @@ def calls():
         closing_ends_a_retry,
         closing_ends_a_watch,
         a_watch_resumes_at_its_token,
-    ]:
-        for language, Client in CLIENTS.items():
-            print(f"{language}: {scenario.__name__}", file=sys.stderr)
-            scenario(Client, f"{language}{next(numbers)}")
+    ]
+    run(scenarios)
 
 
 def count_and_read(kv, key):
@@ -758,4 +984,4 @@ signal.alarm(TIME_LIMIT_SECONDS)
 kvstore.time = SimpleNamespace(monotonic=skipping_clock, time=time.time, sleep=time.sleep)
 LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
 CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
-{"calls": calls, "faults": faults, "kill": kill}[sys.argv[1]]()
+{"calls": calls, "silence": silence, "gateways": gateways, "faults": faults, "kill": kill}[sys.argv[1]]()
