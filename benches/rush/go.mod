@@ -2,6 +2,6 @@ module rush
 
 go 1.23
 
-require kvstore v0.0.0
+require kvstore.example/kvstore v0.0.0
 
-replace kvstore => ../../clients/go
+replace kvstore.example/kvstore => ../../clients/go

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvstore"
+	"kvstore.example/kvstore"
 )
 
 func main() {

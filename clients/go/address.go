@@ -40,6 +40,10 @@ func parseEndpoint(address string, config *tls.Config) (endpoint, error) {
 	}
 	config = cmp.Or(config, &tls.Config{}).Clone()
 	config.ServerName = cmp.Or(config.ServerName, u.Hostname())
+	if config.ClientSessionCache == nil {
+		// A resumed session saves the node its signature. All connections of an endpoint have one server name.
+		config.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	}
 	// A configuration that an http.Transport has used may offer HTTP/2.
 	config.NextProtos = nil
 	return endpoint{u.Host, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443")), config}, nil

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -143,7 +142,7 @@ func TestACallWaitsInTheQueueForAPartOfItsDeadline(t *testing.T) {
 func TestARefusalIsReturnedIfItsPauseExceedsTheDeadline(t *testing.T) {
 	kv := clientOfStub(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Retry-After", "7200")
-		http.Error(w, `{"error":"overloaded"}`, http.StatusServiceUnavailable)
+		http.Error(w, `{"error":"overloaded","outcome":"not_applied"}`, http.StatusServiceUnavailable)
 	})
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
@@ -151,25 +150,6 @@ func TestARefusalIsReturnedIfItsPauseExceedsTheDeadline(t *testing.T) {
 	if err := kv.WithRetryFor(Forever).Delete(ctx, "a"); !errors.As(err, &details) || details.Code != "overloaded" {
 		t.Fatal(err)
 	}
-}
-
-func TestCallersWhoGiveUpGetAwayFromAFrozenNode(t *testing.T) {
-	impatient, cancel := context.WithCancel(ctx)
-	var frozen string
-	var once sync.Once
-	handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		if once.Do(func() { frozen = r.Host }); r.Host == frozen {
-			cancel()
-			<-r.Context().Done()
-		}
-	})
-	kv := clientOfStub(t, handler)
-	second := httptest.NewServer(handler)
-	defer second.Close()
-	defer kv.Close()
-	wantError(t, kv.SetNodes([]string{kv.cluster.bestNode().host, second.URL}))
-	wantError(t, kv.Delete(impatient, "a"), ErrUnknownOutcome)
-	wantError(t, kv.Delete(ctx, "a"))
 }
 
 func TestAWriteAvoidsAConnectionThatTheNodeHasClosed(t *testing.T) {

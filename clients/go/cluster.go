@@ -3,6 +3,7 @@ package kvstore
 import (
 	"context"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,14 +16,11 @@ const (
 	rebalanceInterval = 10 * time.Second
 	// A client moves only to a node that says within this time that it is ready.
 	rebalanceTimeout = 500 * time.Millisecond
-	// While other nodes fail, a silent one is asked this often whether it is ready.
+	// While calls are made, a silent node is asked this often whether it is ready.
 	probeInterval = 2 * time.Second
 	// A node that may be frozen has this long to answer. No call waits for that, and a distant node needs the time.
 	probeTimeout = 2 * time.Second
 )
-
-// now is a variable so that tests can move the clock forward.
-var now = time.Now
 
 // A cluster has what the copies of a client share, and chooses the node for each attempt.
 type cluster struct {
@@ -31,9 +29,11 @@ type cluster struct {
 	pool   pool
 	queues *queues
 	budget retryBudget
+	hedges hedgeBudget
+	turns  turns
 
 	mu sync.Mutex
-	// Of nodes with the same health, the first is chosen.
+	// Of nodes with the same health, the first is chosen. The slice is replaced instead of being changed.
 	nodes        []*node
 	rebalancedAt time.Time
 	// open is the context that the next close cancels.
@@ -51,6 +51,8 @@ func newCluster(config Config) (*cluster, error) {
 		header.Set("Authorization", "Bearer "+token)
 	}
 	c := &cluster{config: config, header: header, queues: newQueues(), rebalancedAt: now()}
+	c.pool.lookup = net.DefaultResolver.LookupHost
+	c.turns.byKey = map[string]*turn{}
 	c.open, c.cancelOpen = context.WithCancel(context.Background())
 	return c, c.setNodes(config.Nodes)
 }
@@ -90,18 +92,51 @@ func (c *cluster) setNodes(addresses []string) error {
 func (c *cluster) allNodes() []*node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.Clone(c.nodes)
+	return c.nodes
+}
+
+func (c *cluster) hasSeveralNodes() bool {
+	return len(c.allNodes()) > 1
 }
 
 func (c *cluster) bestNode() *node {
-	nodes := c.allNodes()
-	best := nodes[0]
-	for _, n := range nodes[1:] {
-		if n.health().isBetterThan(best.health()) {
-			best = n
+	return c.bestNodeExcept(nil)
+}
+
+// bestNodeExcept returns nil if all nodes are excluded.
+func (c *cluster) bestNodeExcept(excluded []*node) *node {
+	var best *node
+	var bestHealth health
+	for _, n := range c.allNodes() {
+		if h := n.health(); !slices.Contains(excluded, n) && (best == nil || h.isBetterThan(bestHealth)) {
+			best, bestHealth = n, h
 		}
 	}
 	return best
+}
+
+func (c *cluster) hasHealthyNodeBesides(n *node) bool {
+	return slices.ContainsFunc(c.allNodes(), func(other *node) bool { return other != n && !other.health().isDoubtful() })
+}
+
+// nodeForWrite returns the best node. If that has never answered, it returns the first that answers a probe instead,
+// because a write that was sent to a frozen node cannot be repeated.
+func (c *cluster) nodeForWrite(ctx context.Context, l limits, leaveQueues func()) (*node, *Error) {
+	l.outlivesCaller = false
+	for probes := 1; ; probes++ {
+		n := c.bestNode()
+		if n.health().hasAnswered() || !c.hasSeveralNodes() {
+			return n, nil
+		}
+		answer, failure := c.race(ctx, n, readyRequest, l, leaveQueues)
+		if failure == nil {
+			return answer.node, nil
+		}
+		// A node that is not ready may still take the write, or can say why it does not.
+		if failure.Status == 0 || probes > len(c.allNodes()) {
+			return nil, failure
+		}
+	}
 }
 
 // rebalance moves to a random node from time to time. If it probes one, it returns the channel of that probe.
@@ -125,14 +160,23 @@ func (c *cluster) prefer(n *node) {
 	defer c.mu.Unlock()
 	// The node may have been removed during its probe.
 	if index := slices.Index(c.nodes, n); index >= 0 {
+		c.nodes = slices.Clone(c.nodes)
 		c.nodes[0], c.nodes[index] = n, c.nodes[0]
 	}
 }
 
-// probeSilentNodes finds out in the background whether a silent node can take over from one that has just failed.
+// probeSilentNodes finds out in the background whether silent nodes are back, so that they can take over when the next
+// one fails. It asks more often while no node is healthy.
 func (c *cluster) probeSilentNodes() {
+	if !c.hasSeveralNodes() {
+		return
+	}
 	for _, n := range c.allNodes() {
-		if h := n.health(); h.isSilent && now().Sub(h.failedAt) > probeInterval {
+		h := n.health()
+		if !h.isSilent || h.isProbed {
+			continue
+		}
+		if age := now().Sub(h.probedAt); age > probeInterval || age > overdueAfter && c.bestNode().health().isDoubtful() {
 			n.probe(c.untilClosed(), probeTimeout, nil)
 		}
 	}
@@ -144,7 +188,7 @@ func (c *cluster) checkCertificates() error {
 	for _, n := range c.allNodes() {
 		if h := n.health(); h.untrusted != nil {
 			err = h.untrusted
-		} else if !h.isSilent || h.answers > 0 {
+		} else if !h.isSilent || h.hasAnswered() {
 			return nil
 		}
 	}
@@ -163,7 +207,7 @@ func (c *cluster) close() {
 	defer c.mu.Unlock()
 	c.cancelOpen()
 	c.open, c.cancelOpen = context.WithCancel(context.Background())
-	c.pool.closeIf(func(*idleConn) bool { return true })
+	c.pool.close()
 }
 
 // alsoUntil returns a child of ctx that also ends with open, and then has the cause ErrClosed.

@@ -47,6 +47,10 @@ type Error struct {
 	RetryAfter time.Duration
 
 	cause error
+	// version is that of the key after a false condition.
+	version string
+	// isHedged is true if the request had further attempts at the same time. Of writes, only those of a lease have.
+	isHedged bool
 }
 
 func (e *Error) Error() string {
@@ -108,17 +112,19 @@ func (a *answer) failure(isWrite bool) *Error {
 		Items:      a.results(body.Items),
 		TTL:        a.seconds("X-KV-TTL"),
 		RetryAfter: a.seconds("Retry-After"),
+		version:    a.header.Get("X-KV-Version"),
 	}
 }
 
 func (a *answer) kind(isWrite bool, code, outcome string, hasFailedItems bool) error {
-	isDeclinedByNode := a.status == http.StatusServiceUnavailable && a.header.Get("Server") == "kvstore"
-	isUnexplained := a.status >= 500 && code == "" && !isDeclinedByNode
-	isPartialBatch := a.status >= 500 && hasFailedItems
-	if isWrite && (outcome == "unknown" || isUnexplained || isPartialBatch) {
+	// A gateway's error can be JSON with a field "error" too, so only these two forms prove a refusal.
+	isFromNode := a.header.Get("Server") == "kvstore"
+	isPlainRefusal := a.status == http.StatusServiceUnavailable && isFromNode && !json.Valid(a.body)
+	isRefusal := isPlainRefusal || outcome == "not_applied" && !hasFailedItems
+	if isWrite && (outcome == "unknown" || a.status >= 500 && !isRefusal) {
 		return ErrUnknownOutcome
 	}
-	if code == "not_found" {
+	if a.status == http.StatusNotFound && code == "not_found" {
 		return ErrNotFound
 	}
 	switch a.status {

@@ -8,7 +8,7 @@ import (
 	"os"
 	"time"
 
-	"kvstore"
+	"kvstore.example/kvstore"
 )
 
 func connect() *kvstore.Client {

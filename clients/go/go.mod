@@ -1,3 +1,3 @@
-module kvstore
+module kvstore.example/kvstore
 
 go 1.23

@@ -24,8 +24,8 @@ const (
 // A schedule divides the time to live of a lease. Its times count from sending the request that has set that time.
 type schedule struct {
 	ttl, renewAfter, cancelAfter time.Duration
-	// timeout is the wait for one node. Four attempts fit between renewAfter and cancelAfter.
-	timeout time.Duration
+	// hedgeAfter is the wait before a further node is asked. Four attempts fit between renewAfter and cancelAfter.
+	hedgeAfter time.Duration
 }
 
 func scheduleOf(ttl time.Duration) (schedule, error) {
@@ -39,26 +39,33 @@ func scheduleOf(ttl time.Duration) (schedule, error) {
 
 // A Lease is a lock that is held, or one term of a leader. It is renewed until it is released or lost.
 type Lease struct {
-	// client makes one attempt for each call, and waits in no queue.
-	client   *Client
-	schedule schedule
-	token    string
-	ctx      context.Context
-	cancel   context.CancelCauseFunc
-	release  sync.Once
-	result   error
-	// renewing is closed when the renewals have ended. Until then, only they use row.
+	token  string
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// renewing is closed when the renewals have ended. Until then, only they use the claim.
 	renewing chan struct{}
-	// row is the key as the lease has last written or read it.
-	row Row
+	claim    *claim
+	// runBegan is that of the acquisition's turn.
+	runBegan time.Time
+
+	mu sync.Mutex
+	// release is the deletion that is under way or has settled the lease, if any.
+	release *release
 }
 
+type release struct {
+	// done is closed when err is set.
+	done chan struct{}
+	err  error
+}
+
+// A leaseKey marks the contexts that derive from that of a lease.
+type leaseKey struct{ *Lease }
+
 // startLease begins to renew a row whose request was sent at since.
-func (c *Client) startLease(ctx, open context.Context, row Row, s schedule, since time.Time) *Lease {
-	client := *c
-	client.limits = limits{timeout: min(c.limits.timeout, s.timeout), skipsQueues: true}
-	l := &Lease{client: &client, schedule: s, token: row.Version, row: row, renewing: make(chan struct{})}
-	l.ctx, l.cancel = alsoUntil(context.WithoutCancel(ctx), open)
+func (c *Client) startLease(ctx, open context.Context, row Row, s schedule, since instant) *Lease {
+	l := &Lease{token: row.Version, claim: c.newClaim(row, s), renewing: make(chan struct{})}
+	l.ctx, l.cancel = alsoUntil(context.WithValue(context.WithoutCancel(ctx), leaseKey{l}, true), open)
 	go l.keep(since)
 	return l
 }
@@ -76,81 +83,177 @@ func (l *Lease) Token() string {
 }
 
 // Release cancels the lease's context and deletes its key, so end your work first. It returns [ErrLeaseLost] if the
-// lease was lost before. After any other error, the key expires by itself. Further calls return the same result.
+// lease was lost before. Further calls return the same result, or try again after any other error.
+//
+// The context limits only the wait: the deletion goes on in the background. It may be that of the lease itself.
 func (l *Lease) Release(ctx context.Context) error {
-	l.release.Do(func() {
-		l.cancel(nil)
-		<-l.renewing
-		ctx, cancel := context.WithTimeout(ctx, l.schedule.ttl)
+	if ctx.Value(leaseKey{l}) != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), timeLeft(ctx))
 		defer cancel()
-		l.result = l.delete(ctx)
-		if cause := context.Cause(l.ctx); errors.Is(cause, ErrLeaseLost) {
-			l.result = cause
-		}
-	})
-	return l.result
+	}
+	l.cancel(nil)
+	err := l.startRelease().wait(ctx)
+	if cause := context.Cause(l.ctx); errors.Is(cause, ErrLeaseLost) {
+		return cause
+	}
+	return err
 }
 
-func (l *Lease) delete(ctx context.Context) error {
-	mayBeDeleted := false
-	err := l.whileHeld(ctx, func(held Option) error {
-		err := l.client.Delete(ctx, l.row.Key, held)
-		mayBeDeleted = mayBeDeleted || errors.Is(err, ErrUnknownOutcome)
+func (l *Lease) startRelease() *release {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.release != nil {
+		return l.release
+	}
+	r, cluster := &release{done: make(chan struct{})}, l.claim.client.cluster
+	l.release = r
+	open := cluster.untilClosed()
+	go func() {
+		defer close(r.done)
+		<-l.renewing
+		startedAt := time.Now()
+		if r.err = l.claim.delete(open); r.err == nil {
+			cluster.turns.noteRelease(l.claim.row.Key, l.runBegan, time.Since(startedAt))
+		} else if !errors.Is(r.err, ErrLeaseLost) {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.release = nil
+		}
+	}()
+	return r
+}
+
+func (r *release) wait(ctx context.Context) error {
+	select {
+	case <-r.done:
+	case <-ctx.Done():
+	}
+	// If both have ended, the result counts.
+	select {
+	case <-r.done:
+		return r.err
+	default:
+		return &Error{Kind: ErrUnknownOutcome, Message: "the release goes on in the background", cause: ctx.Err()}
+	}
+}
+
+// keep renews the lease until its context ends.
+func (l *Lease) keep(since instant) {
+	defer close(l.renewing)
+	for since.awaitAge(l.ctx, l.claim.schedule.renewAfter) {
+		var err error
+		if since, err = l.renew(since); err != nil {
+			l.cancel(err)
+		}
+	}
+}
+
+// renew returns when the request that has renewed the lease was sent. The one before it was sent at since.
+func (l *Lease) renew(since instant) (sentAt instant, err error) {
+	c := l.claim
+	late := fmt.Errorf("%w: %q was not renewed in time", ErrLeaseLost, c.row.Key)
+	if since.age() >= c.schedule.cancelAfter {
+		return since, fmt.Errorf("%w: this process was stopped, or its clock has jumped", late)
+	}
+	ctx, cancel := context.WithCancel(l.ctx)
+	defer cancel()
+	go func() {
+		since.awaitAge(ctx, c.schedule.cancelAfter)
+		cancel()
+	}()
+	err = c.whileHeld(ctx, func(options ...Option) error {
+		sentAt = thisInstant()
+		version, err := c.client.Put(ctx, c.row.Key, c.row.Value, append(options, TTL(c.schedule.ttl))...)
+		if err == nil {
+			c.row.Version = version
+		}
 		return err
 	})
-	if mayBeDeleted && errors.Is(err, ErrLeaseLost) {
+	switch {
+	case errors.Is(err, ErrLeaseLost):
+		return since, err
+	case err != nil:
+		return since, fmt.Errorf("%w: %v", late, err)
+	case since.age() >= c.schedule.cancelAfter:
+		return since, fmt.Errorf("%w: the answer came too late", late)
+	}
+	return sentAt, nil
+}
+
+// A claim writes a key for as long as it holds the value of one acquisition.
+type claim struct {
+	// client does not retry, and waits in no queue.
+	client   *Client
+	schedule schedule
+	// row has the version with which the key was last written or read, or none if that is in doubt.
+	row Row
+	// mayBeDeleted is true if a deletion may have been applied.
+	mayBeDeleted bool
+}
+
+func (c *Client) newClaim(row Row, s schedule) *claim {
+	client := *c
+	client.limits = limits{timeout: c.limits.timeout, leaseHedgeAfter: s.hedgeAfter}
+	return &claim{client: &client, schedule: s, row: row}
+}
+
+// delete tries to delete the key until open ends, or until it has expired.
+func (c *claim) delete(open context.Context) error {
+	ctx, cancel := context.WithTimeout(open, c.schedule.ttl)
+	defer cancel()
+	err := c.whileHeld(ctx, func(options ...Option) error {
+		err := c.client.Delete(ctx, c.row.Key, options...)
+		var failure *Error
+		if errors.As(err, &failure) && (failure.Kind == ErrUnknownOutcome || failure.isHedged) {
+			c.mayBeDeleted = true
+		}
+		return err
+	})
+	if c.mayBeDeleted && errors.Is(err, ErrLeaseLost) {
 		return nil
 	}
 	return err
 }
 
-// keep renews the lease until its context ends.
-func (l *Lease) keep(since time.Time) {
-	defer close(l.renewing)
-	until := func(after time.Duration) time.Duration { return since.Add(after).Sub(now()) }
-	late := fmt.Errorf("%w: %q was not renewed in time", ErrLeaseLost, l.row.Key)
-	deadline := time.AfterFunc(until(l.schedule.cancelAfter), func() { l.cancel(late) })
-	defer deadline.Stop()
-	for sleep(l.ctx, l.ctx, until(l.schedule.renewAfter)) {
-		var sentAt time.Time
-		err := l.whileHeld(l.ctx, func(held Option) error {
-			sentAt = now()
-			version, err := l.client.Put(l.ctx, l.row.Key, l.row.Value, held, TTL(l.schedule.ttl))
-			if err == nil {
-				l.row.Version = version
-			}
+// whileHeld repeats a write until it succeeds, the key is somebody else's, or the context ends. In the last case, it
+// returns the last error that is not due to that.
+func (c *claim) whileHeld(ctx context.Context, write func(...Option) error) error {
+	var last error
+	for backoff := firstBackoff; ; backoff = min(2*backoff, longestBackoff, c.schedule.hedgeAfter) {
+		err := c.findVersion(ctx)
+		if err == nil {
+			// With the idempotency key, a hedge learns that another attempt has succeeded.
+			err = write(If(Unchanged(c.row)), IdempotencyKey(fmt.Sprintf("%016x", rand.Uint64())))
+		}
+		if err == nil || errors.Is(err, ErrLeaseLost) {
 			return err
-		})
-		if err == nil && until(l.schedule.cancelAfter) <= 0 {
-			err = late
 		}
-		if err != nil {
-			l.cancel(err)
-			return
+		// An earlier write whose outcome is unknown may have given the key another version.
+		if errors.Is(err, ErrConditionFailed) {
+			c.row.Version = ""
 		}
-		since = sentAt
-		deadline.Reset(until(l.schedule.cancelAfter))
+		if last == nil || ctx.Err() == nil {
+			last = err
+		}
+		if !sleep(ctx, ctx, rand.N(backoff)) {
+			return last
+		}
 	}
 }
 
-// whileHeld repeats a write of the lease's key until it succeeds, the key is somebody else's, or the context ends.
-func (l *Lease) whileHeld(ctx context.Context, write func(held Option) error) error {
-	for backoff := firstBackoff; ; backoff = min(2*backoff, longestBackoff, l.schedule.timeout) {
-		err := write(If(Unchanged(l.row)))
-		if err == nil {
-			return nil
-		}
-		// An earlier attempt whose outcome is unknown may have given the key another version.
-		if errors.Is(err, ErrConditionFailed) {
-			var found Row
-			if found, err = l.client.Get(ctx, l.row.Key); err == nil && bytes.Equal(found.Value, l.row.Value) {
-				l.row = found
-			} else if err == nil || errors.Is(err, ErrNotFound) {
-				return fmt.Errorf("%w: %q has expired, or somebody else has written it", ErrLeaseLost, l.row.Key)
-			}
-		}
-		if !sleep(ctx, ctx, rand.N(backoff)) {
-			return errors.Join(err, ctx.Err())
-		}
+// findVersion reads the key if its version is in doubt.
+func (c *claim) findVersion(ctx context.Context) error {
+	if c.row.Version != "" {
+		return nil
 	}
+	found, err := c.client.Get(ctx, c.row.Key)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return err
+	}
+	if !bytes.Equal(found.Value, c.row.Value) {
+		return fmt.Errorf("%w: %q has expired, or somebody else has written it", ErrLeaseLost, c.row.Key)
+	}
+	c.row = found
+	return nil
 }

@@ -2,11 +2,12 @@ package kvstore
 
 import (
 	"context"
-	"io"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,7 +15,7 @@ import (
 )
 
 // busy renews without a pause, and gives each renewal plenty of time.
-var busy = schedule{ttl: 2 * time.Hour, cancelAfter: time.Hour, timeout: time.Minute}
+var busy = schedule{ttl: 2 * time.Hour, cancelAfter: time.Hour, hedgeAfter: time.Minute}
 
 // clientOfProxy returns a client whose writes pass through onWrite. That gets their number, counted from 1, and the
 // handler that forwards to the real node.
@@ -40,7 +41,7 @@ func loseAnswer(w http.ResponseWriter, r *http.Request, node http.Handler) {
 func hold(t *testing.T, kv *Client, s schedule) (*Lease, string) {
 	row := Row{Key: newKey(t), Value: []byte("ours")}
 	row.Version = must(clientOf(t, realNode(t)).Put(ctx, row.Key, row.Value))
-	return kv.startLease(ctx, kv.cluster.untilClosed(), row, s, now()), row.Key
+	return kv.startLease(ctx, kv.cluster.untilClosed(), row, s, thisInstant()), row.Key
 }
 
 func wantEnd(t *testing.T, lease *Lease, cause error) {
@@ -55,7 +56,7 @@ func wantEnd(t *testing.T, lease *Lease, cause error) {
 
 func TestTheScheduleIsThatOfTheCommand(t *testing.T) {
 	const ms = time.Millisecond
-	want := schedule{ttl: 20_000 * ms, renewAfter: 4650 * ms, cancelAfter: 13_950 * ms, timeout: 2325 * ms}
+	want := schedule{ttl: 20_000 * ms, renewAfter: 4650 * ms, cancelAfter: 13_950 * ms, hedgeAfter: 2325 * ms}
 	if got := must(scheduleOf(want.ttl)); got != want {
 		t.Fatal(got)
 	}
@@ -137,14 +138,12 @@ func TestAHolderSurvivesPassingErrors(t *testing.T) {
 		case 1:
 			loseAnswer(w, r, node)
 		case 4:
-			http.Error(w, `{"error":"overloaded"}`, http.StatusServiceUnavailable)
+			refuse(w, "")
 		case 5:
 			http.Error(w, `{"error":"wrong_token"}`, http.StatusUnauthorized)
 		case 8:
-			// A server notices that its client has left only once it has read the body.
-			io.Copy(io.Discard, r.Body)
 			close(survived)
-			<-r.Context().Done()
+			hang(r)
 		default:
 			node.ServeHTTP(w, r)
 		}
@@ -192,7 +191,7 @@ func TestALeaseEndsWhileItsRenewalHasNoAnswer(t *testing.T) {
 		node.ServeHTTP(httptest.NewRecorder(), r)
 		<-r.Context().Done()
 	})
-	lease, _ := hold(t, kv, schedule{ttl: time.Hour, cancelAfter: 100 * time.Millisecond, timeout: time.Hour})
+	lease, _ := hold(t, kv, schedule{ttl: time.Hour, cancelAfter: 100 * time.Millisecond, hedgeAfter: time.Hour})
 	wantEnd(t, lease, ErrLeaseLost)
 }
 
@@ -208,4 +207,203 @@ func TestALeaseCountsFromSendingItsRenewal(t *testing.T) {
 	wantEnd(t, lease, ErrLeaseLost)
 	wantError(t, lease.Release(ctx), ErrLeaseLost)
 	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}
+
+func TestAWaiterThatGivesUpDuringItsWriteLeavesTheKeyFree(t *testing.T) {
+	waiting, cancel := context.WithCancel(ctx)
+	hasLeft, deleted := make(chan struct{}), make(chan struct{})
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if number == 1 {
+			cancel()
+			<-hasLeft
+		} else if number == 2 {
+			defer close(deleted)
+		}
+		node.ServeHTTP(w, r.WithContext(context.WithoutCancel(r.Context())))
+	})
+	key := newKey(t)
+	wantError(t, errorOf(kv.Lock(waiting, key, time.Hour)), context.Canceled)
+	close(hasLeft)
+	await(t, deleted)
+	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}
+
+func TestAnAbandonedClaimSparesAnotherHolder(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	must(kv.Put(ctx, key, []byte("theirs")))
+	wantError(t, kv.newClaim(Row{Key: key, Value: []byte("ours")}, busy).delete(ctx), ErrLeaseLost)
+	must(kv.Get(ctx, key))
+}
+
+func TestAReleaseTakesTheContextOfItsLease(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	lease := must(kv.Lock(ctx, key, time.Hour))
+	derived, cancel := context.WithTimeout(lease.Context(), time.Hour)
+	defer cancel()
+	wantError(t, lease.Release(derived))
+	lease = must(kv.TryLock(ctx, key, time.Hour))
+	wantError(t, lease.Release(lease.Context()))
+	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}
+
+func TestAFailedReleaseCanBeRepeated(t *testing.T) {
+	var isDown atomic.Bool
+	refused := make(chan struct{}, 1000)
+	kv := clientOfProxy(t, func(_ int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if isDown.Load() {
+			refuse(w, "unavailable")
+			refused <- struct{}{}
+		} else {
+			node.ServeHTTP(w, r)
+		}
+	})
+	key := newKey(t)
+	lease := must(kv.Lock(ctx, key, time.Hour))
+	isDown.Store(true)
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	wantError(t, lease.Release(ended), context.Canceled)
+	// The deletion goes on without its caller, until the client is closed.
+	await(t, refused)
+	deletion := lease.startRelease()
+	kv.Close()
+	await(t, deletion.done)
+	isDown.Store(false)
+	wantError(t, lease.Release(ctx))
+	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
+}
+
+func TestACampaignOutlastsAnOutage(t *testing.T) {
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if number <= 4 {
+			skip(time.Minute)
+			refuse(w, "unavailable")
+		} else {
+			node.ServeHTTP(w, r)
+		}
+	})
+	wantError(t, errorOf(kv.TryLock(ctx, newKey(t), time.Hour)), ErrUnavailable)
+	wantError(t, must(kv.Campaign(ctx, newKey(t), "ada", time.Hour)).Release(ctx))
+}
+
+func TestARefusalEndsACampaign(t *testing.T) {
+	kv := clientOfStub(t, func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, `{"error":"wrong_token"}`, http.StatusUnauthorized)
+	})
+	wantError(t, errorOf(kv.Campaign(ctx, "a", "ada", time.Hour)), ErrRefused)
+}
+
+func TestASlowAnswerRenewsALease(t *testing.T) {
+	// The first attempt is answered only after its hedge has arrived, and no hedge is ever answered.
+	hedged, renewedAgain := make(chan struct{}), make(chan struct{})
+	hedge, renewAgain := sync.OnceFunc(func() { close(hedged) }), sync.OnceFunc(func() { close(renewedAgain) })
+	var firstKey atomic.Value
+	kv := clientOfProxy(t, func(_ int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
+		key := r.Header.Get(idempotencyHeader)
+		if firstKey.CompareAndSwap(nil, key) {
+			<-hedged
+			node.ServeHTTP(w, r)
+			return
+		}
+		if key == firstKey.Load() {
+			hedge()
+		} else {
+			renewAgain()
+		}
+		hang(r)
+	})
+	lease, _ := hold(t, kv, schedule{ttl: 2 * time.Hour, cancelAfter: time.Hour, hedgeAfter: 50 * time.Millisecond})
+	await(t, renewedAgain)
+	wantError(t, lease.Context().Err())
+	lease.cancel(nil)
+	<-lease.renewing
+	if lease.claim.row.Version <= lease.Token() {
+		t.Fatal("the answer was not used")
+	}
+}
+
+func TestALossNamesTheLastError(t *testing.T) {
+	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, _ http.Handler) {
+		if number == 1 {
+			refuse(w, "the disk is full")
+		} else {
+			skip(2 * time.Hour)
+			hang(r)
+		}
+	})
+	lease, _ := hold(t, kv, busy)
+	wantEnd(t, lease, ErrLeaseLost)
+	if cause := context.Cause(lease.Context()); !strings.Contains(cause.Error(), "the disk is full") {
+		t.Fatal(cause)
+	}
+}
+
+func TestALeaseDoesNotOutliveASuspend(t *testing.T) {
+	lease := must(clientOf(t, realNode(t)).Lock(ctx, newKey(t), time.Hour))
+	suspended.Add(int64(time.Hour))
+	wantEnd(t, lease, ErrLeaseLost)
+}
+
+func TestAClientYieldsAfterAWaitOrALongRun(t *testing.T) {
+	turns := turns{byKey: map[string]*turn{}}
+	wantYield := func(got turn, want time.Duration) {
+		t.Helper()
+		if got.yield != want {
+			t.Fatalf("got %v, want %v", got.yield, want)
+		}
+	}
+	first := turns.next("a")
+	wantYield(first, 0)
+	turns.byKey["a"] = &turn{time.Minute, first.runBegan}
+	wantYield(turns.next("a"), 0)
+	skip(yieldsPerRun * time.Minute)
+	wantYield(turns.next("a"), time.Minute)
+	wantYield(turns.next("b"), 0)
+
+	turns.byKey["a"] = &turn{time.Minute, turns.next("b").afterWait().runBegan}
+	wantYield(turns.next("a"), time.Minute)
+	wantYield(turns.next("a").afterWait(), time.Minute/2)
+}
+
+func TestHoldersThatLoopDoNotStarveEachOther(t *testing.T) {
+	const workers, turnsEach, turnsMax = 3, 5, 100
+	key := newKey(t)
+	var mu sync.Mutex
+	var turns [workers]int
+	var total, satisfied int
+	count := func(worker int) (isOver bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		if turns[worker]++; turns[worker] == turnsEach {
+			satisfied++
+		}
+		total++
+		return satisfied == workers || total >= turnsMax
+	}
+	waiting, stop := context.WithCancel(ctx)
+	defer stop()
+	var group sync.WaitGroup
+	for worker := range workers {
+		kv := clientOf(t, realNode(t))
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			for {
+				lease, err := kv.Lock(waiting, key, time.Hour)
+				if errors.Is(err, context.Canceled) {
+					return
+				}
+				// The work is long enough for the others to begin their wait.
+				time.Sleep(20 * time.Millisecond)
+				if count(worker) {
+					stop()
+				}
+				must(0, must(lease, err).Release(ctx))
+			}
+		}()
+	}
+	group.Wait()
+	if satisfied != workers {
+		t.Fatal(turns)
+	}
 }

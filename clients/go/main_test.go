@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -19,12 +20,15 @@ const nodeVariable = "KVSTORE_TEST_NODE"
 var (
 	isDriver = flag.Bool("driver", false, "make the calls on standard input instead of running the tests")
 	skipped  atomic.Int64
-	ctx      = context.Background()
+	// suspended is the time that only the wall clock has counted.
+	suspended atomic.Int64
+	ctx       = context.Background()
 )
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
+	wallNow = func() time.Time { return now().Round(0).Add(time.Duration(suspended.Load())) }
 	if *isDriver {
 		drive()
 		return
@@ -90,4 +94,37 @@ func clientOfStub(t *testing.T, handler http.HandlerFunc) *Client {
 	t.Cleanup(server.Close)
 	t.Cleanup(server.CloseClientConnections)
 	return clientOf(t, server.URL)
+}
+
+// await fails unless the channel yields within a time that is ample for a busy machine.
+func await[T any](t *testing.T, channel <-chan T) T {
+	t.Helper()
+	select {
+	case value := <-channel:
+		return value
+	case <-time.After(time.Minute):
+		t.Fatal("the wait has timed out")
+		panic("unreachable")
+	}
+}
+
+// eventually waits until the condition is true.
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the condition has stayed false")
+		}
+	}
+}
+
+// hang leaves a request unanswered. A server notices that its client has left only once it has read the body.
+func hang(r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	<-r.Context().Done()
+}
+
+func refuse(w http.ResponseWriter, message string) {
+	body := fmt.Sprintf(`{"error":"unavailable","message":%q,"outcome":"not_applied"}`, message)
+	http.Error(w, body, http.StatusServiceUnavailable)
 }

@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -13,10 +14,25 @@ const (
 	idleConnectionsMax = 128
 )
 
-// A pool has the idle connections to all nodes, the oldest first.
+// A pool has the connections to all nodes that no call is using or waiting for.
 type pool struct {
-	mu   sync.Mutex
+	lookup lookup
+
+	mu sync.Mutex
+	// idle has the oldest connection first.
 	idle []*idleConn
+	// unclaimed has the dials whose callers have left, the oldest first. They go on, or callers whose deadlines are
+	// shorter than a handshake would never get a connection.
+	unclaimed []*pendingDial
+}
+
+type pendingDial struct {
+	node   *node
+	cancel context.CancelFunc
+	// done is closed when conn or err is set.
+	done chan struct{}
+	conn *conn
+	err  error
 }
 
 type idleConn struct {
@@ -28,24 +44,106 @@ type idleConn struct {
 
 // take returns the newest open connection to a node, or nil.
 func (p *pool) take(n *node) *conn {
+	for idle := p.removeNewest(n); idle != nil; idle = p.removeNewest(n) {
+		if now().Sub(idle.since) < idleTimeout && idle.isReusable() {
+			return idle.conn
+		}
+		idle.close()
+	}
+	return nil
+}
+
+func (p *pool) removeNewest(n *node) *idleConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for index := len(p.idle) - 1; index >= 0; index-- {
 		if idle := p.idle[index]; idle.node == n {
 			p.idle = slices.Delete(p.idle, index, index+1)
 			idle.timer.Stop()
-			if now().Sub(idle.since) < idleTimeout && idle.isReusable() {
-				return idle.conn
-			}
-			idle.close()
+			return idle
 		}
 	}
 	return nil
 }
 
+// connect waits for a new connection to a node. Whenever overdueAfter has passed, it asks movesOn whether to stop.
+func (p *pool) connect(ctx context.Context, n *node, timeout time.Duration, movesOn func() bool) (*conn, error) {
+	d := p.claimDial(n)
+	var err error
+	for timedOut := time.After(timeout); err == nil; {
+		select {
+		case <-d.done:
+			return d.conn, d.err
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-timedOut:
+			err = errTimeout
+		case <-time.After(overdueAfter):
+			if movesOn() {
+				err = errMovedOn
+			}
+		}
+	}
+	p.abandon(d)
+	return nil, err
+}
+
+// claimDial takes over an unclaimed dial, or else starts one. So there are never more dials than there were callers at
+// one time.
+func (p *pool) claimDial(n *node) *pendingDial {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for index, d := range p.unclaimed {
+		if d.node == n {
+			p.unclaimed = slices.Delete(p.unclaimed, index, index+1)
+			return d
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	d := &pendingDial{node: n, cancel: cancel, done: make(chan struct{})}
+	go func() {
+		defer cancel()
+		d.conn, d.err = n.dial(ctx, p.lookup)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		close(d.done)
+		if index := slices.Index(p.unclaimed, d); index >= 0 {
+			p.unclaimed = slices.Delete(p.unclaimed, index, index+1)
+			p.keep(d)
+		} else if ctx.Err() != nil && d.err == nil {
+			d.conn.close()
+		}
+	}()
+	return d
+}
+
+func (p *pool) abandon(d *pendingDial) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case <-d.done:
+		p.keep(d)
+	default:
+		p.unclaimed = append(p.unclaimed, d)
+	}
+}
+
+// keep takes the connection of a dial that has ended. It must be called with p.mu held.
+func (p *pool) keep(d *pendingDial) {
+	if d.err == nil {
+		p.add(d.node, d.conn)
+	}
+}
+
 func (p *pool) put(n *node, c *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.add(n, c)
+}
+
+// add must be called with p.mu held.
+func (p *pool) add(n *node, c *conn) {
+	c.onData = nil
 	idle := &idleConn{conn: c, node: n, since: now()}
 	idle.timer = time.AfterFunc(idleTimeout, func() { p.closeIf(func(other *idleConn) bool { return other == idle }) })
 	p.idle = append(p.idle, idle)
@@ -54,6 +152,17 @@ func (p *pool) put(n *node, c *conn) {
 	} else if len(p.idle) > idleConnectionsMax {
 		p.closeAt(0)
 	}
+}
+
+// close ends the unclaimed dials, and closes the idle connections.
+func (p *pool) close() {
+	p.mu.Lock()
+	for _, d := range p.unclaimed {
+		d.cancel()
+	}
+	p.unclaimed = nil
+	p.mu.Unlock()
+	p.closeIf(func(*idleConn) bool { return true })
 }
 
 func (p *pool) closeIdleOf(n *node) {

@@ -85,13 +85,17 @@ func (q *queues) waitMax(ctx context.Context) time.Duration {
 	return left / 2
 }
 
-// enter waits until a request may be sent.
+// enter waits until a request may be sent. Further calls of leave do nothing.
 func (q *queues) enter(ctx context.Context, r *request, timeout time.Duration) (leave func(), failure *Error) {
 	giveUp := time.NewTimer(min(timeout, q.waitMax(ctx)))
 	defer giveUp.Stop()
 	joined := q.join(r)
 	var held []semaphore
+	var hasLeft atomic.Bool
 	leave = func() {
+		if hasLeft.Swap(true) {
+			return
+		}
 		for _, s := range held {
 			<-s
 		}

@@ -20,9 +20,13 @@ type request struct {
 	// body is sent as JSON, unless it is nil.
 	body    map[string]any
 	isWrite bool
+	// isWatch is true if a successful response is a stream, which the caller reads.
+	isWatch bool
 	// lockedKeys are those for which a node makes the request wait behind other transactions and conditional writes.
 	lockedKeys []string
 }
+
+var readyRequest = &request{path: "/ready"}
 
 func (r *request) toHTTP(host string, common http.Header) *http.Request {
 	out := &http.Request{Method: http.MethodGet, Header: common.Clone()}
@@ -39,16 +43,24 @@ func (r *request) toHTTP(host string, common http.Header) *http.Request {
 	return out
 }
 
-// An answer is a response that has been read to its end.
+// An answer is a response that has been read to its end, or the stream of a watch.
 type answer struct {
+	node   *node
 	status int
 	header http.Header
 	body   []byte
+	stream *stream
 }
 
-func readAnswer(response *http.Response) (*answer, error) {
+type stream struct {
+	attempt *attempt
+	conn    *conn
+	body    io.Reader
+}
+
+func readAnswer(from *node, response *http.Response) (*answer, error) {
 	body, err := io.ReadAll(response.Body)
-	return &answer{response.StatusCode, response.Header, body}, err
+	return &answer{node: from, status: response.StatusCode, header: response.Header, body: body}, err
 }
 
 // seconds returns the duration in a header, or 0 if it has none.

@@ -20,13 +20,23 @@ const (
 // limits say how long a call may take.
 type limits struct {
 	timeout, retryFor time.Duration
-	// skipsQueues is true for the requests of a lease, which must not wait behind others.
-	skipsQueues bool
+	// leaseHedgeAfter is above zero for the requests of a lease. They wait in no queue, and are hedged after this time,
+	// without a budget and even if they write.
+	leaseHedgeAfter time.Duration
+	// outlivesCaller lets an attempt that was sent wait for its answer after the context has ended.
+	outlivesCaller bool
+	// hasAlternative reports whether a write whose dial is overdue can go to another node. It is nil for other requests.
+	hasAlternative func() bool
+}
+
+func (l limits) isForLease() bool {
+	return l.leaseHedgeAfter > 0
 }
 
 // send sends a request until it succeeds, or until repeating it would be useless or unsafe.
 func (c *cluster) send(ctx context.Context, r *request, l limits) (*answer, error) {
 	c.rebalance()
+	c.hedges.countCall()
 	open, startedAt := c.untilClosed(), now()
 	answer, failure := c.attempt(ctx, r, l, startedAt)
 	for backoff := firstBackoff; failure != nil; backoff = min(2*backoff, longestBackoff) {
@@ -53,27 +63,44 @@ func (c *cluster) send(ctx context.Context, r *request, l limits) (*answer, erro
 }
 
 func (c *cluster) attempt(ctx context.Context, r *request, l limits, startedAt time.Time) (*answer, *Error) {
-	if !l.skipsQueues {
-		leave, failure := c.queues.enter(ctx, r, max(l.retryFor, l.timeout)-now().Sub(startedAt))
-		if failure != nil {
+	c.probeSilentNodes()
+	leaveQueues := func() {}
+	if !l.isForLease() {
+		var failure *Error
+		if leaveQueues, failure = c.queues.enter(ctx, r, max(l.retryFor, l.timeout)-now().Sub(startedAt)); failure != nil {
 			return nil, failure
 		}
-		defer leave()
+		defer leaveQueues()
 	}
 	if err := contextErr(ctx); err != nil {
 		return nil, unavailable("the request was not sent", err)
 	}
-	n := c.bestNode()
-	answersBefore := n.health().answers
-	answer, failure := n.send(ctx, r, l.timeout)
-	if failure != nil && isNodeFailure(failure) {
-		// A caller whose own deadline is shorter than the client's timeout must get away from a frozen node too.
-		if contextErr(ctx) != nil && n.health().answers == answersBefore && len(c.allNodes()) > 1 {
+	n, sentAt := c.bestNode(), time.Now()
+	defer func() {
+		// A caller who leaves before its attempt is overdue must get away from a frozen node too.
+		if contextErr(ctx) != nil && n.health().hasStopped(sentAt) && c.hasSeveralNodes() {
 			n.probe(c.untilClosed(), probeTimeout, nil)
 		}
-		c.probeSilentNodes()
+	}()
+	if !r.isWrite {
+		return c.race(ctx, n, r, l, leaveQueues)
 	}
-	return answer, failure
+	// A write is not hedged, but it can change its node for as long as it was not sent.
+	for movesLeft := len(c.allNodes()) - 1; ; movesLeft-- {
+		chosen, failure := c.nodeForWrite(ctx, l, leaveQueues)
+		if failure != nil {
+			return nil, failure
+		}
+		n = chosen
+		ofWrite := l
+		if movesLeft > 0 && !l.isForLease() {
+			ofWrite.hasAlternative = func() bool { return c.hasHealthyNodeBesides(chosen) }
+		}
+		answer, failure := c.race(ctx, n, r, ofWrite, leaveQueues)
+		if failure == nil || failure.cause != errMovedOn {
+			return answer, failure
+		}
+	}
 }
 
 // pauseAfter returns the pause before a retry. Retry-After counts from the last failure of the next node, so one that
@@ -85,8 +112,8 @@ func (c *cluster) pauseAfter(failure *Error, backoff time.Duration) time.Duratio
 
 // interruptedBy returns a copy of the error that also matches that of the context, if it has ended.
 func (e Error) interruptedBy(ctx context.Context) *Error {
-	if ctx.Err() != nil {
-		e.cause = ctx.Err()
+	if err := contextErr(ctx); err != nil {
+		e.cause = err
 	}
 	return &e
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"net/http"
 	"net/url"
 	"time"
 )
@@ -86,8 +85,7 @@ func (w *watch) run(ctx context.Context) error {
 		if probe := w.cluster.rebalance(); probe != nil {
 			<-probe
 		}
-		n := w.cluster.bestNode()
-		failure := w.follow(ctx, n)
+		failure := w.follow(ctx)
 		switch {
 		case failure == nil:
 			return nil
@@ -99,7 +97,6 @@ func (w *watch) run(ctx context.Context) error {
 		if err := w.cluster.checkCertificates(); err != nil {
 			return err
 		}
-		n.markFailed()
 		w.cluster.probeSilentNodes()
 		if !w.yield(Event{Kind: Interrupted, Reason: failure.Error()}) {
 			return nil
@@ -118,23 +115,23 @@ func endOf(ctx context.Context) error {
 }
 
 // follow yields the events of one connection.
-func (w *watch) follow(ctx context.Context, n *node) *Error {
-	c, failure := n.connect(ctx, heartbeatSilence)
+func (w *watch) follow(ctx context.Context) *Error {
+	answer, failure := w.cluster.race(ctx, w.cluster.bestNode(), w.request(), limits{timeout: heartbeatSilence}, func() {})
 	if failure != nil {
 		return failure
 	}
-	defer c.close()
-	defer context.AfterFunc(ctx, c.close)()
-	c.silence = heartbeatSilence
-	response, err := c.send(w.request().toHTTP(n.host, n.header), heartbeatSilence)
-	if err == nil {
-		n.markAnswered()
-		if failure, err = w.read(ctx, response); err == nil {
-			return failure
-		}
+	n, s := answer.node, answer.stream
+	defer s.conn.close()
+	defer context.AfterFunc(ctx, s.conn.close)()
+	s.conn.silence = heartbeatSilence
+	failure, err := w.read(ctx, s.body)
+	if err != nil {
+		return unavailable("no answer from "+n.host, s.attempt.recordSilence(ctx, err))
 	}
-	// Other answers do not excuse a missing heartbeat.
-	return unavailable("no answer from "+n.host, n.recordSilence(ctx, err, n.health().answers))
+	if failure != nil {
+		n.markFailed()
+	}
+	return failure
 }
 
 func (w *watch) request() *request {
@@ -147,17 +144,13 @@ func (w *watch) request() *request {
 	if o.Failover != 0 {
 		query.Set("failover", formatDuration(o.Failover))
 	}
-	return &request{path: "/watch", query: query}
+	return &request{path: "/watch", query: query, isWatch: true}
 }
 
-// read yields the events of a response. It returns why the node has ended the stream, or the error of the connection.
-func (w *watch) read(ctx context.Context, response *http.Response) (*Error, error) {
-	if response.StatusCode != http.StatusOK {
-		answer, err := readAnswer(response)
-		return answer.failure(false), err
-	}
+// read yields the events of a stream. It returns why the node has ended it, or the error of the connection.
+func (w *watch) read(ctx context.Context, body io.Reader) (*Error, error) {
 	// Unlike a bufio.Scanner, a Reader takes lines of any length.
-	for reader := bufio.NewReader(response.Body); ctx.Err() == nil; {
+	for reader := bufio.NewReader(body); ctx.Err() == nil; {
 		text, err := reader.ReadBytes('\n')
 		if err == io.EOF {
 			return unavailable("the stream has ended", nil), nil

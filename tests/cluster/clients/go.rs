@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{ROOT, example, example_in};
+use super::{ROOT, example, example_in, run_scenarios};
 use crate::node::real_clients::is_installed;
-use crate::process::{Node, Run, output, scratch};
+use crate::process::{Node, Run, output, program, scratch};
 use crate::three_nodes::peer_list;
 
 const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/go");
@@ -41,7 +41,21 @@ fn the_tests_and_examples_of_the_go_module_pass() {
     }
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    with_go("go", MODULE).env("KVSTORE_TEST_NODE", peer_list(&[node.port])).run("test -vet=off -count=1").exits(0);
+    let mut go = with_go("go", MODULE);
+    go.env("KVSTORE_TEST_NODE", peer_list(&[node.port])).env("KVSTORE_BIN", program());
+    go.run("test -vet=off -count=1 ./...").exits(0);
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_go_client_avoids_a_silent_node() {
+    run_scenarios("silence", &["go"], &[]);
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_go_client_is_not_misled_by_gateways() {
+    run_scenarios("gateways", &["go"], &[]);
 }
 
 #[test]
@@ -62,4 +76,5 @@ fn a_new_project_adds_the_go_module_from_a_clone_and_runs_its_examples() {
         std::fs::write(project.join("main.go"), example_in(page, "go", &node)).expect("a scratch file");
         assert_eq!(with_go("go", &project).run("run .").exits(0).out(), want);
     }
+    with_go("go", &project).run("mod verify").exits(0);
 }

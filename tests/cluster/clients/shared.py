@@ -49,7 +49,7 @@ RATE_LIMITED = (429, '{"error":"rate_limited"}')
 OVERLOADED = (503, '{"error":"overloaded","outcome":"not_applied"}', FROM_NODE, ("Retry-After", "1"))
 NO_ITEMS = (200, '{"items":[]}', ("X-KV-Version", "1"))
 # This serves as the answer to any call but an increment, and as a page of a scan.
-ANY_ANSWER = (200, '{"items":[],"next":"a"}\n', ("X-KV-Version", "1"))
+ANY_ANSWER = (200, '{"items":[],"next":"a","end":true}\n', ("X-KV-Version", "1"))
 # A call that has been held for this long is overdue, even if the client's timers are late.
 SURELY_OVERDUE_SECONDS = 4 * kvstore.OVERDUE_SECONDS
 raises = TestCase().assertRaises
