@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::dial::dial;
+use super::hedge::Hedged;
 use super::{RESPONSE_BYTES_MAX, Request, Server};
 use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
@@ -143,6 +144,7 @@ impl Connection {
     /// example because the server has closed its end.
     pub(crate) fn is_open_to(&mut self, server: &Server) -> bool {
         let is_open = self.server.as_ref() == Some(server)
+            && self.input.is_empty()
             && (self.sockets.read(self.socket, &mut self.buffer))
                 .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if !is_open {
@@ -196,15 +198,35 @@ impl Connection {
         }
     }
 
-    /// Like [`Connection::send`], but waits for the complete response even in streaming mode.
-    pub(crate) fn send_unstreamed(
-        &mut self,
-        server: &Server,
-        request: &Request,
-        timeout: Duration,
-    ) -> Result<Response, ClientError> {
+    /// Sends a read to several servers, and stays with the first that begins to answer. [`Connection::finish`] returns
+    /// its response.
+    pub(super) fn begin_hedged(&mut self, read: &Hedged<'_>) -> io::Result<Server> {
+        let first = self.server.clone().filter(|server| server.host == read.names[0]);
+        let open = first.filter(|server| self.is_open_to(server)).map(|server| (self.socket, server));
+        if open.is_none() {
+            self.close();
+        }
+        self.server = None;
+        self.is_new = false;
+        let winner = read.run(&mut self.sockets, open)?;
+        self.socket = winner.socket;
+        self.input = winner.input;
+        Ok(self.server.insert(winner.server).clone())
+    }
+
+    /// Waits for the rest of the response to [`Connection::begin_hedged`].
+    pub(super) fn finish(&mut self, timeout: Duration) -> io::Result<Response> {
+        let outcome = self.exchange(Method::Get, &[], &mut 0, timeout);
+        if !matches!(outcome, Ok((_, true))) {
+            self.close();
+        }
+        Ok(outcome?.0)
+    }
+
+    /// Like [`Connection::finish`], but waits for the complete response even in streaming mode.
+    pub(super) fn finish_unstreamed(&mut self, timeout: Duration) -> io::Result<Response> {
         let take_chunk = self.take_chunk.take();
-        let outcome = self.send(server, request, timeout);
+        let outcome = self.finish(timeout);
         self.take_chunk = take_chunk;
         outcome
     }
@@ -275,12 +297,8 @@ impl Connection {
     /// Reads until the socket would block, or until a response or a streamed chunk is available.
     fn receive(&mut self, method: Method) -> io::Result<Option<(Response, bool)>> {
         self.is_mid_response = false;
+        let mut has_ended = false;
         loop {
-            let read = match self.sockets.read(self.socket, &mut self.buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
-                read => read?,
-            };
-            self.input.extend_from_slice(&self.buffer[..read]);
             loop {
                 let (response, more, consumed) = match self.parser.next(&self.input, method) {
                     ParsedResponse::Answer { answer, consumed } => {
@@ -308,19 +326,25 @@ impl Connection {
                     return Ok(Some((chunk, true)));
                 }
             }
-            if read == 0 {
+            if has_ended {
                 let last = self.parser.closed();
                 let last = last.ok_or(ErrorKind::UnexpectedEof)?;
                 self.last_fields = LastFields::of(&last);
                 return Ok(Some((Response::of(&last).map_err(invalid)?, false)));
             }
+            let read = match self.sockets.read(self.socket, &mut self.buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+                read => read?,
+            };
+            self.input.extend_from_slice(&self.buffer[..read]);
+            has_ended = read == 0;
         }
     }
 }
 
 impl Response {
     /// True for the 429 of a node. A proxy may have replaced its `Server` header.
-    fn is_rate_limited(&self) -> bool {
+    pub(super) fn is_rate_limited(&self) -> bool {
         self.status == 429 && memchr::memmem::find(&self.body, b"not_applied").is_some()
     }
 

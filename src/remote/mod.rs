@@ -6,6 +6,7 @@
 pub(crate) mod client;
 pub(crate) mod connection;
 mod dial;
+mod hedge;
 pub(crate) mod once;
 
 use std::io;

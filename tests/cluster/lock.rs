@@ -4,7 +4,8 @@ mod contention;
 mod restricted;
 
 use std::fs::{self, File, Permissions};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -357,6 +358,38 @@ fn a_command_is_terminated_when_no_node_renews_its_lease() {
     };
     // On a busy machine, the grace period can pass before the handler runs.
     assert!((0..5).any(has_handled_sigterm));
+}
+
+#[test]
+fn a_silent_node_does_not_delay_the_lock() {
+    let fixture = Fixture::start();
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let urls = format!("{},{}", silent.local_addr().expect("it has an address"), fixture.url());
+    // A command that waited for this timeout would outlast the test.
+    output(lock(fixture.dir.path(), &urls, &format!("-timeout 1h {LONG_LEASE}")).arg("true")).exits(0);
+}
+
+#[test]
+fn a_waiter_that_gives_up_leaves_the_lock_free_although_an_answer_was_lost() {
+    let fixture = Fixture::start();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = listener.local_addr().expect("it has an address").to_string();
+    let port = fixture.node.port;
+    std::thread::spawn(move || {
+        for (number, client) in listener.incoming().enumerate() {
+            let mut client = client.expect("the command connects");
+            let mut request = [0; 4096];
+            let length = client.read(&mut request).expect("it sends a request");
+            let mut node = TcpStream::connect(("localhost", port)).expect("the node listens");
+            node.write_all(&request[..length]).expect("the node reads");
+            let length = node.read(&mut request).expect("the node answers");
+            if number > 0 {
+                client.write_all(&request[..length]).expect("the command reads");
+            }
+        }
+    });
+    output(lock(fixture.dir.path(), &url, &format!("-wait 0 -timeout 1m {LONG_LEASE}")).arg("true")).exits(3);
+    assert!(fixture.is_free());
 }
 
 #[test]

@@ -1,12 +1,11 @@
 //! `kvstore txn`, and `kvstore bench -workload transfer`.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::net::TcpListener;
 
-use crate::node::commands::answer_probe;
+use crate::node::commands::{answer_probe, drop_one_request};
 use crate::process::{Node, Run, scratch};
-use crate::three_nodes::get;
+use crate::three_nodes::{freeze, get};
 
 const TRANSFER: &str =
     "\u{feff}{\"items\":[\r\n{\"key\":\"é\",\"by\":-5,\"min\":-10},\r\n{\"key\":\"b\",\"by\":5}]}\r\n";
@@ -37,14 +36,14 @@ fn a_transaction_is_not_repeated_after_a_broken_connection() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = breaks.local_addr().expect("it has an address");
-    let server = std::thread::spawn(move || {
-        answer_probe(&breaks);
-        let (mut stream, _) = breaks.accept().expect("a connection");
-        stream.read_exact(&mut [0]).expect("a request");
+    freeze(&node);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            answer_probe(&breaks, &node);
+            drop_one_request(&breaks);
+        });
+        node.command().input(TRANSFER.as_bytes()).run(&format!("txn -url {address},localhost:{}", node.port)).exits(4);
     });
-    let line = format!("txn -url {address},localhost:{}", node.port);
-    node.command().input(TRANSFER.as_bytes()).run(&line).exits(4);
-    server.join().expect("it has read the request");
     assert_eq!(get(&node, "/kv/b").0, 404);
 }
 

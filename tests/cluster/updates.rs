@@ -1,11 +1,10 @@
 //! `kvstore incr` and `kvstore expire`, and `put` and `del` with `-ttl keep` and `-if present,VERSION`.
 
-use std::io::Read;
 use std::net::TcpListener;
 
-use crate::node::commands::answer_probe;
+use crate::node::commands::{answer_probe, drop_one_request};
 use crate::process::{Node, free_port, scratch};
-use crate::three_nodes::{get, wait_until};
+use crate::three_nodes::{freeze, get, wait_until};
 
 /// Runs a command on the node, asserts its exit code, and returns its standard output without the final line break.
 #[track_caller]
@@ -42,14 +41,14 @@ fn an_increment_is_not_repeated_after_a_broken_connection() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = breaks.local_addr().expect("it has an address");
-    let server = std::thread::spawn(move || {
-        answer_probe(&breaks);
-        let (mut stream, _) = breaks.accept().expect("a connection");
-        stream.read_exact(&mut [0]).expect("a request");
+    freeze(&node);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            answer_probe(&breaks, &node);
+            drop_one_request(&breaks);
+        });
+        run(&node, &format!("incr -url {address},localhost:{} n", node.port), 4);
     });
-    let line = format!("incr -url {address},localhost:{} n", node.port);
-    run(&node, &line, 4);
-    server.join().expect("it has read the request");
     assert_eq!(get(&node, "/kv/n").0, 404);
 }
 

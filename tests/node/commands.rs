@@ -2,6 +2,7 @@
 //! down, and exit codes that can be relied on.
 
 mod du;
+mod gateways;
 mod natural;
 mod prefixes;
 mod rotation;
@@ -207,8 +208,9 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
     let dying = format!("127.0.0.1:{port},{}", url(&node));
     std::thread::scope(|scope| {
         for (line, exit) in [("get k", 0), ("put k 2", 4), ("del k", 4)] {
+            freeze(&node);
             let lost = scope.spawn(|| {
-                answer_probe(&listener);
+                answer_probe(&listener, &node);
                 drop_one_request(&listener);
             });
             let run = command(dir.path()).env("KVSTORE_URL", &dying).run(line);
@@ -327,7 +329,7 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
     // Passes on a request without a body, and loses the answer.
     let relay = || {
-        answer_probe(&listener);
+        answer_probe(&listener, &node);
         let (mut stream, _) = listener.accept().expect("the command connects");
         let mut request = [0; 4096];
         let mut direct = node.connect();
@@ -335,6 +337,7 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
         direct.send(&request[..read]).and_then(|()| direct.answer()).expect("an answer");
     };
     for (line, exit) in [(&*line, 0), (&line, 4), ("put -if present k ", 4)] {
+        freeze(&node);
         std::thread::scope(|scope| {
             scope.spawn(relay);
             assert_eq!(command(dir.path()).env("KVSTORE_URL", &both).run(line).status.code(), Some(exit), "{line}");
@@ -353,9 +356,11 @@ fn answer_once(listener: &TcpListener, status: u16, kind: &str, body: &str) {
     stream.write_all(answer.as_bytes()).expect("it reads");
 }
 
-/// Answers the request with which a command that has several nodes chooses one.
-pub(crate) fn answer_probe(listener: &TcpListener) {
+/// Answers the request with which a command chooses a node, and then resumes `rival`. The caller freezes that node
+/// beforehand, so that it cannot answer first on a busy machine.
+pub(crate) fn answer_probe(listener: &TcpListener, rival: &Node) {
     answer_once(listener, 200, "json", "{}");
+    rival.signal("CONT");
 }
 
 #[test]
@@ -366,9 +371,10 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
     let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
     for (outcome, exit) in [("not_applied", 0), ("unknown", 4)] {
         let body = format!(r#"{{"error":"e","message":"m","outcome":"{outcome}"}}"#);
+        freeze(&node);
         let put = std::thread::scope(|scope| {
             scope.spawn(|| {
-                answer_probe(&listener);
+                answer_probe(&listener, &node);
                 answer_once(&listener, 503, "json", &body);
             });
             command(dir.path()).env("KVSTORE_URL", &both).run(&format!("put k {outcome}"))

@@ -116,7 +116,7 @@ impl AdminClient {
                 return Ok(json);
             }
             if json["error"] != "change_later" {
-                return Err(Error::of_response(&response, RequestKind::Read, self.nodes.current()));
+                return Err(Error::of_response(&response, kind, self.nodes.current()));
             }
             let message = text(&json["message"]);
             if message != waited_for {

@@ -69,7 +69,10 @@ impl Error {
     pub(crate) fn of_response(response: &Response, request: RequestKind, node: &str) -> Error {
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let status = response.status;
-        if !body["error"].is_string() && !is_from_node(response) {
+        let is_failed_write = status >= 500 && request != RequestKind::Read;
+        // A gateway's error may have a field `error` too, which must not pass for a node's refusal of a write.
+        let is_node_error = body["error"].is_string() && (!is_failed_write || body["outcome"].is_string());
+        if !is_node_error && !is_from_node(response) {
             // A proxy may have forwarded the write and then lost the response.
             let may_be_applied = request != RequestKind::Read && !(400..500).contains(&status);
             let kind = if may_be_applied { Kind::Unknown } else { Kind::NotDone };
@@ -84,6 +87,7 @@ impl Error {
             // The node's message lists all endpoints.
             Some("no_such_endpoint") => (Kind::NotDone, "no such endpoint"),
             _ if body["outcome"] == "unknown" => (Kind::Unknown, message),
+            _ if is_failed_write && !is_refusal(response, &body) => (Kind::Unknown, message),
             _ => (Kind::NotDone, message),
         };
         let message = format!("{node}: {message}");
@@ -130,9 +134,17 @@ pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
         return false;
     }
     let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let is_from_node = response.ours || json["error"].is_string();
     let is_partly_done = !json["failed_items"].is_null() || json["deleted"].as_u64() > Some(0);
-    kind == RequestKind::Read || is_from_node && json["outcome"] != "unknown" && !is_partly_done
+    kind == RequestKind::Read || is_refusal(response, &json) && !is_partly_done
+}
+
+/// True if a node says that it has not applied a failed write. Without an `outcome`, the `Server` header must show that
+/// it is the node who answers. The error is plain text if a proxy has removed the request's `Accept` header.
+fn is_refusal(response: &Response, body: &Value) -> bool {
+    match body["outcome"].as_str() {
+        Some(outcome) => outcome == "not_applied",
+        None => response.ours && memchr::memmem::find(&response.body, b"outcome: unknown").is_none(),
+    }
 }
 
 /// True if this client or a proxy has stopped waiting for a node, which may still begin the request.
@@ -174,6 +186,10 @@ mod tests {
             (200, false, "<html>".to_owned(), write, Kind::Unknown),
             (200, false, "<html>".to_owned(), read, Kind::NotDone),
             (504, false, "<html>".to_owned(), write, Kind::Unknown),
+            (504, false, r#"{"error":"Gateway Timeout"}"#.to_owned(), write, Kind::Unknown),
+            (503, false, error_body("stopping", "not_applied"), write, Kind::NotDone),
+            (503, true, "it may have been stored; outcome: unknown".to_owned(), write, Kind::Unknown),
+            (507, true, r#"{"error":"disk_full"}"#.to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), read, Kind::NotDone),
         ] {

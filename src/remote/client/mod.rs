@@ -3,9 +3,10 @@
 
 mod credentials;
 mod error;
+mod failover;
 mod options;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -14,26 +15,23 @@ use serde_json::Value;
 
 pub(crate) use self::credentials::Credentials;
 pub(crate) use self::error::{Cause, Error, Kind, RequestKind};
-use self::error::{is_declined, is_from_node, is_left_open, may_fail_over};
+use self::error::{is_declined, is_from_node};
 pub(crate) use self::options::{Options, Ttl, WriteOptions};
 use crate::base::condition::Condition;
 use crate::base::history::read_time::ReadTime;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::Method;
 use crate::http::client::put_query_value;
 use crate::http::fields::PREFIX_LENGTH_FIELD;
-use crate::remote::connection::{ClientError, Connection, LastFields, Response};
-use crate::remote::{Request, Server, once, resolve};
+use crate::remote::connection::{Connection, LastFields, Response};
+use crate::remote::{Request, Server};
 use crate::rt::linux::random_u64;
 use crate::rt::threaded::Clock;
 
 /// The initial and the maximum backoff before a request is retried.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How long a node may take to accept a connection while others remain to be tried. It allows for one lost packet.
-const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node may take to connect, and then to answer a probe, before the other nodes are tried first.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(crate) struct Client {
@@ -43,6 +41,9 @@ pub(crate) struct Client {
     /// The address at which the current node has answered.
     server: Option<Server>,
     connection: Connection,
+    clock: Clock,
+    /// When a read may next go to a second node.
+    may_hedge_at: Instant,
     /// See [`Client::for_bulk`].
     is_bulk: bool,
     /// How long a request is repeated while it is beyond the rate of its token.
@@ -56,19 +57,14 @@ pub(crate) struct Client {
     credentials: Credentials,
 }
 
-/// A node that has not been sent a request yet.
-struct Candidate {
-    /// The index in the list of nodes.
-    index: usize,
-    /// True if the node has not answered a probe.
-    is_silent: bool,
-}
-
 impl Client {
     pub(crate) fn new(options: Options, credentials: Credentials) -> io::Result<Client> {
         debug_assert!(!options.nodes.is_empty(), "a client needs a node");
-        let connection = Connection::new(Clock::start())?;
+        let clock = Clock::start();
+        let connection = Connection::new(clock)?;
         Ok(Client {
+            clock,
+            may_hedge_at: clock.now(),
             credentials,
             rate_wait_max: options.timeout,
             options,
@@ -278,7 +274,6 @@ impl Client {
     /// until the timeout, and a bulk client retries other transient failures too.
     pub(crate) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, Error> {
         let mut request = accepting_json(request);
-        let clock = Clock::start();
         let mut pause = BACKOFF_MIN;
         let mut deadline = None;
         let mut may_be_applied = false;
@@ -294,9 +289,9 @@ impl Client {
             // If no node has ever answered, the address is probably wrong, so the request is not retried.
             let is_transient = is_unavailable || error.status().is_none() && (self.has_reached_node || may_be_applied);
             // The time for retries begins at the first failure, which may itself have been a timeout.
-            let deadline = *deadline.get_or_insert(clock.now() + self.options.timeout);
+            let deadline = *deadline.get_or_insert(self.clock.now() + self.options.timeout);
             let may_retry = self.is_bulk && is_transient || was_declined && error.code() == "overloaded";
-            if !may_retry || clock.now() >= deadline {
+            if !may_retry || self.clock.now() >= deadline {
                 // An earlier attempt may even be what made the condition false. A bulk import, however, only needs to
                 // know that the key exists, not whether its own attempt wrote it.
                 let is_conclusive = error.kind == Kind::Unknown || self.is_bulk && error.kind != Kind::NotDone;
@@ -350,20 +345,19 @@ impl Client {
             self.connection.close();
             self.sleep(pause);
             pause = BACKOFF_MAX.min(pause * 2);
-            // The nodes are tried one at a time, so that each node's failure is reported.
-            let node = self.current().to_owned();
-            let error = match self.send_authorized(&mut request, self.options.timeout) {
+            let error = match self.send_with_failover(&mut request, RequestKind::Read, &mut false) {
                 Ok(response) if response.status == 200 && is_from_node(&response) => return Ok(response.body),
-                Ok(response) => Error::of_response(&response, RequestKind::Read, &node),
-                Err(failure) => Error::no_answer(failure, RequestKind::Read, &node),
+                Ok(response) => Error::of_response(&response, RequestKind::Read, self.current()),
+                Err(error) => error,
             };
-            if !matches!(error.status(), None | Some(429 | 502..=504)) {
-                return Err(error);
+            match error.status() {
+                Some(429 | 502..=504) => self.switch_to_next(),
+                Some(_) => return Err(error),
+                None => {}
             }
             if reported.insert(error.message.clone()) {
                 report(error);
             }
-            self.switch_to_next();
         }
     }
 
@@ -382,127 +376,6 @@ impl Client {
     pub(crate) fn switch_to_next(&mut self) {
         self.server = None;
         self.node_index = (self.node_index + 1) % self.options.nodes.len();
-    }
-
-    /// Switches to the first node in `untried` that answers a probe, and removes it. A write cannot be repeated once a
-    /// frozen node's kernel has taken it, so a silent node goes to the end. It may merely be slow, and is still tried.
-    fn choose_node(&mut self, untried: &mut VecDeque<Candidate>) {
-        while let Some(Candidate { index, is_silent }) = untried.pop_front() {
-            if index != self.node_index {
-                self.server = None;
-                self.node_index = index;
-            }
-            let has_answered = self.server.is_some();
-            if has_answered || is_silent || untried.is_empty() || self.answers_probe() {
-                return;
-            }
-            untried.push_back(Candidate { index, is_silent: true });
-        }
-    }
-
-    /// True if the current node answers `/ready` in time, with any status. The connection stays open for the request.
-    fn answers_probe(&mut self) -> bool {
-        let timeout = self.options.timeout.min(PROBE_TIMEOUT);
-        let Ok(server) = self.connect(timeout) else {
-            return false;
-        };
-        let mut probe = Request::new(Method::Get, "/ready");
-        self.credentials.authorize(&mut probe);
-        let has_answered = self.connection.send_unstreamed(&server, &probe, timeout).is_ok();
-        if has_answered {
-            self.server = Some(server);
-        }
-        has_answered
-    }
-
-    /// Returns a response, whatever its status. If a node does not answer or declines the request, the next node is
-    /// tried, where that is safe. Sets `may_be_applied` if a write was sent and got no response.
-    fn send_with_failover(
-        &mut self,
-        request: &mut Request,
-        kind: RequestKind,
-        may_be_applied: &mut bool,
-    ) -> Result<Response, Error> {
-        let indexes = 0..self.options.nodes.len();
-        let mut untried: VecDeque<_> = indexes.map(|index| Candidate { index, is_silent: false }).collect();
-        untried.rotate_left(self.node_index);
-        let mut tried = Vec::new();
-        let mut declined = None;
-        loop {
-            self.choose_node(&mut untried);
-            let node = self.current().to_owned();
-            let is_last = untried.is_empty();
-            let timeout = self.options.timeout;
-            let connect_timeout = if is_last { timeout } else { timeout.min(FAILOVER_CONNECT_TIMEOUT) };
-            let outcome = self.send_authorized(request, connect_timeout);
-            tried.push(node);
-            let client_error = match outcome {
-                Ok(response) if is_last || !is_declined(&response, kind) => return Ok(response),
-                Ok(response) => {
-                    // The refusal is kept, in case all later nodes are silent.
-                    declined = Some((self.node_index, response));
-                    continue;
-                }
-                Err(client_error) => client_error,
-            };
-            *may_be_applied |= client_error.sent && kind != RequestKind::Read;
-            self.switch_to_next();
-            if is_last || !may_fail_over(&client_error, kind) {
-                // One node's 503 is more informative than another's silence, unless the silent node may have applied
-                // the write.
-                let Some((node_index, response)) = declined.filter(|_| !*may_be_applied) else {
-                    return Err(Error::no_answer(client_error, kind, &tried.join(", ")));
-                };
-                self.node_index = node_index;
-                return Ok(response);
-            }
-        }
-    }
-
-    /// Sends a request to the current node. During a token rotation, a request that gets a 401 is repeated with the
-    /// other token.
-    fn send_authorized(&mut self, request: &mut Request, connect_timeout: Duration) -> Result<Response, ClientError> {
-        let server = self.connect(connect_timeout).map_err(|error| ClientError { sent: false, error })?;
-        let response = self.send(&server, request)?;
-        if response.status != 401 || !self.credentials.switch_token() {
-            return Ok(response);
-        }
-        self.send(&server, request)
-    }
-
-    /// Connects to the current node, unless a connection is open. It stays with an address that has answered.
-    fn connect(&mut self, timeout: Duration) -> io::Result<Server> {
-        let node = &self.options.nodes[self.node_index];
-        let addresses = match &self.server {
-            Some(server) if self.connection.is_open_to(server) => return Ok(server.clone()),
-            Some(server) => vec![server.address],
-            None => resolve(node)?,
-        };
-        self.credentials.reload();
-        self.connection.open(node, &addresses, timeout)
-    }
-
-    fn send(&mut self, server: &Server, request: &mut Request) -> Result<Response, ClientError> {
-        self.credentials.authorize(request);
-        let outcome = self.connection.send_within_rate(server, request, self.options.timeout, self.rate_wait_max);
-        self.has_open_attempt |= request.method != Method::Get && is_left_open(&outcome);
-        let mut response = outcome?;
-        self.server = Some(server.clone());
-        self.has_reached_node = true;
-        if response.status == 200 && !is_from_node(&response) && self.last_fields().has_nosniff {
-            response.ours = self.is_proxy_of_node(server, request);
-        }
-        Ok(response)
-    }
-
-    /// True if `server`, which has answered `request` with another `Server` header, is a proxy in front of nodes.
-    fn is_proxy_of_node(&mut self, server: &Server, request: &Request) -> bool {
-        if self.proxy.as_ref() != Some(server) {
-            let authorization = request.fields.iter().find(|(name, _)| *name == "Authorization");
-            let authorization = authorization.map(|(_, value)| value.as_str());
-            self.proxy = once::has_front_page(server, authorization, self.options.timeout).then(|| server.clone());
-        }
-        self.proxy.is_some()
     }
 }
 

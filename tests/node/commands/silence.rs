@@ -51,8 +51,9 @@ fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
     let silent = listener.local_addr().unwrap();
     let run =
         |line: &str| node.command().input("key,value\nk,1\n").run(&format!("{line} -url {silent},{}", url(&node)));
+    freeze(&node);
     std::thread::scope(|scope| {
-        scope.spawn(|| answer_probe(&listener));
+        scope.spawn(|| answer_probe(&listener, &node));
         run("import -q -timeout 5s").exits(0).says("may still store them");
     });
     // A listener whose queue is full ignores further clients. The import's connection is still in that queue.
@@ -77,15 +78,42 @@ fn commands_find_the_node_that_answers_before_they_send_a_request() {
 }
 
 #[test]
-fn a_node_that_has_not_answered_the_probe_is_still_tried_last() {
+fn a_slow_node_gets_the_write_if_the_next_is_frozen() {
     let dir = scratch();
-    let slow = TcpListener::bind("127.0.0.1:0").unwrap();
-    let line = format!("put -url {},127.0.0.1:{} k v", slow.local_addr().unwrap(), free_port());
+    let [slow, frozen] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let line = format!("put -timeout 1h -url {},{} k v", slow.local_addr().unwrap(), frozen.local_addr().unwrap());
     std::thread::spawn(move || {
-        let _unanswered = slow.accept().unwrap();
-        answer_once(&slow, 200, "json", "OK");
+        let _unanswered = frozen.accept().unwrap();
+        for _probe_and_write in 0..2 {
+            answer_once(&slow, 200, "json", "OK");
+        }
     });
     command(dir.path()).run(&line).exits(0);
+}
+
+#[test]
+fn a_write_is_not_sent_if_no_node_answers() {
+    let dir = scratch();
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("put -timeout 100ms -url 127.0.0.1:{},{} k v", free_port(), frozen.local_addr().unwrap());
+    command(dir.path()).run(&line).exits(3).says("no answer from");
+}
+
+#[test]
+fn a_read_goes_to_the_next_node_if_its_own_falls_silent() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    node.run("put key value").exits(0);
+    for line in ["get key", "scan", "export"] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let urls = format!("{},{}", listener.local_addr().unwrap(), url(&node));
+        freeze(&node);
+        std::thread::scope(|scope| {
+            scope.spawn(|| answer_probe(&listener, &node));
+            // A command that waited for this timeout would outlast the test.
+            assert!(node.run(&format!("{line} -timeout 1h -url {urls}")).exits(0).out().contains("value"));
+        });
+    }
 }
 
 #[test]

@@ -105,6 +105,8 @@ pub(super) struct Holder {
     last_error: Option<String>,
     /// The refusal that a node has given to the current operation, if any.
     refusal: Option<StartError>,
+    /// True if a failed attempt of the current operation may have been applied.
+    may_be_applied: bool,
     has_reached_node: bool,
     /// The version of another holder at the last attempt to acquire, and the pause before the next attempt.
     other_holder: Option<(Option<Version>, Duration)>,
@@ -128,6 +130,7 @@ impl Holder {
             first_sent: None,
             last_error: None,
             refusal: None,
+            may_be_applied: false,
             has_reached_node: false,
             other_holder: None,
             late_grants: 0,
@@ -173,7 +176,7 @@ impl Holder {
             Stage::Acquiring => {
                 let exit = Exit::Signal(number);
                 self.exit = Some(exit);
-                self.finish(now, Ok(exit.code()), now);
+                self.finish(now, Ok(exit.code()), now + self.config.timeout);
             }
             Stage::Running if signal.is_from_keyboard => {
                 self.actions.push(Action::Order(Order::KeyboardSignal(number)));
@@ -197,7 +200,7 @@ impl Holder {
         if self.is_in_flight && is_due(self) {
             let node = &self.config.nodes[self.attempt.node];
             let failure = StartError::new(format!("no answer from {node} in time"), STATUS_HINT);
-            self.on_failure(now, Cause::Unreachable, failure);
+            self.on_failure(now, Cause::Unknown, failure);
         }
         if !self.is_in_flight && is_due(self) {
             self.is_in_flight = true;
@@ -238,6 +241,7 @@ impl Holder {
         self.first_sent = None;
         self.last_error = None;
         self.refusal = None;
+        self.may_be_applied = false;
     }
 
     fn on_reply(&mut self, now: Instant, attempt: Attempt, reply: Reply) {
@@ -328,6 +332,7 @@ impl Holder {
         self.is_in_flight = false;
         self.attempt_due = Some(now);
         self.last_error = Some(failure.error.clone());
+        self.may_be_applied |= cause == Cause::Unknown;
         if !self.attempt.retries.is_multiple_of(node_count) {
             if cause == Cause::Refused {
                 self.refusal = Some(failure);
@@ -347,9 +352,12 @@ impl Holder {
                 let was_held = self.other_holder.is_some() && !is_permanent;
                 let exit = if was_held { NOT_ACQUIRED } else { NOT_DONE };
                 let error = format!("the lock was not acquired: {error}");
-                self.end_operation();
-                self.finish(now, failed(exit, error, &failure.hint), now);
+                if !self.may_be_applied {
+                    self.end_operation();
+                }
+                self.finish(now, failed(exit, error, &failure.hint), now + self.config.timeout);
             }
+            Stage::Finishing { .. } if self.lease.is_none() && !self.may_be_applied => self.exit(),
             Stage::Finishing { give_up_at, .. } if give_up_at <= now => {
                 let warning = format!("the lock may stay taken until its lease ends: {error}");
                 self.actions.push(Action::Warn(warning));

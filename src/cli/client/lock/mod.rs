@@ -80,8 +80,8 @@ impl Lock {
 
 /// Runs the command under the lock, and returns its exit code.
 pub(super) fn lock(lock: &Lock, options: Options) -> Result<u8, StartError> {
-    let client = Client::from_settings(options)?;
-    let options = client.options().clone();
+    let mut client = Client::from_settings(options)?;
+    let options = Options { nodes: client.nodes_by_preference(), ..client.options().clone() };
     let mut credentials = client.into_credentials();
     let inbox = Inbox::new();
     let pool = prepare_process(&inbox, options.nodes.len())?;
@@ -184,7 +184,7 @@ fn exchange(
     match response {
         Ok(response) => Reply::of(attempt.operation, &response, node),
         Err(error) if error.kind == Kind::Unknown => {
-            Reply::Failed(Cause::Unavailable, explain(error, "kvstore status shows the state of the nodes"))
+            Reply::Failed(Cause::Unknown, explain(error, "kvstore status shows the state of the nodes"))
         }
         Err(error) => Reply::Failed(Cause::Unreachable, error.into()),
     }

@@ -7,7 +7,7 @@ use crate::cli::StartError;
 use crate::http::Method;
 use crate::http::client::put_query_value;
 use crate::remote::Request;
-use crate::remote::client::{Error, RequestKind, format_ttl, put_parameter};
+use crate::remote::client::{Error, Kind, RequestKind, format_ttl, put_parameter};
 use crate::remote::connection::Response;
 
 /// The `wait` of the long poll for the lock. Most proxies allow a request to be idle for this long.
@@ -48,7 +48,7 @@ pub(super) enum Reply {
     Unmet(Option<Version>),
     /// The long poll has ended.
     WaitOver,
-    /// The write may or may not have been applied.
+    /// The attempt has not decided the operation.
     Failed(Cause, StartError),
 }
 
@@ -57,8 +57,10 @@ pub(super) enum Reply {
 pub(super) enum Cause {
     /// The request is not known to have reached the node.
     Unreachable,
-    /// The node has not answered, or cannot serve the request at present.
+    /// The node cannot serve the request at present.
     Unavailable,
+    /// The write may have been applied.
+    Unknown,
     /// The node will refuse the request again, for example because of its token.
     Refused,
 }
@@ -117,6 +119,7 @@ impl Reply {
             _ => {}
         }
         let cause = match status {
+            500.. if Error::of_response(response, RequestKind::Write, node).kind == Kind::Unknown => Cause::Unknown,
             408 | 429 | 500 | 502.. => Cause::Unavailable,
             _ => Cause::Refused,
         };

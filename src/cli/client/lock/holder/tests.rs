@@ -139,6 +139,22 @@ fn without_time_to_wait_each_node_is_still_tried_once() {
 }
 
 #[test]
+fn a_waiter_that_gives_up_releases_a_lock_that_it_may_have_taken() {
+    for (wait_seconds, exit) in [(Some(0), 3), (None, 130)] {
+        let mut scenario = Scenario::start(wait_seconds);
+        if wait_seconds.is_none() {
+            scenario.signal(false);
+        }
+        assert_eq!(scenario.fail_everywhere(Cause::Unknown), []);
+        scenario.advance();
+        assert_eq!(scenario.last().sequence, scenario.sent[0].sequence);
+        assert_eq!(scenario.reply(Reply::Applied(version(1))), []);
+        assert_eq!(scenario.last().operation, Operation::Release(version(1)));
+        assert_eq!(exit_code(&scenario.reply(Reply::Applied(version(2)))), exit);
+    }
+}
+
+#[test]
 fn a_waiter_outlasts_an_outage_but_not_a_wrong_address_or_a_refusal() {
     for cause in [Cause::Unreachable, Cause::Refused] {
         assert_eq!(exit_code(&Scenario::start(None).fail_everywhere(cause)), 3);
