@@ -41,7 +41,11 @@ async fn claim(kv: &Client, id: &str) -> Result<Option<Lease>, Error> {
         Ok(Some(Lease { version, valid_until }).filter(|_| Instant::now() < valid_until))
     };
     match claiming.await {
-        Err(Error::ConditionFailed { .. } | Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => Ok(None),
+        Err(Error::ConditionFailed { .. }) => Ok(None),
+        Err(error @ (Error::Unavailable { .. } | Error::UnknownOutcome { .. })) => {
+            eprintln!("the lease was not confirmed: {error}");
+            Ok(None)
+        }
         result => result,
     }
 }

@@ -10,13 +10,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Error;
+use crate::hedge::HedgeBudget;
 use crate::key_queues::{KeyQueues, Place};
 use crate::node::{Node, NodeOptions, lock};
 use crate::patience::Patience;
 use crate::request::{Answer, Request};
 use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF, RetryBudget, pause_after};
 
-/// This also limits the connections to each node.
+/// An overdue request does not count while another node is responsive.
 const CONCURRENT_REQUESTS: usize = 64;
 /// With this many conditional writes of a key under way, the next is waiting at the node when the key becomes free.
 const WRITES_PER_KEY: usize = 8;
@@ -50,6 +51,7 @@ pub(crate) struct Cluster {
     requests: Semaphore,
     patience: Patience,
     budget: Mutex<RetryBudget>,
+    pub(crate) hedges: Mutex<HedgeBudget>,
     rebalanced_at: Mutex<Instant>,
     closing: watch::Sender<()>,
 }
@@ -66,6 +68,7 @@ impl Cluster {
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             patience: Patience::default(),
             budget: Mutex::new(RetryBudget::new(Instant::now())),
+            hedges: Mutex::new(HedgeBudget::new(Instant::now())),
             rebalanced_at: Mutex::new(Instant::now()),
             closing: watch::Sender::new(()),
         })
@@ -98,6 +101,7 @@ impl Cluster {
             )));
         };
         self.rebalance();
+        lock(&self.hedges).count_call();
         let mut call = self.patience.begin_call();
         let result = self.retry(request, timeouts, call.started_at).await;
         call.is_finished = true;
@@ -157,19 +161,36 @@ impl Cluster {
 
     async fn attempt(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
         let time_left = timeouts.retry_for.max(timeouts.timeout).saturating_sub(started_at.elapsed());
-        let Ok(_permits) = timeout(time_left, self.take_turn(request, started_at)).await else {
+        let Ok(permits) = timeout(time_left, self.take_turn(request, started_at)).await else {
             return Err(Error::unavailable("the request has waited too long behind others of this client"));
         };
-        let node = self.best_node();
-        let answers_before = node.health().answers;
-        let mut guard = ProbeIfCancelled { node: &node, answers_before, is_finished: false };
-        let result = node.send(request, timeouts.timeout).await;
-        guard.is_finished = true;
+        let mut permits = Some(permits);
+        let result = self.exchange(request, timeouts.timeout, || permits = None).await;
         if result.as_ref().is_err_and(Error::is_node_failure) {
             self.probe_silent_nodes();
         }
+        result
+    }
+
+    async fn exchange(&self, request: &Request, timeout: Duration, release: impl FnMut()) -> Result<Answer, Error> {
+        let mut node = self.best_node();
+        // A write cannot be repeated once the kernel of a frozen node has taken it, so the node must answer first.
+        while request.is_write && node.health().answers == 0 && self.has_several_nodes() {
+            let probe = Request::probe();
+            let reply = self.ask(node, &probe, timeout, || ()).await?;
+            // A node that is not ready now ranks behind the others, which is all that the result is needed for.
+            reply.read(&probe).await.ok();
+            node = self.best_node();
+        }
+        let reply = self.ask(node, request, timeout, release).await?;
+        let node = Arc::clone(&reply.node);
+        let result = reply.read(request).await;
         self.limit_idle_connections(&node);
         result
+    }
+
+    fn has_several_nodes(&self) -> bool {
+        lock(&self.nodes).len() > 1
     }
 
     fn limit_idle_connections(&self, current: &Arc<Node>) {
@@ -182,9 +203,11 @@ impl Cluster {
     }
 
     pub(crate) fn best_node(&self) -> Arc<Node> {
-        let nodes = lock(&self.nodes);
-        let best = nodes.iter().min_by_key(|node| node.health().rank());
-        Arc::clone(best.expect("a client has a node"))
+        self.best_node_among(|_| true).expect("a client has a node")
+    }
+
+    pub(crate) fn best_node_among(&self, is_eligible: impl Fn(&Arc<Node>) -> bool) -> Option<Arc<Node>> {
+        lock(&self.nodes).iter().filter(|node| is_eligible(node)).min_by_key(|node| node.health().rank()).cloned()
     }
 
     /// Moves to a random node from time to time. Only a watch waits for that task, because it stays with its node.
@@ -204,20 +227,34 @@ impl Cluster {
         Some(tokio::spawn(async move {
             if probe.run(REBALANCE_TIMEOUT).await {
                 node.health().failed_at = None;
+                node.health().overdue_at = None;
                 lock(&cluster.nodes).sort_by_key(|other| !Arc::ptr_eq(other, &node));
             }
         }))
     }
 
-    /// Finds out in the background whether a silent node can take over from one that has just failed.
+    /// Finds out whether a silent or stalled node can take over from one that has just failed or is overdue.
     pub(crate) fn probe_silent_nodes(&self) {
-        for node in lock(&self.nodes).iter() {
+        let nodes = lock(&self.nodes).clone();
+        for node in &nodes {
             let health = node.health();
-            let is_due = health.is_silent && health.failed_at.is_some_and(|time| time.elapsed() > PROBE_INTERVAL);
+            let has_rested = health.failed_at.is_some_and(|time| time.elapsed() > PROBE_INTERVAL);
+            let is_due = if health.is_silent { has_rested } else { health.is_stalled };
             drop(health);
             if is_due {
-                Probe::spawn(node);
+                self.probe(node);
             }
+        }
+    }
+
+    /// Probes a node in the background, unless there is no other to choose.
+    pub(crate) fn probe(&self, node: &Arc<Node>) {
+        // A future may be dropped outside its runtime.
+        if self.has_several_nodes()
+            && let Ok(runtime) = Handle::try_current()
+            && let Some(probe) = Probe::begin(node)
+        {
+            runtime.spawn(probe.run(PROBE_TIMEOUT));
         }
     }
 
@@ -266,40 +303,18 @@ impl Probe {
         if was_probed { None } else { Some(Probe { node: Arc::clone(node) }) }
     }
 
-    fn spawn(node: &Arc<Node>) {
-        // A future may be dropped outside its runtime.
-        if let Ok(runtime) = Handle::try_current()
-            && let Some(probe) = Probe::begin(node)
-        {
-            runtime.spawn(probe.run(PROBE_TIMEOUT));
-        }
-    }
-
     /// Returns true if the node is ready.
     async fn run(self, timeout: Duration) -> bool {
-        self.node.send(&Request::read("/ready"), timeout).await.is_ok()
+        let request = Request::probe();
+        match Arc::clone(&self.node).ask(&request, timeout).await {
+            Ok(reply) => reply.read(&request).await.is_ok(),
+            Err(_) => false,
+        }
     }
 }
 
 impl Drop for Probe {
     fn drop(&mut self) {
         self.node.health().is_probed = false;
-    }
-}
-
-/// Probes a node if an attempt is dropped before the node has answered anything. Otherwise a caller whose own timeout is
-/// shorter than the client's would never get away from a frozen node.
-struct ProbeIfCancelled<'a> {
-    node: &'a Arc<Node>,
-    answers_before: u64,
-    is_finished: bool,
-}
-
-impl Drop for ProbeIfCancelled<'_> {
-    fn drop(&mut self) {
-        let has_answered = self.node.health().answers > self.answers_before;
-        if !self.is_finished && !has_answered {
-            Probe::spawn(self.node);
-        }
     }
 }

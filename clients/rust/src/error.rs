@@ -113,10 +113,12 @@ impl Error {
         if status == 412 {
             return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl"), items };
         }
-        let is_declined_by_node = status == 503 && answer.header("server") == Some("kvstore");
-        let is_unexplained = status >= 500 && code.is_none() && !is_declined_by_node;
-        let is_partial_batch = status >= 500 && body.failed_items.is_some();
-        if is_write && (body.outcome.as_deref() == Some("unknown") || is_unexplained || is_partial_batch) {
+        // A gateway's error may be JSON too, so only an outcome or the `Server` header shows that a node has refused.
+        let is_refusal = match body.outcome.as_deref() {
+            Some(outcome) => outcome == "not_applied" && body.failed_items.is_none(),
+            None => status == 503 && answer.header("server") == Some("kvstore") && !text.contains("outcome: unknown"),
+        };
+        if is_write && status >= 500 && !is_refusal {
             return Error::UnknownOutcome { code, message };
         }
         if matches!(status, 429 | 502 | 503 | 504) {

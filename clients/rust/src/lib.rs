@@ -77,6 +77,8 @@ mod connection;
 mod dial;
 mod endpoint;
 mod error;
+mod health;
+mod hedge;
 mod key_queues;
 mod node;
 mod options;

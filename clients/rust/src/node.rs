@@ -4,21 +4,28 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use hyper::HeaderMap;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue};
+use hyper::{HeaderMap, Response};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::Error;
 use crate::connection::{Connection, within};
 use crate::dial::{Resolver, connect_to_any};
 use crate::endpoint::Endpoint;
+use crate::health::Health;
 use crate::pool::{IDLE_TIMEOUT, Pool};
 use crate::request::{Answer, Request};
 use crate::tls::Tls;
 
 /// Each address of a node has this long to accept a connection, and the TLS handshake as long again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// This many connections to a node may be opening after their callers have left.
+const BACKGROUND_DIALS_MAX: usize = 64;
 
 /// What all nodes of a client have in common.
 pub(crate) struct NodeOptions {
@@ -56,26 +63,35 @@ pub(crate) struct Node {
     headers: HeaderMap,
     health: Mutex<Health>,
     resolver: Resolver,
+    background_dials: Arc<Semaphore>,
     pub(crate) pool: Pool,
 }
 
-#[derive(Default)]
-pub(crate) struct Health {
-    pub(crate) answers: u64,
-    pub(crate) failed_at: Option<Instant>,
-    /// A request has got no answer, and neither has any since.
-    pub(crate) is_silent: bool,
-    /// A request to `/ready` is under way.
-    pub(crate) is_probed: bool,
-    /// Why the last attempt to connect has rejected the node's certificate, if it has.
-    pub(crate) certificate_error: Option<Error>,
+/// The head of a response, and the connection on which its body follows.
+pub(crate) struct Reply {
+    pub(crate) node: Arc<Node>,
+    pub(crate) connection: Connection,
+    pub(crate) response: Response<Incoming>,
+    /// What is left of the request's timeout.
+    time_left: Duration,
 }
 
-impl Health {
-    /// The node with the lowest rank is the best.
-    pub(crate) fn rank(&self) -> (bool, bool, Option<Instant>) {
-        let may_be_frozen = self.is_silent || self.is_probed;
-        (self.is_silent, may_be_frozen, self.failed_at)
+impl Reply {
+    /// Reads the body, and returns the connection to the pool. Any status but 200 is an error.
+    pub(crate) async fn read(self, request: &Request) -> Result<Answer, Error> {
+        let Reply { node, mut connection, response, time_left } = self;
+        let answers_before = node.health().answers;
+        let result = within(time_left, connection.read_answer(response)).await;
+        let answer = result.map_err(|cause| node.no_answer(cause, request.is_write, Some(answers_before)))?;
+        node.pool.put(connection);
+        if answer.status == 200 {
+            return Ok(answer);
+        }
+        let error = Error::from_answer(&answer, request.is_write);
+        if error.is_node_failure() {
+            node.mark_failed();
+        }
+        Err(error)
     }
 }
 
@@ -89,6 +105,7 @@ impl Node {
             headers,
             health: Mutex::default(),
             resolver: Resolver::default(),
+            background_dials: Arc::new(Semaphore::new(BACKGROUND_DIALS_MAX)),
             pool: Pool::new(IDLE_TIMEOUT),
         })
     }
@@ -101,44 +118,20 @@ impl Node {
         lock(&self.health)
     }
 
-    pub(crate) async fn send(&self, request: &Request, timeout: Duration) -> Result<Answer, Error> {
+    /// Sends a request, and waits for the head of its response.
+    pub(crate) async fn ask(self: Arc<Self>, request: &Request, timeout: Duration) -> Result<Reply, Error> {
         let http = request.to_http(&self.headers)?;
         let mut connection = match self.pool.take() {
             Some(connection) => connection,
             None => self.connect(timeout).await?,
         };
-        let exchange = async {
-            let response = connection.send(http).await?;
-            connection.read_answer(response).await
-        };
         let answers_before = self.health().answers;
-        let result = within(timeout, exchange).await;
+        let sent_at = Instant::now();
+        let result = within(timeout, connection.send(http)).await;
         let may_have_written = request.is_write && connection.has_open_request();
-        let answer = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
-        self.mark_answered();
-        self.pool.put(connection);
-        if answer.status == 200 {
-            return Ok(answer);
-        }
-        let error = Error::from_answer(&answer, request.is_write);
-        if error.is_node_failure() {
-            self.mark_failed();
-        }
-        Err(error)
-    }
-
-    /// Sends a read on a connection of its own, and leaves the body of the response to the caller.
-    pub(crate) async fn stream(&self, request: &Request, timeout: Duration) -> Result<(Connection, Incoming), Error> {
-        let http = request.to_http(&self.headers)?;
-        let no_answer = |cause| self.no_answer(cause, false, None);
-        let mut connection = self.connect(timeout).await?;
-        let response = within(timeout, connection.send(http)).await.map_err(no_answer)?;
-        self.mark_answered();
-        if response.status() == 200 {
-            return Ok((connection, response.into_body()));
-        }
-        let answer = within(timeout, connection.read_answer(response)).await.map_err(no_answer)?;
-        Err(Error::from_answer(&answer, false))
+        let response = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
+        self.health().record_answer();
+        Ok(Reply { node: self, connection, response, time_left: timeout.saturating_sub(sent_at.elapsed()) })
     }
 
     /// Ranks the node behind those that have failed before.
@@ -148,6 +141,10 @@ impl Node {
 
     /// Records that a request has got no answer, and returns the error for it.
     pub(crate) fn no_answer(&self, cause: io::Error, may_have_written: bool, answers_before: Option<u64>) -> Error {
+        // After a reboot of the node's host, each idle connection would fail a write. One timeout is no sign of that.
+        if cause.kind() != io::ErrorKind::TimedOut || self.health().is_silent {
+            self.pool.clear();
+        }
         self.mark_unanswered(&cause, answers_before);
         let mut message = format!("no answer from {}: {cause}", self.name());
         if let Some(source) = std::error::Error::source(&cause) {
@@ -165,26 +162,19 @@ impl Node {
             return;
         }
         self.health().is_silent = true;
-        // After a reboot of the node's host, each idle connection would fail a write.
-        self.pool.clear();
     }
 
-    fn mark_answered(&self) {
-        let mut health = self.health();
-        health.answers += 1;
-        health.is_silent = false;
-        health.certificate_error = None;
+    async fn open_connection(self: Arc<Self>) -> io::Result<Connection> {
+        let addresses = self.resolver.resolve(&self.endpoint).await?;
+        let tcp = connect_to_any(addresses, CONNECT_TIMEOUT).await?;
+        within(CONNECT_TIMEOUT, Connection::open(tcp, &self.endpoint, self.tls.as_ref())).await
     }
 
-    async fn connect(&self, timeout: Duration) -> Result<Connection, Error> {
-        // Without the box, the state of a TLS handshake would enlarge the future of every call.
-        let opening = Box::pin(async {
-            let addresses = self.resolver.resolve(&self.endpoint).await?;
-            let tcp = connect_to_any(addresses, CONNECT_TIMEOUT).await?;
-            within(CONNECT_TIMEOUT, Connection::open(tcp, &self.endpoint, self.tls.as_ref())).await
-        });
+    async fn connect(self: &Arc<Self>, timeout: Duration) -> Result<Connection, Error> {
+        let opening = Some(Arc::clone(self).open_connection().boxed());
+        let dial = Dial { node: Arc::clone(self), runtime: Handle::current(), opening };
         let answers_before = self.health().answers;
-        let cause = match within(timeout, opening).await {
+        let cause = match within(timeout, dial.finish()).await {
             Ok(connection) => return Ok(connection),
             Err(cause) => cause,
         };
@@ -195,6 +185,38 @@ impl Node {
         self.mark_unanswered(&cause, Some(answers_before));
         self.health().certificate_error = is_untrusted.then(|| error.clone());
         Err(error)
+    }
+}
+
+/// A connection that is being opened. If its caller leaves, it is finished in the background and joins the pool.
+/// Otherwise, callers whose deadline is shorter than a handshake would never get a connection.
+struct Dial {
+    node: Arc<Node>,
+    runtime: Handle,
+    opening: Option<BoxFuture<'static, io::Result<Connection>>>,
+}
+
+impl Dial {
+    async fn finish(mut self) -> io::Result<Connection> {
+        let result = self.opening.as_mut().expect("a dial is finished only once").await;
+        self.opening = None;
+        result
+    }
+}
+
+impl Drop for Dial {
+    fn drop(&mut self) {
+        if let Some(opening) = self.opening.take()
+            && let Ok(permit) = Arc::clone(&self.node.background_dials).try_acquire_owned()
+        {
+            let node = Arc::clone(&self.node);
+            self.runtime.spawn(async move {
+                if let Ok(connection) = opening.await {
+                    node.pool.put(connection);
+                }
+                drop(permit);
+            });
+        }
     }
 }
 

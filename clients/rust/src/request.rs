@@ -29,6 +29,18 @@ impl Request {
         Request { path, is_write: true, ..Request::default() }
     }
 
+    pub(crate) fn probe() -> Request {
+        Request::read("/ready")
+    }
+
+    pub(crate) fn is_probe(&self) -> bool {
+        self.path == "/ready"
+    }
+
+    pub(crate) fn is_watch(&self) -> bool {
+        self.path == "/watch"
+    }
+
     pub(crate) fn is_transaction(&self) -> bool {
         self.path == "/txn"
     }

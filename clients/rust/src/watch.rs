@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::cluster::Cluster;
 use crate::connection::{Connection, within};
-use crate::node::Node;
+use crate::node::{Node, Reply};
 use crate::options::encode_duration;
 use crate::request::Request;
 use crate::retry::{LONGEST_BACKOFF, pause_after};
@@ -128,11 +128,9 @@ impl Follower {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
             }
-            let node = self.choose_node().await;
-            match self.read_line(&node).await {
+            match self.read_line().await {
                 Ok(line) => self.queue_events(line)?,
                 Err(error) if error.is_unavailable() => {
-                    node.mark_failed();
                     self.cluster.check_certificates()?;
                     self.cluster.probe_silent_nodes();
                     self.pause = pause_after(&error, &self.cluster.best_node(), LONGEST_BACKOFF);
@@ -143,27 +141,31 @@ impl Follower {
         }
     }
 
-    async fn choose_node(&mut self) -> Arc<Node> {
-        if let Some(lines) = &self.lines {
-            return Arc::clone(&lines.node);
-        }
+    async fn connect(&mut self) -> Result<Lines, Error> {
         tokio::time::sleep(self.pause).await;
         if let Some(task) = self.cluster.rebalance() {
             // If the task is cancelled, the client stays with its node.
             task.await.ok();
         }
-        self.cluster.best_node()
+        let request = self.request.clone().with("heartbeat", "1s");
+        let reply = self.cluster.ask(self.cluster.best_node(), &request, SILENCE_MAX, || ()).await?;
+        if reply.response.status() != 200 {
+            return Err(reply.read(&request).await.err().expect("any other status is an error"));
+        }
+        let Reply { node, connection, response, .. } = reply;
+        Ok(Lines { node, connection, body: response.into_body(), buffer: Vec::new(), start: 0 })
     }
 
     /// Connects if necessary, and drops the connection after an error.
-    async fn read_line(&mut self, node: &Arc<Node>) -> Result<Line, Error> {
+    async fn read_line(&mut self) -> Result<Line, Error> {
         let mut lines = match self.lines.take() {
             Some(lines) => lines,
-            None => Lines::open(node, &self.request).await?,
+            None => self.connect().await?,
         };
         let line: Line = serde_json::from_slice(lines.next().await?).map_err(Error::decode)?;
         if line.error.is_some() {
-            let message = format!("{}: {}", node.name(), line.message);
+            lines.node.mark_failed();
+            let message = format!("{}: {}", lines.node.name(), line.message);
             return Err(Error::Unavailable { code: line.error, message, retry_after: None });
         }
         self.lines = Some(lines);
@@ -201,11 +203,6 @@ struct Lines {
 }
 
 impl Lines {
-    async fn open(node: &Arc<Node>, request: &Request) -> Result<Lines, Error> {
-        let (connection, body) = node.stream(&request.clone().with("heartbeat", "1s"), SILENCE_MAX).await?;
-        Ok(Lines { node: Arc::clone(node), connection, body, buffer: Vec::new(), start: 0 })
-    }
-
     /// Returns the next whole line, or an error when the stream ends.
     async fn next(&mut self) -> Result<&[u8], Error> {
         let mut searched = self.start;
@@ -221,6 +218,7 @@ impl Lines {
             let reading = within(SILENCE_MAX, self.connection.read(&mut self.body, &mut self.buffer));
             let has_more = reading.await.map_err(|cause| self.node.no_answer(cause, false, None))?;
             if !has_more {
+                self.node.mark_failed();
                 return Err(Error::unavailable(format!("the stream from {} has ended", self.node.name())));
             }
         }

@@ -34,18 +34,18 @@ async fn receive(listener: &TcpListener) -> TestResult<TcpStream> {
 async fn a_dropped_write_is_reset_and_the_next_call_avoids_its_node() -> TestResult {
     let (first, first_address) = listen().await?;
     let (second, second_address) = listen().await?;
-    let kv = Client::builder([first_address, second_address]).max_calls(1).build()?;
+    let kv = Client::builder([&first_address]).max_calls(1).build()?;
     let write = tokio::spawn(kv.delete("a").into_future());
-    let (mut frozen, healthy) = tokio::select! {
-        socket = receive(&first) => (socket?, &second),
-        socket = receive(&second) => (socket?, &first),
-    };
+    let mut frozen = receive(&first).await?;
+    kv.set_nodes([first_address, second_address])?;
     assert!(kv.get("a").await.unwrap_err().to_string().contains("max_calls"));
     write.abort();
     assert_eq!(frozen.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
 
     let write = tokio::spawn(kv.delete("a").into_future());
-    receive(healthy).await?.write_all(OK).await?;
+    for _probe_and_write in 0..2 {
+        receive(&second).await?.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n").await?;
+    }
     Ok(write.await??)
 }
 

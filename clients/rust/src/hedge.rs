@@ -1,0 +1,163 @@
+//! Waits for the head of a response, and sends a read to further nodes while it is overdue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use crate::Error;
+use crate::cluster::Cluster;
+use crate::node::{Node, Reply, lock};
+use crate::request::Request;
+
+/// A call is overdue if the head of its response has not come within this time, which includes connecting.
+const OVERDUE_AFTER: Duration = Duration::from_millis(300);
+const HEDGE_BURST: f64 = 100.0;
+const HEDGES_PER_CALL: f64 = 0.02;
+const HEDGES_PER_SECOND: f64 = 1.0;
+
+impl Cluster {
+    /// Sends a request to `first`, and returns the first reply of any node. The other connections are reset.
+    ///
+    /// `release` is called while the request is overdue and another node could serve the calls that wait behind it.
+    pub(crate) async fn ask(
+        &self,
+        first: Arc<Node>,
+        request: &Request,
+        timeout: Duration,
+        mut release: impl FnMut(),
+    ) -> Result<Reply, Error> {
+        let mut attempts = Vec::new();
+        let mut replies = FuturesUnordered::new();
+        let mut next = Some(first);
+        loop {
+            if let Some(node) = next {
+                let index = attempts.len();
+                attempts.push(Attempt::begin(self, &node));
+                replies.push(async move { (index, node.ask(request, timeout).await) });
+            }
+            if let Ok(Some((index, result))) = tokio::time::timeout(OVERDUE_AFTER, replies.next()).await {
+                attempts[index].finish(result.is_ok());
+                if result.is_ok() || replies.is_empty() {
+                    return result;
+                }
+            } else if !request.is_watch() {
+                for attempt in attempts.iter_mut().filter(|attempt| !attempt.is_finished) {
+                    attempt.mark_overdue();
+                }
+                self.probe_silent_nodes();
+                if self.best_node().health().is_responsive() {
+                    release();
+                }
+            }
+            next = self.node_for_hedge(request, &attempts);
+        }
+    }
+
+    fn node_for_hedge(&self, request: &Request, attempts: &[Attempt<'_>]) -> Option<Arc<Node>> {
+        if request.is_write {
+            return None;
+        }
+        let node = self.best_node_among(|node| attempts.iter().all(|attempt| !Arc::ptr_eq(&attempt.node, node)))?;
+        // Writes wait for a probe, and it costs a node almost nothing.
+        (request.is_probe() || lock(&self.hedges).take(Instant::now())).then_some(node)
+    }
+}
+
+/// A request that waits for one node. It keeps the node's health up to date, also if its future is dropped.
+struct Attempt<'a> {
+    cluster: &'a Cluster,
+    node: Arc<Node>,
+    /// The number of the node's answers when this attempt began, or was last found overdue.
+    answers_seen: u64,
+    is_overdue: bool,
+    is_finished: bool,
+}
+
+impl<'a> Attempt<'a> {
+    fn begin(cluster: &'a Cluster, node: &Arc<Node>) -> Attempt<'a> {
+        let answers_seen = node.health().answers;
+        Attempt { cluster, node: Arc::clone(node), answers_seen, is_overdue: false, is_finished: false }
+    }
+
+    fn mark_overdue(&mut self) {
+        let mut health = self.node.health();
+        if !self.is_overdue {
+            self.is_overdue = true;
+            health.overdue_calls += 1;
+            health.overdue_at = Some(Instant::now());
+        }
+        health.is_stalled |= health.answers == self.answers_seen;
+        self.answers_seen = health.answers;
+    }
+
+    fn finish(&mut self, is_answered: bool) {
+        self.is_finished = true;
+        if self.is_overdue {
+            let mut health = self.node.health();
+            health.overdue_calls -= 1;
+            health.is_stalled |= !is_answered;
+        }
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.is_finished {
+            return;
+        }
+        self.finish(false);
+        // Without a probe, callers that give up before their calls are overdue would never leave a frozen node.
+        let has_answered = self.node.health().answers > self.answers_seen;
+        if !self.is_overdue && !has_answered {
+            self.cluster.probe(&self.node);
+        }
+    }
+}
+
+/// A token bucket that keeps hedges from adding to an overload.
+pub(crate) struct HedgeBudget {
+    tokens: f64,
+    filled_at: Instant,
+}
+
+impl HedgeBudget {
+    pub(crate) fn new(now: Instant) -> HedgeBudget {
+        HedgeBudget { tokens: HEDGE_BURST, filled_at: now }
+    }
+
+    pub(crate) fn count_call(&mut self) {
+        self.tokens += HEDGES_PER_CALL;
+    }
+
+    fn take(&mut self, now: Instant) -> bool {
+        let earned = (now - self.filled_at).as_secs_f64() * HEDGES_PER_SECOND;
+        self.tokens = HEDGE_BURST.min(self.tokens + earned);
+        self.filled_at = now;
+        if self.tokens < 1.0 {
+            return false;
+        }
+        self.tokens -= 1.0;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_grows_with_calls_and_time_up_to_its_limit() {
+        let start = Instant::now();
+        let mut budget = HedgeBudget::new(start);
+        for (calls, seconds, allowed) in [(1000, 0, 100), (0, 0, 0), (160, 0, 3), (0, 2, 2), (0, 1000, 100)] {
+            for _ in 0..calls {
+                budget.count_call();
+            }
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!((0..200).filter(|_| budget.take(now)).count(), allowed);
+        }
+    }
+}
