@@ -113,10 +113,12 @@ impl Error {
         if status == 412 {
             return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl"), items };
         }
-        // A gateway's error may be JSON too, so only an outcome or the `Server` header shows that a node has refused.
+        // A gateway's error may be JSON too, so a node's refusal must have an outcome, or be its plain 503.
+        let is_plain_503 =
+            status == 503 && answer.header("server") == Some("kvstore") && !answer.body.starts_with(b"{");
         let is_refusal = match body.outcome.as_deref() {
             Some(outcome) => outcome == "not_applied" && body.failed_items.is_none(),
-            None => status == 503 && answer.header("server") == Some("kvstore") && !text.contains("outcome: unknown"),
+            None => is_plain_503 && !text.contains("outcome: unknown"),
         };
         if is_write && status >= 500 && !is_refusal {
             return Error::UnknownOutcome { code, message };

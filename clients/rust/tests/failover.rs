@@ -184,7 +184,7 @@ async fn after_a_5xx_a_write_is_repeated_only_if_a_node_has_refused_it() -> Test
         // A proxy has removed the request's `Accept` header.
         (|_| response("503 Unavailable\r\nServer: kvstore", "it may have been stored; outcome: unknown"), false),
         (|_| response("503 Unavailable\r\nServer: kvstore", "too many connections"), true),
-        (|_| response("503 Unavailable\r\nServer: kvstore", r#"{"error":"bad_body"}"#), true),
+        (|_| response("503 Unavailable\r\nServer: kvstore", r#"{"error":"Service Unavailable"}"#), false),
         (|_| response("503 Unavailable", r#"{"error":"stopping","outcome":"not_applied"}"#), true),
     ];
     for (script, is_repeated) in cases {

@@ -71,7 +71,8 @@ impl Error {
         let status = response.status;
         let is_failed_write = status >= 500 && request != RequestKind::Read;
         // A gateway's error may have a field `error` too, which must not pass for a node's refusal of a write.
-        let is_node_error = body["error"].is_string() && (!is_failed_write || body["outcome"].is_string());
+        let is_explained = body["outcome"].is_string() || is_refusal(response, &body);
+        let is_node_error = body["error"].is_string() && (!is_failed_write || is_explained);
         if !is_node_error && !is_from_node(response) {
             // A proxy may have forwarded the write and then lost the response.
             let may_be_applied = request != RequestKind::Read && !(400..500).contains(&status);
@@ -138,13 +139,16 @@ pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
     kind == RequestKind::Read || is_refusal(response, &json) && !is_partly_done
 }
 
-/// True if a node says that it has not applied a failed write. Without an `outcome`, the `Server` header must show that
-/// it is the node who answers. The error is plain text if a proxy has removed the request's `Accept` header.
+/// True if a `5xx` is a node's refusal, so that the write was not applied.
 fn is_refusal(response: &Response, body: &Value) -> bool {
-    match body["outcome"].as_str() {
-        Some(outcome) => outcome == "not_applied",
-        None => response.ours && memchr::memmem::find(&response.body, b"outcome: unknown").is_none(),
+    if let Some(outcome) = body["outcome"].as_str() {
+        return outcome == "not_applied";
     }
+    // Every error is plain text if a proxy has removed the request's `Accept` header.
+    let says_unknown = memchr::memmem::find(&response.body, b"outcome: unknown").is_some();
+    let is_plain_503 = response.status == 503 && body.is_null() && !says_unknown;
+    let is_failed_backup = body["error"] == "backup_failed" || body["error"] == "disk_full";
+    response.ours && is_plain_503 || is_failed_backup
 }
 
 /// True if this client or a proxy has stopped waiting for a node, which may still begin the request.
@@ -189,6 +193,7 @@ mod tests {
             (504, false, r#"{"error":"Gateway Timeout"}"#.to_owned(), write, Kind::Unknown),
             (503, false, error_body("stopping", "not_applied"), write, Kind::NotDone),
             (503, true, "it may have been stored; outcome: unknown".to_owned(), write, Kind::Unknown),
+            (503, true, r#"{"error":"Service Unavailable"}"#.to_owned(), write, Kind::Unknown),
             (507, true, r#"{"error":"disk_full"}"#.to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), read, Kind::NotDone),
