@@ -104,6 +104,14 @@ fn the_python_and_node_clients_are_not_misled_by_gateways() {
 
 #[test]
 #[ignore = "long run"]
+fn the_rust_client_avoids_a_silent_node_and_is_not_misled_by_gateways() {
+    for group in ["silence", "gateways"] {
+        run_scenarios(group, &["rust"], &[]);
+    }
+}
+
+#[test]
+#[ignore = "long run"]
 fn all_clients_outlast_restarts_freezes_and_kills() {
     run_scenarios("faults", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
 }
