@@ -567,7 +567,7 @@ class _Cluster:
     def _node_for_write(self, timeout: float) -> "_Node":
         """Returns the best node if it is known to answer. Otherwise, it probes one node after the other."""
         untried = self._ranked_nodes()
-        if len(untried) == 1 or untried[0].is_answering():
+        if len(untried) == 1 or self._is_answering(untried[0]):
             return untried[0]
         with self._race(self._probe, timeout) as race:
             while untried or race.exchanges:
@@ -576,12 +576,20 @@ class _Cluster:
                 winner = race.wait()
                 # A node that is not ready may still serve the write, so it is the last resort.
                 if winner or not untried:
-                    answering = [node for node in self._ranked_nodes() if node.is_answering()]
+                    answering = [node for node in self._ranked_nodes() if self._is_answering(node)]
                     if answering:
                         return answering[0]
                 if winner:
                     return winner.node
             raise race.failure
+
+    def _is_answering(self, node: "_Node") -> bool:
+        """Says whether a node can be given a write without a probe.
+
+        While any call is overdue, only a recent answer counts: that call may wait for this node, even at another one.
+        """
+        is_in_doubt = node.is_quiet() and any(other.is_overdue() for other in self._nodes)
+        return node.has_answered() and not node.is_silent and not is_in_doubt
 
     @contextmanager
     def _race(self, request: _Request, timeout: float) -> Iterator["_Race"]:
@@ -900,6 +908,7 @@ class _Exchange:
         self._deadline = self._began_at + timeout
         self._has_ended = False
         self.connection = node.take_connection()
+        self._is_first = not self.connection.is_open
 
     def wake_at(self) -> float:
         return min(self._deadline, self.connection.wake_at())
@@ -957,7 +966,7 @@ class _Exchange:
 
     def _fail(self, error: Exception) -> Error:
         self.node.mark_unanswered(error)
-        self._end(keeps_connection=isinstance(error, TimeoutError))
+        self._end(is_out_of_time=time.monotonic() >= self._deadline)
         if not self.was_sent:
             self.node.certificate_error = error if isinstance(error, ssl.SSLCertVerificationError) else None
             return Unavailable(f"cannot connect to {self.node.name}: {error}")
@@ -972,16 +981,15 @@ class _Exchange:
         # Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
         if is_overdue or (is_interrupted and self.node.is_quiet()):
             self.node.mark_silent()
-        self._end(keeps_connection=True)
+        self._end(is_out_of_time=is_interrupted)
 
-    def _end(self, keeps_connection: bool) -> None:
+    def _end(self, is_out_of_time: bool) -> None:
         self._has_ended = True
         self.node.pending.pop(self, None)
-        # The next call goes on with a connection that is not open yet, or callers in a hurry would never get one.
-        if keeps_connection and not self.was_sent and self.connection.is_reusable():
-            self.node.keep_idle(self.connection)
-        else:
-            self.connection.reset()
+        self.connection.reset()
+        # The callers' time may suffice for a request, but not for connecting as well.
+        if is_out_of_time and self._is_first:
+            self.node.open_spare()
 
 
 class _Connection:
@@ -998,7 +1006,7 @@ class _Connection:
         self._sockets: list[socket.socket] = []
         self._event = selectors.EVENT_WRITE
         self._is_connected = False
-        self._is_open = False
+        self.is_open = False
         self._has_responded = False
         # When the last address was tried, the handshake began, or a request was sent.
         self._active_at = time.monotonic()
@@ -1010,7 +1018,7 @@ class _Connection:
 
     def wake_at(self) -> float:
         """Returns when the next step is due even without an event."""
-        if self._is_open:
+        if self.is_open:
             return math.inf
         return self._active_at + (NEXT_ADDRESS_SECONDS if self._addresses else CONNECT_SECONDS)
 
@@ -1018,14 +1026,14 @@ class _Connection:
         """Goes on connecting, and returns whether a request can be sent."""
         if not self._is_connected:
             self._connect()
-        if self._is_connected and not self._is_open:
+        if self._is_connected and not self.is_open:
             with self._until_blocked(selectors.EVENT_READ):
                 if isinstance(self._sockets[0], ssl.SSLSocket):
                     self._sockets[0].do_handshake()
-                self._is_open = True
-        if not self._is_open and not self._addresses and time.monotonic() >= self.wake_at():
+                self.is_open = True
+        if not self.is_open and not self._addresses and time.monotonic() >= self.wake_at():
             raise _timed_out()
-        return self._is_open
+        return self.is_open
 
     def _connect(self) -> None:
         if self._addresses is None:
@@ -1141,12 +1149,15 @@ class _Connection:
         return self._pid != os.getpid()
 
     def is_reusable(self) -> bool:
-        if self.is_inherited() or self._received or not self._sockets or self._sockets[0].fileno() < 0:
+        if self.is_inherited() or self._received or time.monotonic() > self._active_at + IDLE_SECONDS:
             return False
-        if time.monotonic() >= self._active_at + (IDLE_SECONDS if self._is_open else CONNECT_SECONDS):
+        # The node may have closed the connection. A write sent there would have an unknown outcome.
+        try:
+            return self._receive(1) is None
+        except OSError as error:
+            if _is_callers_timeout(error):
+                raise
             return False
-        # An idle connection is readable if the node has closed it. A write sent there would have an unknown outcome.
-        return not self._is_open or not _ready([(self._sockets[0], selectors.EVENT_READ)], 0)
 
     def interrupt(self) -> None:
         """Wakes the thread that reads from the connection."""
@@ -1215,6 +1226,7 @@ class _Node:
         self._port = url.port or (443 if is_https else 80)
         self._tls = _Tls(tls) if is_https else None
         self._is_retired = False
+        self._is_opening_spare = False
         self.idle: deque[_Connection] = deque()
         # The start of each exchange that waits for the head of its response.
         self.pending: dict[_Exchange, float] = {}
@@ -1234,6 +1246,7 @@ class _Node:
     def forget_parent(self) -> None:
         """Forgets the exchanges of the parent process, and that the node has answered it, perhaps long ago."""
         self.pending = {}
+        self._is_opening_spare = False
         self.answered_at = -math.inf
 
     def has_answered(self) -> bool:
@@ -1245,10 +1258,6 @@ class _Node:
 
     def is_quiet(self) -> bool:
         return time.monotonic() >= self.answered_at + OVERDUE_SECONDS
-
-    def is_answering(self) -> bool:
-        """Says whether the node can be given a write. An overloaded one has overdue calls, but answers others."""
-        return self.has_answered() and not self.is_silent and not (self.is_quiet() and self.is_overdue())
 
     def mark_answered(self) -> None:
         self.answered_at = time.monotonic()
@@ -1273,6 +1282,25 @@ class _Node:
 
     def take_connection(self) -> _Connection:
         return self._take_idle() or _Connection(self._host, self._port, self._tls)
+
+    def open_spare(self) -> None:
+        """Opens a connection in the background, unless one is idle or being opened."""
+        if not self.idle and not self._is_opening_spare:
+            self._is_opening_spare = True
+            # No thread can start while the interpreter exits.
+            with suppress(RuntimeError):
+                threading.Thread(target=self._connect_spare, daemon=True).start()
+
+    def _connect_spare(self) -> None:
+        connection = _Connection(self._host, self._port, self._tls)
+        try:
+            while not connection.open():
+                _ready(connection.awaited(), connection.wake_at() - time.monotonic())
+            self.keep_idle(connection)
+        except OSError:
+            connection.close()
+        finally:
+            self._is_opening_spare = False
 
     def _take_idle(self) -> _Connection | None:
         while True:

@@ -294,10 +294,10 @@ export class Cluster {
   async #write(request, timeoutMs, onOverdue, mayMove = true) {
     await poolsAreCurrent();
     let node = this.bestNode();
-    if (this.#nodes.length > 1 && !node.isAnswering) {
+    if (this.#nodes.length > 1 && !this.#isAnswering(node)) {
       const probed = await this.#probeInTurn(timeoutMs, request.signal);
       await poolsAreCurrent();
-      node = this.#rankedNodes().find((other) => other.isAnswering) ?? probed;
+      node = this.#rankedNodes().find((other) => this.#isAnswering(other)) ?? probed;
     }
     const race = new Race(request, timeoutMs);
     const exchange = race.add(node);
@@ -315,6 +315,16 @@ export class Cluster {
   }
 
   /**
+   * Says whether a node can be given a write without a probe. While any call is overdue, only a recent answer counts:
+   * that call may wait for this node, even at another one.
+   * @param {Node} node
+   */
+  #isAnswering(node) {
+    const isInDoubt = node.isQuiet && this.#nodes.some((other) => other.isOverdue);
+    return node.hasAnswered && !node.isSilent && !isInDoubt;
+  }
+
+  /**
    * Probes one node after the other, and returns one that has answered.
    * @param {number} timeoutMs @param {AbortSignal | undefined} signal
    */
@@ -326,7 +336,7 @@ export class Cluster {
         untried.splice(0, 1).forEach((node) => race.add(node));
         const winner = await race.wait();
         // A node that is not ready may still serve the write, so it is the last resort.
-        const node = winner?.node ?? (untried.length === 0 && this.#nodes.find((other) => other.isAnswering));
+        const node = winner?.node ?? (untried.length === 0 && this.#nodes.find((other) => this.#isAnswering(other)));
         if (node) {
           return node;
         }

@@ -152,6 +152,11 @@ export class Exchange {
   #failure(cause) {
     const { isWrite, signal } = this.#request;
     const mayHaveWritten = isWrite && this.socket !== undefined && !this.node.pool.isConnectError(cause);
+    // The callers' time may suffice for a request, but not for connecting as well.
+    const isOutOfTime = signal?.aborted || cause instanceof Timeout;
+    if (isOutOfTime && this.socket && !this.#outgoing.reusedSocket && !this.hasHead) {
+      this.node.pool.openSpare();
+    }
     if (signal?.aborted) {
       // Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
       if (!this.hasHead && this.node.isQuiet) {

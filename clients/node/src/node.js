@@ -40,11 +40,6 @@ export class Node {
     return performance.now() >= this.#answeredAt + OVERDUE_MS;
   }
 
-  /** Whether the node can be given a write. An overloaded one has overdue calls, but answers others. */
-  get isAnswering() {
-    return this.hasAnswered && !this.isSilent && !(this.isOverdue && this.isQuiet);
-  }
-
   /**
    * Returns a negative number if this node is to be tried before the other.
    * @param {Node} other

@@ -31,10 +31,11 @@ export class Pool {
   /** @type {WeakSet<Error>} */
   #connectErrors = new WeakSet();
   /**
-   * The connections whose requests were given up before they were open. The agent takes none without a request.
+   * The connections that were opened in the background. The agent takes none without a request.
    * @type {Set<net.Socket>}
    */
   #spares = new Set();
+  #isOpeningSpare = false;
   /**
    * Connections share the lookup that is under way. One that is slower than the timeout thus serves a retry.
    * @type {Promise<dns.LookupAddress[]> | undefined}
@@ -111,9 +112,19 @@ export class Pool {
     return this.#connectErrors.has(error);
   }
 
+  /** Opens a connection in the background, unless one is idle or being opened. */
+  async openSpare() {
+    if (this.#isOpeningSpare || this.idle.length > 0) {
+      return;
+    }
+    this.#isOpeningSpare = true;
+    // The next request reports an error that lasts.
+    await this.#connect().then((socket) => this.#keepSpare(socket), () => {});
+    this.#isOpeningSpare = false;
+  }
+
   /**
-   * Returns a connection for a request. If that is given up meanwhile, the connection is finished and kept, or callers
-   * in a hurry would never get one.
+   * Returns a connection for a request. If that is given up meanwhile, the connection is finished and kept.
    * @param {(() => boolean) | undefined} isWanted
    */
   async #connectFor(isWanted) {
@@ -127,13 +138,18 @@ export class Pool {
     if (isWanted?.() !== false) {
       return socket;
     }
+    this.#keepSpare(socket);
+    throw new Error("the request was given up");
+  }
+
+  /** @param {net.Socket} socket */
+  #keepSpare(socket) {
     ENDINGS.forEach((event) => socket.on(event, destroy));
     this.#spares.add(socket.setTimeout(IDLE_MS).unref());
     socket.once("close", () => this.#spares.delete(socket));
     if (this.#agent.maxFreeSockets === 0) {
       socket.destroy();
     }
-    throw new Error("the request was given up");
   }
 
   /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */

@@ -420,6 +420,13 @@ test("a connection whose caller has left is finished, and serves the next call",
   assert.equal(sockets.length, 1);
 });
 
+test("a connection is opened for callers who have no time to connect and to get an answer", async (t) => {
+  const controller = new AbortController();
+  const server = await stub(t, () => controller.abort());
+  await assert.rejects(new Client([server.name]).get("a", { signal: controller.signal }), { name: "AbortError" });
+  await once(server, "connection");
+});
+
 test("only gets with the same options are merged", async (t) => {
   const paths = recordPaths(t);
   const other = () => kv.withOptions({ consistency: "one" });

@@ -16,7 +16,7 @@ from unittest import mock
 
 import kvstore
 from kvstore import Client, Row, Unavailable, UnknownOutcome
-from servers import Relay, down, running, silent, stub, unreachable
+from servers import Relay, down, running, silent, stub, stubs, unreachable
 
 NODE = os.environ["NODE"]
 TOKEN = os.environ["CLIENT_TOKEN"]
@@ -151,7 +151,7 @@ class PythonClient(unittest.TestCase):
         clock.monotonic.return_value = 0
         enter_queue = kvstore._KeyQueue.turn
 
-        def give_up(*_, **__):
+        def give_up(*_):
             clock.monotonic.return_value += 100
             raise KeyboardInterrupt
 
@@ -160,7 +160,7 @@ class PythonClient(unittest.TestCase):
             return enter_queue(*arguments)
 
         with mock.patch("kvstore.time", clock), stub() as server, Client([server.name], timeout=600) as kv:
-            with mock.patch("socket.getaddrinfo", give_up), self.assertRaises(KeyboardInterrupt):
+            with mock.patch("kvstore._Exchange", give_up), self.assertRaises(KeyboardInterrupt):
                 kv.delete("a")
             with mock.patch("kvstore._KeyQueue.turn", wait_in_queue):
                 clock.sleep.side_effect = KeyboardInterrupt
@@ -237,13 +237,30 @@ class PythonClient(unittest.TestCase):
                 kv.delete("a")
             self.assertEqual(second.calls, ["/delete"])
 
-    def test_the_next_call_finishes_a_connection_whose_caller_has_left(self):
-        with stub() as server, Client([server.name]) as kv, mock.patch("kvstore.CONNECT_SECONDS", 600):
+    def test_a_connection_is_opened_for_callers_who_have_no_time_to_connect(self):
+        with stub() as server, Client([server.name], timeout=60) as kv:
+            before = set(threading.enumerate())
             with mock.patch("kvstore._Exchange.wake_at", side_effect=KeyboardInterrupt):
                 self.assertRaises(KeyboardInterrupt, kv.delete, "a")
+            for thread in set(threading.enumerate()) - before:
+                if "_connect_spare" in thread.name:
+                    thread.join()
             with mock.patch("socket.getaddrinfo", self.fail):
                 kv.delete("b")
-            self.assertEqual(server.requests, ["/delete"])
+
+    def test_a_write_probes_an_idle_node_while_a_call_to_another_is_overdue(self):
+        with stubs(2, (200, "")) as (slow, idle), mock.patch("random.shuffle"):
+            kv = Client([idle.name], timeout=600)
+            idle.answers = [(429, "")]
+            self.assertRaises(Unavailable, kv.with_options(retry_for=0).delete, "a")
+            kv.set_nodes([slow.name, idle.name])
+            idle.is_frozen = True
+            threading.Thread(target=kv.delete, args=["held"]).start()
+            while "held" not in slow.held.get():
+                pass
+            time.sleep(kvstore.OVERDUE_SECONDS)
+            kv.delete("a")
+            self.assertEqual(idle.calls, ["/delete"])
 
     def test_a_large_read_that_a_node_does_not_take_in_is_hedged(self):
         with socket.create_server(("127.0.0.1", 0)) as frozen, stub() as server, mock.patch("random.shuffle"):
@@ -259,7 +276,7 @@ class PythonClient(unittest.TestCase):
             raise TimeoutError("timed out")
 
         signal.signal(signal.SIGALRM, give_up)
-        with silent() as server:
+        with silent() as server, mock.patch("kvstore._Node.open_spare"):
             kv = Client([server.name], retry_for=0)
             calls = [lambda: kv.get("a"), lambda: kv.put("a", ""), lambda: next(kv.watch("a", on_break=self.fail))]
             for step in ["socket.getaddrinfo", "kvstore._ready", "kvstore._Connection.receive_head"]:
