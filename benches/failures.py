@@ -6,10 +6,14 @@
 Each kind of request is sent ten times a second through the first member and through the third, which is the one that
 fails. After each step, the script prints the answers that were not a prompt 200, with the times at which their requests
 were sent. It runs in its own network and mount namespaces, and needs root, `ip` and `nft`.
+
+The cases python, node, go and rust freeze each member in turn under that client, with its default settings. They build
+and use the drivers of the clients' shared scenarios, and print the calls that failed or took longer than 2 s.
 """
 
 import argparse
 import asyncio
+import importlib
 import json
 import os
 import random
@@ -21,13 +25,26 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
 from pathlib import Path
+from typing import Any
 
+ROOT = Path(__file__).resolve().parents[1]
 PORTS = {1: 23001, 2: 23002, 3: 23003}
 NAMES = {member: f"localhost:{port}" for member, port in PORTS.items()}
 KEYS = 20_000
 SLOW_S = 0.3
 INTERVAL_S = 0.1
+LANGUAGES = ["python", "node", "go", "rust"]
+CALLS_PER_S = 200
+# One call in this many is the first of a new client.
+CALLS_PER_NEW_CLIENT = 50
+DEADLINE_S = 2
+# A member is frozen for this long, and then all run for as long.
+FREEZE_S = 5
 
 # Each member runs in the Unix group of its number, by which these rules tell its connections from those of clients.
 MARK_LINKS = """
@@ -113,13 +130,16 @@ class Cluster:
     async def wait_until_well(self) -> None:
         await self.run(f"status -wait 2m {' '.join(NAMES.values())}")
 
-    async def open(self) -> None:
-        """Starts the members, stores the keys that are read, and starts the clients."""
+    async def load(self) -> None:
+        """Starts the members, and stores the keys that are read."""
         for member in PORTS:
             self.start(member)
         await self.wait_until_well()
         await self.run(f"bench -workload get -load -n 1 -c 1 -keys {KEYS} -value-size 1000 -consistency all {NAMES[1]}")
         await self.run(f"compact {' '.join(NAMES.values())}")
+
+    async def open(self) -> None:
+        await self.load()
         self.clients = [asyncio.create_task(self.send_requests()), asyncio.create_task(self.follow_health())]
 
     async def probe(self, member: int, kind: str, line: str, body: str) -> None:
@@ -269,6 +289,118 @@ async def rush(cluster: Cluster) -> None:
     cluster.step("the rush ends")
 
 
+@dataclass
+class Call:
+    kind: str
+    began: float
+    took: float = 0
+    error: str = ""
+
+
+class Service:
+    """Makes calls at a fixed rate, each in a thread of its own, so that a slow one holds up no other."""
+
+    def __init__(self, language: str) -> None:
+        sys.path += [str(ROOT / "clients/python"), str(ROOT / "tests/cluster/clients")]
+        self.module = importlib.import_module("kvstore")
+        drivers = importlib.import_module("drivers")
+        kind = self.module.Client if language == "python" else getattr(drivers, f"{language.title()}Client")
+        self.new_client = partial(kind, list(NAMES.values()))
+        self.kv = self.new_client()
+        self.calls: list[Call] = []
+        self.is_running = True
+
+    def run(self) -> None:
+        began = time.monotonic()
+        with ThreadPoolExecutor(CALLS_PER_S * FREEZE_S) as threads:
+            for number in count():
+                time.sleep(max(0, began + number / CALLS_PER_S - time.monotonic()))
+                if not self.is_running:
+                    break
+                threads.submit(self.call, number)
+
+    def call(self, number: int) -> None:
+        new = f"new/{number}"
+        read = ("get", lambda: self.kv.get(f"bench:{random.randrange(KEYS):08}"))
+        mix: list[tuple[str, Callable[[], Any]]] = [
+            read,
+            ("put", lambda: self.kv.put(new, "1")),
+            read,
+            ("increment", lambda: self.kv.incr("counter")),
+            read,
+            ("conditional put", lambda: self.kv.put(new, "1", condition="absent")),
+        ]
+        kind, action = mix[number % len(mix)]
+        if number % CALLS_PER_NEW_CLIENT == 0:
+            kind, action = "put of a new client", lambda: self.put_once(new)
+        call = Call(kind, time.monotonic())
+        try:
+            action()
+        except self.module.Error as error:
+            call.error = f"{type(error).__name__} {error.code or ''}".strip()
+        call.took = time.monotonic() - call.began
+        self.calls.append(call)
+
+    def put_once(self, key: str) -> None:
+        kv = self.new_client()
+        try:
+            kv.put(key, "1")
+        finally:
+            kv.close()
+
+    def report(self, freezes: list[float]) -> None:
+        for kind in sorted({call.kind for call in self.calls}):
+            calls = [call for call in self.calls if call.kind == kind]
+            print(f"  {kind}: {len(calls)} calls, the slowest took {max(call.took for call in calls):.2f} s")
+            offsets: dict[str, list[float]] = defaultdict(list)
+            for call in calls:
+                if call.error or call.took > DEADLINE_S:
+                    offsets[call.error or "late"].append(min((call.began - at for at in freezes), key=distance))
+            for outcome, times in sorted(offsets.items()):
+                print(f"    {outcome}: {len(times)}, begun {min(times):.2f} to {max(times):.2f} s into a freeze")
+        errors = [call.error for call in self.calls if call.kind == "increment"]
+        unknown = sum(error.startswith("UnknownOutcome") for error in errors)
+        value = int(self.kv.get("counter").value)
+        print(f"  the counter is {value}, after {errors.count('')} confirmed increments and {unknown} unknown ones")
+
+
+def distance(offset_s: float) -> float:
+    """Returns how far a moment is from the middle of a freeze, given how long after its start it is."""
+    return abs(offset_s - FREEZE_S / 2)
+
+
+async def frozen_under(language: str, cluster: Cluster) -> None:
+    await cluster.load()
+    service = Service(language)
+    running = asyncio.create_task(asyncio.to_thread(service.run))
+    freezes = []
+    try:
+        await asyncio.sleep(DEADLINE_S)
+        for node in cluster.nodes.values():
+            node.send_signal(signal.SIGSTOP)
+            freezes.append(time.monotonic())
+            await asyncio.sleep(FREEZE_S)
+            node.send_signal(signal.SIGCONT)
+            await asyncio.sleep(FREEZE_S)
+    finally:
+        service.is_running = False
+    await running
+    service.report(freezes)
+
+
+def build_drivers(cases: list[str]) -> None:
+    """Builds the drivers that these cases need, and names them in the environment, where drivers.py looks."""
+    if "go" in cases:
+        os.environ["GO_DRIVER"] = f"{ROOT}/target/go-driver"
+        flags = ["-vet=off", "-buildvcs=false", "-c", "-o", os.environ["GO_DRIVER"]]
+        subprocess.run(["go", "test", *flags], cwd=ROOT / "clients/go", check=True)
+    if "rust" in cases:
+        os.environ["RUST_DRIVER"] = f"{ROOT}/target/rust-client/debug/examples/driver"
+        flags = ["--locked", "--example=driver", f"--target-dir={ROOT}/target/rust-client"]
+        settings = os.environ | {"CARGO_PROFILE_DEV_DEBUG": "false"}
+        subprocess.run(["cargo", "build", *flags], cwd=ROOT / "clients/rust", env=settings, check=True)
+
+
 async def command(*words: str) -> None:
     await asyncio.to_thread(subprocess.run, words, check=True)
 
@@ -276,6 +408,7 @@ async def command(*words: str) -> None:
 CASES: dict[str, Callable[[Cluster], Awaitable[None]]] = {
     case.__name__: case for case in (killed, frozen, lost_disk, full_disk, partition, lost_majority, rush)
 }
+CASES |= {language: partial(frozen_under, language) for language in LANGUAGES}
 
 
 async def run_case(program: str, name: str) -> None:
@@ -302,7 +435,8 @@ def main() -> None:
     if unknown := set(flags.cases) - set(CASES):
         parser.error(f"there is no case {unknown.pop()}")
     if not flags.inside:
-        os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv, "-inside"])
+        build_drivers(flags.cases or list(CASES))
+        os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, "-B", *sys.argv, "-inside"])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     nft(MARK_LINKS)
     for name in flags.cases or CASES:
