@@ -65,14 +65,17 @@
 mod admin;
 pub mod api;
 mod coordinator;
+mod core;
 mod event_loop;
+pub(crate) mod messages;
 pub(crate) mod peer;
 mod reconfig;
 pub(crate) mod repair;
 mod replica;
+mod router;
 mod shards;
 pub(crate) mod shared;
-mod sources;
+
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod watch;
@@ -81,24 +84,31 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::admin::Admin;
 use self::admin::backup::update_backup_gauges;
 use self::api::auth::access_policy::AccessPolicy;
 use self::api::monitor::MonitorConfig;
 use self::api::prefix_rules::PrefixRules;
-use self::coordinator::{ClusterState, Coordinator};
+use self::coordinator::Coordinator;
+use self::core::{ClusterState, Core};
 use self::event_loop::EventLoop;
 use self::event_loop::start::{broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores};
+use self::messages::mesh::{Msg, MsgKind, broadcast};
 use self::peer::clock_bound;
+use self::peer::clock_bound::ClockWriter;
 use self::peer::config::ClusterSettings;
 use self::peer::link::accept::LocalIdentity;
 use self::peer::membership::Membership;
 use self::peer::small_file::BadFile;
+use self::reconfig::Reconfig;
+use self::repair::ReplicaRepair;
+use self::router::Router;
 use self::shards::Shards;
 use self::shards::owners::ShardMap;
 use self::shared::error;
 use self::shared::logging::Logger;
-use self::shared::mesh::{Msg, MsgKind, broadcast};
 use self::shared::settings_report::SettingsReport;
+use self::watch::Watches;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::TOMBSTONE_AGE_MIN;
@@ -116,7 +126,7 @@ use crate::wire::key_groups::topology_text;
 
 pub(crate) use self::event_loop::credentials::Credentials;
 pub(crate) use self::shared::logging::LogHandler;
-pub(crate) use self::shared::opened_shards::Started;
+pub(crate) use crate::node::messages::opened_shards::Started;
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
@@ -186,7 +196,7 @@ pub(crate) async fn run_core(
     let dir = config.store.dir.clone();
     let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));
     let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
-    let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
+    let shards = Shards::new(&rt, dir.clone(), owners, &shared, port, origin, logger);
     let cluster = config.cluster.as_ref().map(|cluster| {
         let identity = LocalIdentity {
             node_uuid: config.store.node_uuid,
@@ -199,31 +209,37 @@ pub(crate) async fn run_core(
         let settings = (&cluster, config.default_level);
         let mut members = Membership::new(&rt, settings, identity, &dir, shards.logger.clone());
         members.peers.requests_max = config.tunables.peer_requests_max;
-        Box::new(ClusterState::new(&shards, members, config.repair_full_interval))
+        Box::new(ClusterState {
+            clock_writer: ClockWriter::new(&members.dir),
+            repair: ReplicaRepair::start(&shards, &members, config.repair_full_interval),
+            reconfig: Reconfig::new(),
+            members,
+        })
     });
-    let mut coordinator = Coordinator::new(shards, cluster, dir);
-    coordinator.controls_overload = config.controls_overload;
-    coordinator.keep_history(config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
-    coordinator.with_admin(|admin, _| admin.settings.clone_from(&config.settings));
-    let served = serve(&rt, &mut coordinator, config, announce).await;
+    let core = Core::new(shards, cluster);
+    let mut coordinator = Coordinator::new(&core, config.controls_overload);
+    coordinator.keep_history(&core, config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
+    let admin = Admin::new(rt.now(), config.settings.clone());
+    let mut router = Router { core, coordinator, admin, watches: Watches::new() };
+    let served = serve(&rt, &mut router, config, announce).await;
     if served.is_err() {
         rt.stop().raise();
         // The other cores must not wait for this core's unfinished work.
-        broadcast_drained(&mut coordinator.shards);
+        broadcast_drained(&mut router.core.shards);
     } else {
-        coordinator.tick(rt.now());
+        router.tick(rt.now());
     }
-    if let Some(cluster) = &mut coordinator.cluster {
+    if let Some(cluster) = &mut router.core.cluster {
         if served.is_ok() {
-            let wall_ms = coordinator.shards.wall_ms;
-            let reached = coordinator.shards.clock.current();
+            let wall_ms = router.core.shards.wall_ms;
+            let reached = router.core.shards.clock.current();
             cluster.clock_writer.lower(&cluster.members, wall_ms, reached).await;
         }
         for hints in &cluster.repair.hints {
             hints.log().close().await;
         }
     }
-    for store in coordinator.shards.take_stores() {
+    for store in router.core.shards.take_stores() {
         store.close().await;
     }
     served
@@ -243,40 +259,35 @@ fn shared_config(config: &NodeConfig) -> SharedConfig {
     }
 }
 
-async fn serve(
-    rt: &Rt,
-    coordinator: &mut Coordinator,
-    config: NodeConfig,
-    announce: Announce,
-) -> Result<(), error::NodeError> {
-    let clock_floor = load_cluster_state(rt, coordinator, &config.store.dir).await?;
-    let mut found = open_shards(rt, coordinator, &config.store, clock_floor).await?;
+async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Announce) -> Result<(), error::NodeError> {
+    let clock_floor = load_cluster_state(rt, &mut router.core, &config.store.dir).await?;
+    let mut found = open_shards(rt, &mut router.core, &config.store, clock_floor).await?;
     if rt.core() == 0 {
-        update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
+        update_backup_gauges(rt, &config.store.dir, &router.core.shards.counters).await;
     }
-    let Some(early) = wait_for_all_cores(rt, coordinator, &mut found).await else {
-        broadcast_drained(&mut coordinator.shards);
+    let Some(early) = wait_for_all_cores(rt, &mut router.core, &mut found).await else {
+        broadcast_drained(&mut router.core.shards);
         return Ok(());
     };
-    if rt.core() == 0 && found.open == 0 && !coordinator.replicas().has_others() {
-        return Err(event_loop::start::no_open_shard_error(&coordinator.shards));
+    if rt.core() == 0 && found.open == 0 && !router.core.replicas().has_others() {
+        return Err(event_loop::start::no_open_shard_error(&router.core.shards));
     }
     if rt.core() == 0 {
-        event_loop::start::persist_startup_state(coordinator, &found).await?;
-        event_loop::start::load_purge_state(rt, coordinator, &found).await?;
+        event_loop::start::persist_startup_state(&mut router.core, &found).await?;
+        event_loop::start::load_purge_state(rt, &mut router.core, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         let has_rows = found.may_have_rows(config.shards);
-        broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen { has_rows });
+        broadcast(rt, &mut router.core.shards.port, || MsgKind::Listen { has_rows });
     }
     let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));
-    rt.spawn(Rc::clone(&coordinator.shards.warmer).run(rt.clone()));
+    rt.spawn(Rc::clone(&router.core.shards.warmer).run(rt.clone()));
     let announce = (announce, found.started());
-    let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, early, announce);
-    core.credentials = config.credentials;
-    core.prefix_rules = config.prefix_rules;
-    core.serve().await.map_err(error::NodeError::Net)?;
-    match core.fault.take() {
+    let mut event_loop = EventLoop::new(rt, net, router, config.access_policy, config.monitor, early, announce);
+    event_loop.credentials = config.credentials;
+    event_loop.prefix_rules = config.prefix_rules;
+    event_loop.serve().await.map_err(error::NodeError::Net)?;
+    match event_loop.fault.take() {
         Some(why) => Err(error::NodeError::Log(why)),
         None => Ok(()),
     }

@@ -8,7 +8,7 @@ use crate::base::quote::escape_invisible;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::Method;
-use crate::node::shared::top::{Accesses, Counted, Key, Top};
+use crate::node::messages::top::{Accesses, Counted, Key, Top};
 use crate::remote::client::{Client, Error, RequestKind};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);

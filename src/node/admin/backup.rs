@@ -17,12 +17,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::context::{AdminContext, Answer};
 use super::downloads::Downloads;
 use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
+use crate::node::core::Core;
+use crate::node::core::outbox::Handover;
+use crate::node::messages::address::{AdminTicket, ReplyTo, RequestId};
+use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
@@ -31,8 +34,7 @@ use crate::node::shared::backup_files::{
     Holder, RecordedReplication, Replication, is_download,
 };
 use crate::node::shared::counters::{Counters, Metric};
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure, Reply};
+use crate::node::shared::failure::Failure;
 use crate::rt::Rt;
 
 /// The backup requests of one core.
@@ -41,6 +43,8 @@ pub(crate) struct Backups {
     job: Option<Box<BackupJob>>,
     pub holds: Holds,
     hold_steps: Slab<PendingHoldStep>,
+    /// The steps of holds that this core has taken, with their results, until its transactions have followed.
+    own_steps: Slab<(ReplyTo, BackupResult)>,
     /// The slices that this core had yet to hand over when the current holds began.
     unsent_at_hold: Box<Slices>,
     /// Only core 0 uses this. It shares it with the tasks that list the backups.
@@ -77,6 +81,7 @@ impl Backups {
             job: None,
             holds: Holds::default(),
             hold_steps: Slab::new(),
+            own_steps: Slab::new(),
             unsent_at_hold: Box::default(),
             downloads: Rc::default(),
         }
@@ -86,34 +91,8 @@ impl Backups {
         self.job.is_some() || self.hold_steps.len() > 0
     }
 
-    /// Starts a client's backup request. The outcome is delivered to the request later.
-    pub(crate) fn start(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        request_id: RequestId,
-        request: BackupRequest,
-    ) -> Result<(), Failure> {
-        let to = match &request {
-            BackupRequest::Create(_) | BackupRequest::Remove(_) | BackupRequest::List | BackupRequest::Report(..) => 0,
-            BackupRequest::DownloadMore(rest) if rest.completes().is_some() => 0,
-            _ => core.shards.rt.core(),
-        };
-        core.shards.check_capacity(to)?;
-        self.send(core, to, ReplyTo::Client(request_id), request);
-        Ok(())
-    }
-
-    /// Passes a request to core number `to`, which may be this core.
-    fn send(&mut self, core: &mut AdminContext<'_>, to: usize, reply_to: ReplyTo, request: BackupRequest) {
-        if to == core.shards.rt.core() {
-            self.execute(core, reply_to, request)
-        } else {
-            core.shards.send_request(to, reply_to, CoreRequest::Backup(Box::new(request)))
-        }
-    }
-
-    /// Executes a backup request on this core.
-    pub(crate) fn execute(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, request: BackupRequest) {
+    /// Executes a backup request on this core. `unsent` has the slices that the core has yet to hand over.
+    pub(crate) fn execute(&mut self, core: &mut Core, reply_to: ReplyTo, request: BackupRequest, unsent: Slices) {
         if matches!(request, BackupRequest::Create(_) | BackupRequest::Remove(_)) && self.job.is_some() {
             return reply_backup(core, reply_to, Err(BackupError::Busy));
         }
@@ -122,7 +101,7 @@ impl Backups {
             BackupRequest::Create(name) => match plan_backup(core, name.clone()) {
                 Ok(plan) => {
                     self.set_step(reply_to, BackupStep::Preparing(plan));
-                    spawn_task(core, ReplyTo::Backup, async move |rt, data_dir| {
+                    spawn_task(core, AdminTicket::Backup.into(), async move |rt, data_dir| {
                         backup_files::begin(rt, data_dir, &name).await
                     });
                 }
@@ -139,13 +118,16 @@ impl Backups {
             }),
             BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| rest.next(rt).await),
             BackupRequest::Checkpoint(dir, node_uuid) => {
-                checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core))
+                checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core, unsent))
             }
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
-            BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
+            BackupRequest::HoldOnCore(holder, step) => {
+                self.unsent_at_hold = self.unsent_slices(core, unsent);
+                self.hold_on_core(core, reply_to, holder, step);
+            }
             BackupRequest::Report(_, DownloadState::Damaged) => {
                 for to in 0..core.shards.owners.cores() {
-                    self.send(core, to, ReplyTo::Discard, BackupRequest::VerifyTables);
+                    send(core, to, ReplyTo::Discard, BackupRequest::VerifyTables);
                 }
                 reply_backup(core, reply_to, Ok(BackupReply::Reported));
             }
@@ -158,7 +140,7 @@ impl Backups {
     }
 
     /// Records what a request shows about a download, and sets the gauges for the downloads.
-    fn track_download(&self, core: &AdminContext<'_>, request: &BackupRequest) {
+    fn track_download(&self, core: &Core, request: &BackupRequest) {
         let now = core.shards.rt.now();
         let wall_ms = core.shards.rt.wall_ms();
         let mut downloads = self.downloads.borrow_mut();
@@ -178,7 +160,7 @@ impl Backups {
         counters.set(Metric::BackupUnverifiedSince, downloads.unverified_since_ms.unwrap_or(0) / 1000);
     }
 
-    fn list(&self, core: &AdminContext<'_>, reply_to: ReplyTo) {
+    fn list(&self, core: &Core, reply_to: ReplyTo) {
         let downloads = Rc::clone(&self.downloads);
         spawn_task(core, reply_to, async move |rt, data_dir| {
             let mut all = backup_files::list(rt, data_dir).await?;
@@ -191,37 +173,53 @@ impl Backups {
     }
 
     /// Takes a step of a hold on all cores.
-    fn hold(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, holder: &Holder, step: HoldStep) {
+    fn hold(&mut self, core: &mut Core, reply_to: ReplyTo, holder: &Holder, step: HoldStep) {
         let cores = core.shards.owners.cores();
         let ticket =
             self.hold_steps.insert(PendingHoldStep { reply_to, cores_left: cores, heard: Ok(BTreeSet::new()) });
         for to in 0..cores {
             let request = BackupRequest::HoldOnCore(holder.clone(), step);
-            self.send(core, to, ReplyTo::BackupHold(ticket), request);
+            send(core, to, AdminTicket::BackupHold(ticket).into(), request);
         }
     }
 
-    fn hold_on_core(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, holder: Holder, step: HoldStep) {
-        self.unsent_at_hold = self.unsent_slices(core);
-        let heard = self.holds.step(holder, step, core.shards.rt.now());
-        core.answers.push(Answer::HoldTransactions(self.holds.until()));
-        match heard.map(BackupReply::Held) {
-            Ok(reply) if step == HoldStep::Abort => core.answers.push(Answer::AbortTransactions(reply_to, reply)),
-            result => reply_backup(core, reply_to, result),
-        }
+    fn hold_on_core(&mut self, core: &mut Core, reply_to: ReplyTo, holder: Holder, step: HoldStep) {
+        let heard = self.holds.step(holder, step, core.now());
+        let until = self.holds.until();
+        let aborts = step == HoldStep::Abort && heard.is_ok();
+        let ticket = self.own_steps.insert((reply_to, heard.map(BackupReply::Held)));
+        core.outbox.handovers.push_back(Handover::HoldTransactions {
+            until,
+            aborts,
+            ticket: AdminTicket::TransactionsHeld(ticket),
+        });
+    }
+
+    /// Finishes the step of a hold on this core, whose transactions have followed it or could not be aborted.
+    pub(super) fn on_transactions_held(&mut self, core: &mut Core, ticket: u64, result: Result<(), Failure>) {
+        let Some((reply_to, held)) = self.own_steps.remove(ticket) else {
+            return;
+        };
+        let text = |why| format!("pending transactions cannot be aborted, because {why}");
+        let result = match result {
+            Ok(()) => held,
+            Err(Failure::Full(_)) => Err(BackupError::Full(text("a disk is full"))),
+            Err(_) => Err(BackupError::Failed(text("too few replicas of their records serve"))),
+        };
+        reply_backup(core, reply_to, result);
     }
 
     /// Returns the slices whose rows may be in no backup but this node's. A hand-over that ends during a hold counts,
     /// because the receiver may have made its backup before.
-    fn unsent_slices(&self, core: &AdminContext<'_>) -> Box<Slices> {
+    fn unsent_slices(&self, core: &Core, unsent: Slices) -> Box<Slices> {
         if self.holds.until().is_some_and(|until| core.shards.rt.now() < until) {
             return self.unsent_at_hold.clone();
         }
-        Box::new(core.cluster.as_ref().map_or(Slices::NONE, |cluster| cluster.repair.unsent_slices(cluster.members)))
+        Box::new(unsent)
     }
 
     /// Handles one core's result for the step of a hold with this ticket.
-    pub(crate) fn on_core_held(&mut self, core: &mut AdminContext<'_>, ticket: u64, result: BackupResult) {
+    pub(crate) fn on_core_held(&mut self, core: &mut Core, ticket: u64, result: BackupResult) {
         let Some(pending) = self.hold_steps.get_mut(ticket) else {
             return;
         };
@@ -239,7 +237,7 @@ impl Backups {
     }
 
     /// Handles the result of a step, and starts the next one.
-    pub(crate) fn on_step(&mut self, core: &mut AdminContext<'_>, result: BackupResult) {
+    pub(crate) fn on_step(&mut self, core: &mut Core, result: BackupResult) {
         let Some(job) = self.job.take() else {
             return;
         };
@@ -249,11 +247,11 @@ impl Backups {
         }
         match (step, result) {
             (BackupStep::Preparing(plan), Ok(_)) if plan.is_whole_store => {
-                self.hold(core, ReplyTo::Backup, &Holder::Node, HoldStep::Begin);
+                self.hold(core, AdminTicket::Backup.into(), &Holder::Node, HoldStep::Begin);
                 self.set_step(client, BackupStep::Holding(plan));
             }
             (BackupStep::Holding(plan), Ok(_)) => {
-                self.hold(core, ReplyTo::Backup, &Holder::Node, HoldStep::Abort);
+                self.hold(core, AdminTicket::Backup.into(), &Holder::Node, HoldStep::Abort);
                 self.set_step(client, BackupStep::Aborting(plan));
             }
             (BackupStep::Holding(_) | BackupStep::Aborting(_), Err(error)) => {
@@ -263,8 +261,8 @@ impl Backups {
             (BackupStep::Preparing(plan) | BackupStep::Aborting(plan), Ok(_)) => {
                 let cores = core.shards.owners.cores();
                 for to in 0..cores {
-                    let request = BackupRequest::Checkpoint(plan.name.path_in(core.data_dir), plan.node_uuid);
-                    self.send(core, to, ReplyTo::Backup, request);
+                    let request = BackupRequest::Checkpoint(plan.name.path_in(&core.shards.data_dir), plan.node_uuid);
+                    send(core, to, AdminTicket::Backup.into(), request);
                 }
                 self.set_step(client, BackupStep::Checkpointing(plan, cores, None));
             }
@@ -297,13 +295,13 @@ impl Backups {
 
     fn run_last_step(
         &mut self,
-        core: &AdminContext<'_>,
+        core: &Core,
         client: ReplyTo,
         last: impl AsyncFnOnce(&Rt, &Path) -> BackupResult + 'static,
     ) {
         self.set_step(client, BackupStep::Finishing);
         let counters = Rc::clone(&core.shards.counters);
-        spawn_task(core, ReplyTo::Backup, async move |rt, data_dir| {
+        spawn_task(core, AdminTicket::Backup.into(), async move |rt, data_dir| {
             let result = last(rt, data_dir).await;
             update_backup_gauges(rt, data_dir, &counters).await;
             result
@@ -311,7 +309,7 @@ impl Backups {
     }
 }
 
-fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, BackupError> {
+fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError> {
     let rt = &core.shards.rt;
     let mut plan = BackupPlan {
         name,
@@ -350,7 +348,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
     Ok(plan)
 }
 
-fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128, unsent: Box<Slices>) {
+fn checkpoint_shards(core: &Core, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128, unsent: Box<Slices>) {
     let closed = core.shards.closed().next().map(|(_, failed)| failed.why);
     let stores: Vec<_> = core.shards.open().map(|(_, store)| Rc::clone(store)).collect();
     spawn_task(core, reply_to, async move |_, _| {
@@ -365,17 +363,13 @@ fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, n
 }
 
 /// Runs `work` on the data directory in a task, and delivers its result as a reply.
-fn spawn_task(
-    core: &AdminContext<'_>,
-    reply_to: ReplyTo,
-    work: impl AsyncFnOnce(&Rt, &Path) -> BackupResult + 'static,
-) {
+fn spawn_task(core: &Core, reply_to: ReplyTo, work: impl AsyncFnOnce(&Rt, &Path) -> BackupResult + 'static) {
     let rt = core.shards.rt.clone();
-    let data_dir = core.data_dir.to_owned();
+    let data_dir = core.shards.data_dir.to_owned();
     core.shards.reply_later(reply_to, async move { Reply::Backup(Box::new(work(&rt, &data_dir).await)) });
 }
 
-fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupResult) {
+fn reply_backup(core: &mut Core, reply_to: ReplyTo, result: BackupResult) {
     core.reply(reply_to, Reply::Backup(Box::new(result)));
 }
 
@@ -388,4 +382,21 @@ pub(crate) async fn update_backup_gauges(rt: &Rt, data_dir: &Path, counters: &Co
         let newest_ms = named.map(|backup| backup.began_ms).max();
         counters.set(Metric::BackupKeptAt, newest_ms.unwrap_or(0) / 1000);
     }
+}
+
+/// Starts a client's backup request. The outcome is delivered to the request later.
+pub(crate) fn start(core: &mut Core, request_id: RequestId, request: BackupRequest) -> Result<(), Failure> {
+    let to = match &request {
+        BackupRequest::Create(_) | BackupRequest::Remove(_) | BackupRequest::List | BackupRequest::Report(..) => 0,
+        BackupRequest::DownloadMore(rest) if rest.completes().is_some() => 0,
+        _ => core.shards.rt.core(),
+    };
+    core.shards.check_capacity(to)?;
+    send(core, to, ReplyTo::Operator(request_id), request);
+    Ok(())
+}
+
+/// Passes a request to core number `to`, which may be this core.
+fn send(core: &mut Core, to: usize, reply_to: ReplyTo, request: BackupRequest) {
+    core.request(to, reply_to, CoreRequest::Backup(Box::new(request)));
 }

@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::context::AdminContext;
 use super::mixed_restore;
-use super::status::{NodeStatus, status_report};
+use super::status::status_report;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::Map;
 use crate::base::member::NodeId;
@@ -22,12 +21,14 @@ use crate::base::time::Instant;
 use crate::cluster::epoch::MemberConfig;
 use crate::cluster::latency::LatencyReport;
 use crate::cluster::placement::Placement;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::core::Core;
+use crate::node::messages::address::{AdminTag, AdminTicket, ReplyTo, RequestTag};
+use crate::node::messages::mesh::Reply;
+use crate::node::messages::status::NodeStatus;
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::member_table::{MemberTable, Role};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::Reply;
 use crate::node::shared::settings_report::SettingsReport;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
@@ -53,7 +54,7 @@ impl ClusterStatusQuery {
     /// Continues a cluster status query once this node's own status has been collected.
     pub(super) fn query_members(
         &mut self,
-        core: &mut AdminContext<'_>,
+        core: &mut Core,
         client: ReplyTo,
         local: &NodeStatus,
         settings: &SettingsReport,
@@ -69,8 +70,9 @@ impl ClusterStatusQuery {
             let message = Message::Watch(WatchMessage::StatusRequest);
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();
-            self.awaited.retain(|&node| peers.send(node, None, RequestKind::NodeStatus.tag(0), &message).is_ok());
-            core.shards.wake_after(QUERY_TIMEOUT, ReplyTo::ClusterStatus);
+            let tag = RequestTag::Admin(AdminTag::NodeStatus);
+            self.awaited.retain(|&node| peers.send(node, None, tag, &message).is_ok());
+            core.shards.wake_after(QUERY_TIMEOUT, AdminTicket::ClusterStatus.into());
         }
         if self.awaited.is_empty() {
             self.finish(core);
@@ -78,7 +80,7 @@ impl ClusterStatusQuery {
     }
 
     /// Records a member's response, and answers the clients after the last one.
-    pub(crate) fn on_member_status(&mut self, core: &mut AdminContext<'_>, node: NodeId, response: PeerResponse) {
+    pub(crate) fn on_member_status(&mut self, core: &mut Core, node: NodeId, response: PeerResponse) {
         if let PeerResponse::NodeStatus(json) = response
             && let Ok(report @ Value::Object(_)) = serde_json::from_slice(&json)
         {
@@ -91,13 +93,13 @@ impl ClusterStatusQuery {
     }
 
     /// Answers the waiting clients with the statuses received so far.
-    pub(crate) fn finish(&mut self, core: &mut AdminContext<'_>) {
+    pub(crate) fn finish(&mut self, core: &mut Core) {
         self.awaited.clear();
         if self.clients.is_empty() {
             return;
         }
         let all = match &core.cluster {
-            Some(cluster) => self.of_cluster(cluster.members, core.shards.rt.now()),
+            Some(cluster) => self.of_cluster(&cluster.members, core.shards.rt.now()),
             None => self.of_standalone(),
         };
         let json = format!("{all}\n");

@@ -5,18 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::limits::BACKUP_SPREAD_MAX;
-use crate::node::shared::backup_files::{DOWNLOAD_PREFIX, Origin};
-
-/// What a restored member reports in its status.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RestoreReport {
-    pub backup: Origin,
-    /// The members that it has accepted with `-accept-member` since then.
-    pub accepted: BTreeSet<String>,
-}
+use crate::node::messages::status::RestoreReport;
+use crate::node::shared::backup_files::DOWNLOAD_PREFIX;
 
 /// Returns a warning if the named members were restored together, but not from one backup.
 pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
@@ -43,6 +34,7 @@ pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::shared::backup_files::Origin;
 
     /// Returns the reports of three members whose backups have these names, and were made `minutes` apart.
     fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {

@@ -1,15 +1,11 @@
-//! Operations for the operator: backups, the status of the node and the cluster, and requests for membership changes.
-//!
-//! Each core has one [`Admin`], which owns the state of these requests. For each call it borrows the shards and the
-//! cluster state as an [`AdminContext`], and leaves there the answers that are ready.
+//! Operations for the operator: backups, the status of the node and the cluster, the busiest keys, and size limits.
 
 pub(super) mod backup;
 mod cluster_status;
-pub(super) mod context;
 mod downloads;
 pub(super) mod holds;
 mod mixed_restore;
-mod node_status;
+pub(super) mod node_status;
 mod settings;
 mod sizes;
 pub(super) mod status;
@@ -17,38 +13,41 @@ pub(super) mod top;
 
 use self::backup::Backups;
 use self::cluster_status::ClusterStatusQuery;
-use self::context::{AdminContext, Answer};
 use self::node_status::{Collected, StatusCollector, StatusRecipient, check_other_cores};
 use self::sizes::SizeLimits;
-use self::status::{StatusPurpose, status_report};
+use self::status::status_report;
 use self::top::TopQueries;
-use super::shared::counters::Snapshot;
-use super::shared::mailbox::{PeerRequestId, ReplyTo, RequestId};
-use super::shared::mesh::{CoreRequest, Failure, Reply};
+use super::core::Core;
+use super::messages::address::{AdminTag, AdminTicket, PeerRequestId, ReplyTo, RequestId};
+use super::messages::mesh::Reply;
+use super::messages::outcome::Outcome;
+use super::messages::status::StatusPurpose;
+use super::peer::link::state::PeerResponse;
+use super::shared::failure::Failure;
 use super::shared::settings_report::SettingsReport;
+use crate::base::member::NodeId;
 use crate::base::time::Instant;
-use crate::cluster::change::{ChangeError, ChangeRequest};
 
 /// The operator's requests that are in progress on one core.
 pub(crate) struct Admin {
     pub backups: Backups,
     node_status: StatusCollector,
-    pub cluster_status: ClusterStatusQuery,
+    cluster_status: ClusterStatusQuery,
     pub top: TopQueries,
     pub sizes: SizeLimits,
     /// The settings with which the node has started.
-    pub settings: SettingsReport,
+    settings: SettingsReport,
 }
 
 impl Admin {
-    pub(super) fn new(started: Instant) -> Admin {
+    pub(super) fn new(started: Instant, settings: SettingsReport) -> Admin {
         Admin {
             backups: Backups::new(),
             node_status: StatusCollector::new(started),
             cluster_status: ClusterStatusQuery::default(),
             top: TopQueries::new(started),
             sizes: SizeLimits::new(),
-            settings: SettingsReport::default(),
+            settings,
         }
     }
 
@@ -63,7 +62,7 @@ impl Admin {
     }
 
     /// Answers the status requests that have timed out, and reports the sizes of prefixes.
-    pub(super) fn poll_timers(&mut self, core: &mut AdminContext<'_>, now: Instant) {
+    pub(super) fn poll_timers(&mut self, core: &mut Core, now: Instant) {
         self.sizes.poll(core, now);
         while let Some(collected) = self.node_status.next_overdue(core, now) {
             self.deliver_status(core, collected);
@@ -73,57 +72,77 @@ impl Admin {
     /// Requests the status of this node. The outcome is delivered to the request later.
     pub(super) fn request_node_status(
         &mut self,
-        core: &mut AdminContext<'_>,
+        core: &mut Core,
         request_id: RequestId,
         purpose: StatusPurpose,
     ) -> Result<(), Failure> {
         if !purpose.is_health() {
-            check_other_cores(core.shards)?;
+            check_other_cores(&core.shards)?;
         }
         self.collect_status(core, StatusRecipient::Client(request_id, purpose));
         Ok(())
     }
 
     /// Answers a request for the settings in force.
-    pub(super) fn report_settings(&self, core: &mut AdminContext<'_>, reply_to: ReplyTo) {
-        let report = settings::in_force(&self.settings, core.cluster.as_ref().map(|cluster| &*cluster.members));
+    pub(super) fn report_settings(&self, core: &mut Core, reply_to: ReplyTo) {
+        let report = settings::in_force(&self.settings, core.members());
         core.reply(reply_to, Reply::Json(format!("{}\n", serde_json::json!(report))));
     }
 
     /// Answers another member's request for the status of this node.
-    pub(super) fn send_status_to_peer(&mut self, core: &mut AdminContext<'_>, peer_request: PeerRequestId) {
+    pub(super) fn send_status_to_peer(&mut self, core: &mut Core, peer_request: PeerRequestId) {
         self.collect_status(core, StatusRecipient::Member(peer_request));
     }
 
-    /// Queries the status of the cluster, or passes the request to core 0, which does that for all cores.
-    pub(super) fn query_cluster_status(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo) {
-        match core.shards.rt.core() {
-            0 => self.collect_status(core, StatusRecipient::ClusterStatus(reply_to)),
-            _ => core.shards.send_request(0, reply_to, CoreRequest::ClusterStatus),
+    /// On core 0, queries the status of the cluster.
+    pub(super) fn query_cluster_status(&mut self, core: &mut Core, reply_to: ReplyTo) {
+        self.collect_status(core, StatusRecipient::ClusterStatus(reply_to));
+    }
+
+    /// Handles a reply from a task or another core.
+    pub(super) fn on_reply(&mut self, core: &mut Core, ticket: AdminTicket, reply: Reply) {
+        match (ticket, reply) {
+            (AdminTicket::Backup, Reply::Backup(result)) => self.backups.on_step(core, *result),
+            (AdminTicket::BackupHold(ticket), Reply::Backup(result)) => {
+                self.backups.on_core_held(core, ticket, *result)
+            }
+            (AdminTicket::TransactionsHeld(ticket), Reply::TransactionsHeld(result)) => {
+                self.backups.on_transactions_held(core, ticket, result);
+            }
+            (AdminTicket::NodeStatus(ticket), Reply::Snapshot(snapshot)) => {
+                if let Some(collected) = self.node_status.on_snapshot(core, ticket, &snapshot) {
+                    self.deliver_status(core, collected);
+                }
+            }
+            (AdminTicket::ClusterStatus, Reply::Woken) => self.cluster_status.finish(core),
+            (AdminTicket::Top(ticket), reply) => self.top.on_reply(core, ticket, reply),
+            _ => core.on_mismatched_reply(ticket.into()),
         }
     }
 
-    /// Handles the counters that another core has sent for the status request with this ticket.
-    pub(super) fn on_snapshot(&mut self, core: &mut AdminContext<'_>, ticket: u64, snapshot: &Snapshot) {
-        if let Some(collected) = self.node_status.on_snapshot(core, ticket, snapshot) {
-            self.deliver_status(core, collected);
+    /// Handles the response of another member.
+    pub(super) fn on_peer_response(&mut self, core: &mut Core, tag: AdminTag, node: NodeId, response: PeerResponse) {
+        match tag {
+            AdminTag::NodeStatus => self.cluster_status.on_member_status(core, node, response),
+            AdminTag::Top(ticket) => self.top.on_member_response(core, ticket, node, &response),
+            AdminTag::Sizes { generation } => self.sizes.on_member_response(node, generation, &response),
         }
     }
 
-    fn collect_status(&mut self, core: &mut AdminContext<'_>, recipient: StatusRecipient) {
+    fn collect_status(&mut self, core: &mut Core, recipient: StatusRecipient) {
         if let Some(collected) = self.node_status.start(core, recipient) {
             self.deliver_status(core, collected);
         }
     }
 
-    fn deliver_status(&mut self, core: &mut AdminContext<'_>, (recipient, status): Collected) {
+    fn deliver_status(&mut self, core: &mut Core, (recipient, status): Collected) {
         match recipient {
             StatusRecipient::Client(request_id, StatusPurpose::Repair) => {
                 let repair = serde_json::json!(status.sum.repair.unwrap_or_default());
-                core.reply(ReplyTo::Client(request_id), Reply::Json(format!("{repair}\n")));
+                core.reply(ReplyTo::Operator(request_id), Reply::Json(format!("{repair}\n")));
             }
             StatusRecipient::Client(request_id, purpose) => {
-                core.answers.push(Answer::Status(request_id, purpose, Box::new(status)));
+                core.outbox.outcomes.push((request_id, Outcome::Status(purpose, Box::new(status))));
             }
             StatusRecipient::ClusterStatus(client) => {
                 self.cluster_status.query_members(core, client, &status, &self.settings)
@@ -132,24 +151,6 @@ impl Admin {
                 let report = status_report(&status, &self.settings).to_string();
                 core.reply(ReplyTo::Peer(peer_request), Reply::Json(report));
             }
-        }
-    }
-}
-
-/// Passes a request for a membership change to `node::reconfig` on core 0. `None` cancels the change in progress.
-pub(super) fn change_membership(core: &mut AdminContext<'_>, reply_to: ReplyTo, request: Option<Box<ChangeRequest>>) {
-    const STANDALONE: &str = "this node runs alone: start it once with -join, and -peers naming itself";
-    if core.shards.rt.core() != 0 {
-        return core.shards.send_request(0, reply_to, CoreRequest::Change(request));
-    }
-    match &core.cluster {
-        Some(cluster) => {
-            let request = request.map(|request| *request);
-            cluster.reconfig.request_change(core.shards, reply_to, request);
-        }
-        None => {
-            let refused = ChangeError::Refused(STANDALONE.to_owned());
-            core.reply(reply_to, Reply::Changed(Box::new(Err(refused))));
         }
     }
 }

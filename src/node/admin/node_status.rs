@@ -4,17 +4,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::context::AdminContext;
-use super::mixed_restore::RestoreReport;
 use super::settings::describe_consistency;
-use super::status::{MembersStatus, NodeStatus, StatusPurpose};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
+use crate::node::core::Core;
+use crate::node::messages::address::{AdminTicket, PeerRequestId, ReplyTo, RequestId};
+use crate::node::messages::mesh::CoreRequest;
+use crate::node::messages::status::{MembersStatus, NodeStatus, RestoreReport, StatusPurpose};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Snapshot;
 use crate::node::shared::deadlines::pop_due;
-use crate::node::shared::mailbox::{PeerRequestId, ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure};
+use crate::node::shared::failure::Failure;
 
 /// How long a health check waits for the other cores. A stalled disk can block a core for hours.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,11 +72,11 @@ impl StatusCollector {
     }
 
     /// Asks the other cores for their counters. Returns the status if it is known at once.
-    pub(super) fn start(&mut self, core: &mut AdminContext<'_>, recipient: StatusRecipient) -> Option<Collected> {
-        let sum = Box::new(core.snapshot());
-        let cores_left = other_cores(core.shards).count();
+    pub(super) fn start(&mut self, core: &mut Core, recipient: StatusRecipient) -> Option<Collected> {
+        let sum = Box::new(snapshot(core));
+        let cores_left = other_cores(&core.shards).count();
         // A busy node must not look broken, so if another core is overloaded, the status is what this core knows.
-        if cores_left == 0 || check_other_cores(core.shards).is_err() {
+        if cores_left == 0 || check_other_cores(&core.shards).is_err() {
             return Some(self.assemble(core, recipient, *sum));
         }
         let ticket = self.pending.insert(PendingStatus { recipient, cores_left, sum });
@@ -84,19 +84,14 @@ impl StatusCollector {
             let deadline = core.shards.rt.now() + HEALTH_TIMEOUT;
             self.deadlines.push_back((deadline, ticket));
         }
-        for other in other_cores(core.shards) {
-            core.shards.send_request(other, ReplyTo::NodeStatus(ticket), CoreRequest::Snapshot);
+        for other in other_cores(&core.shards) {
+            core.shards.send_request(other, AdminTicket::NodeStatus(ticket).into(), CoreRequest::Snapshot);
         }
         None
     }
 
     /// Adds the counters of another core. Returns the status after the last core's.
-    pub(super) fn on_snapshot(
-        &mut self,
-        core: &AdminContext<'_>,
-        ticket: u64,
-        snapshot: &Snapshot,
-    ) -> Option<Collected> {
+    pub(super) fn on_snapshot(&mut self, core: &Core, ticket: u64, snapshot: &Snapshot) -> Option<Collected> {
         let pending = self.pending.get_mut(ticket)?;
         pending.sum.merge(snapshot);
         pending.cores_left -= 1;
@@ -108,7 +103,7 @@ impl StatusCollector {
     }
 
     /// Ends one request that has timed out, with the counters collected so far.
-    pub(super) fn next_overdue(&mut self, core: &AdminContext<'_>, now: Instant) -> Option<Collected> {
+    pub(super) fn next_overdue(&mut self, core: &Core, now: Instant) -> Option<Collected> {
         while let Some(ticket) = pop_due(&mut self.deadlines, now) {
             if let Some(pending) = self.pending.remove(ticket) {
                 return Some(self.assemble(core, pending.recipient, *pending.sum));
@@ -117,7 +112,7 @@ impl StatusCollector {
         None
     }
 
-    fn assemble(&self, core: &AdminContext<'_>, recipient: StatusRecipient, sum: Snapshot) -> Collected {
+    fn assemble(&self, core: &Core, recipient: StatusRecipient, sum: Snapshot) -> Collected {
         let rt = &core.shards.rt;
         let members = core.cluster.as_ref().map(|cluster| {
             let members = &cluster.members;
@@ -146,7 +141,7 @@ impl StatusCollector {
             stopping: rt.stop().is_raised(),
             members,
             usage: matches!(recipient.purpose(), None | Some(StatusPurpose::Metrics | StatusPurpose::Prometheus))
-                .then(|| rt.usage(core.data_dir)),
+                .then(|| rt.usage(&core.shards.data_dir)),
         };
         (recipient, status)
     }
@@ -160,4 +155,16 @@ pub(super) fn other_cores(shards: &Shards) -> impl Iterator<Item = usize> + use<
 /// Fails if another core is overloaded.
 pub(super) fn check_other_cores(shards: &Shards) -> Result<(), Failure> {
     other_cores(shards).try_for_each(|core| shards.check_capacity(core))
+}
+
+/// The counters of this core, with those of its shards and its cache, and of the data that it still has to send to
+/// other members.
+pub(crate) fn snapshot(core: &Core) -> Snapshot {
+    let mut snapshot = core.shards.snapshot();
+    if let Some(cluster) = &core.cluster {
+        cluster.members.peers.add_to(&mut snapshot);
+        cluster.repair.add_to(&core.shards, &mut snapshot);
+        cluster.reconfig.add_to(&mut snapshot);
+    }
+    snapshot
 }

@@ -8,17 +8,18 @@
 use std::borrow::Cow;
 
 use super::expiry::Expiry;
-use super::outcome::{Outcome, PartialBatch};
-use super::replicas::Replicas;
 use super::{Coordinator, Pending};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{Entry, Row, State};
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
+use crate::node::core::Core;
+use crate::node::core::replicas::Replicas;
+use crate::node::messages::address::{CoordinatorTicket, ItemRange, RequestId};
+use crate::node::messages::outcome::{Outcome, PartialBatch};
 use crate::node::shared::counters::WriteKind;
-use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::store::format::block::common_prefix;
 use crate::store::key_order::prefix;
 
@@ -108,8 +109,14 @@ const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Coordinator {
     /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later.
-    pub(crate) fn write_batch(&mut self, items: &[BatchItem<'_>], needed: Required, request_id: RequestId) {
-        let kept = group_into_parts(items, self.shards.partitioner(), self.shards.owners.shards(), self.replicas());
+    pub(crate) fn write_batch(
+        &mut self,
+        core: &mut Core,
+        items: &[BatchItem<'_>],
+        needed: Required,
+        request_id: RequestId,
+    ) {
+        let kept = group_into_parts(items, core.shards.partitioner(), core.shards.owners.shards(), core.replicas());
         let batch = self.pending.insert(Pending::Batch(Batch {
             request_id,
             // This function counts as one part, so that the batch cannot finish before the last part has been sent.
@@ -134,24 +141,30 @@ impl Coordinator {
             let expiring = (0..).zip(part).filter_map(|(row, &(_, at))| {
                 let expiry = items[at].expiry?;
                 let state = items[at].content.state();
-                let (meta, state) = expiry.apply(state, self.shards.now_ms());
+                let (meta, state) = expiry.apply(state, core.shards.now_ms());
                 Some((row, meta.wrap(Version::ZERO, state)))
             });
             let expiring: Vec<(usize, _)> = expiring.collect();
             for (row, entry) in &expiring {
                 rows[*row].entry = entry.as_entry();
             }
-            let reply_to = ReplyTo::BatchPart { batch, items: range };
-            let sent = self.route_write(part[0].0.shard, needed, &mut rows, reply_to);
+            let reply_to = CoordinatorTicket::BatchPart { batch, items: range }.into();
+            let sent = self.route_write(core, part[0].0.shard, needed, &mut rows, reply_to);
             if let Err(failure) = sent {
-                self.finish_batch_part(batch, range, Err(failure));
+                self.finish_batch_part(core, batch, range, Err(failure));
             }
         }
-        self.finish_batch_part(batch, ItemRange { first, count: 0 }, Ok(()));
+        self.finish_batch_part(core, batch, ItemRange { first, count: 0 }, Ok(()));
     }
 
     /// Records the outcome of one part, and answers the client after the last one.
-    pub(super) fn finish_batch_part(&mut self, ticket: u64, range: ItemRange, outcome: Result<(), Failure>) {
+    pub(super) fn finish_batch_part(
+        &mut self,
+        core: &mut Core,
+        ticket: u64,
+        range: ItemRange,
+        outcome: Result<(), Failure>,
+    ) {
         let Some(Pending::Batch(batch)) = self.pending.get_mut(ticket) else {
             return;
         };
@@ -178,7 +191,7 @@ impl Coordinator {
         };
         let request_id = batch.request_id;
         self.pending.remove(ticket);
-        self.outcomes.push((request_id, outcome));
+        core.outbox.outcomes.push((request_id, outcome));
     }
 }
 

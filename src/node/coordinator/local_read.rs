@@ -7,9 +7,11 @@ use super::{Coordinator, Pending};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
-use crate::node::shared::request_batch::Answers;
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo, RequestId};
+use crate::node::messages::mesh::{PromiseCheck, Reply};
+use crate::node::messages::request_batch::Answers;
+use crate::node::shared::failure::Failure;
 use crate::store::{Lookup, Store};
 
 /// A pending disk read that the local replica answers alone.
@@ -36,17 +38,18 @@ impl Coordinator {
     #[inline]
     pub(super) fn read_local(
         &mut self,
-        (core, request_id): (usize, RequestId),
+        core: &mut Core,
+        (from, request_id): (usize, RequestId),
         key: &[u8],
         hash: PlacementHash,
         after: Version,
         answers: &mut Answers,
     ) {
-        let client = ReplyTo::CoreClient { core, client: request_id };
-        let shard = hash.shard(self.shards.owners.shards());
-        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
-            let failure = self.shards.not_open_failure(shard);
-            return self.reply(client, Reply::Got(Err(failure)));
+        let client = ReplyTo::CoreClient { core: from, client: request_id };
+        let shard = hash.shard(core.shards.owners.shards());
+        let Some(store) = core.shards.local(shard).map(Rc::clone) else {
+            let failure = core.shards.not_open_failure(shard);
+            return self.reply(core, client, Reply::Got(Err(failure)));
         };
         let got = store.get(key, hash.whole_key(), |entry| {
             let version = entry.map(|entry| entry.version);
@@ -62,51 +65,65 @@ impl Coordinator {
             }
         });
         match got {
-            Ok(Lookup::Answer(InMemory::Answered(version))) => self.shards.observe(version.unwrap_or(Version::ZERO)),
-            Ok(Lookup::Answer(InMemory::Copied(entry))) => self.finish_local_read(client, key, entry, after),
+            Ok(Lookup::Answer(InMemory::Answered(version))) => core.shards.observe(version.unwrap_or(Version::ZERO)),
+            Ok(Lookup::Answer(InMemory::Copied(entry))) => self.finish_local_read(core, client, key, entry, after),
             Ok(Lookup::Answer(InMemory::MustWait { bytes })) => {
                 let read = LocalRead { client, key: key.into(), hash, after };
-                self.read_local_from_disk(read, store, bytes)
+                self.read_local_from_disk(core, read, store, bytes)
             }
             Ok(Lookup::Disk(miss)) => {
                 let read = LocalRead { client, key: key.into(), hash, after };
-                self.read_local_from_disk(read, store, miss.bytes())
+                self.read_local_from_disk(core, read, store, miss.bytes())
             }
             Err(error) => {
-                let failure = self.shards.logger.unreadable(&error);
-                self.read_from_other_replicas(client, key, hash, failure);
+                let failure = core.shards.logger.unreadable(&error);
+                self.read_from_other_replicas(core, client, key, hash, failure);
             }
         }
     }
 
     /// Like [`Coordinator::read_local`], for a key that must be read from disk or must wait for memory.
-    pub(super) fn read_local_from_disk(&mut self, read: LocalRead, store: Rc<Store>, bytes: usize) {
+    pub(super) fn read_local_from_disk(&mut self, core: &mut Core, read: LocalRead, store: Rc<Store>, bytes: usize) {
         let key = read.key.clone();
         let hash = read.hash;
         let ticket = self.pending.insert(Pending::LocalRead(read));
-        self.shards.read_later(store, bytes, key, hash, PromiseCheck::Ignore, ReplyTo::Request(ticket));
+        core.shards.read_later(
+            store,
+            bytes,
+            key,
+            hash,
+            PromiseCheck::Ignore,
+            CoordinatorTicket::LocalRead(ticket).into(),
+        );
     }
 
     /// Handles the result of [`Coordinator::read_local_from_disk`].
-    pub(super) fn on_local_read(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
+    pub(super) fn on_local_read(&mut self, core: &mut Core, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
         let Some(Pending::LocalRead(read)) = self.pending.remove(ticket) else {
             return;
         };
         let LocalRead { client, key, hash, after } = read;
         match got {
-            Err(failure) => self.read_from_other_replicas(client, &key, hash, failure),
-            Ok(entry) => self.finish_local_read(client, &key, entry, after),
+            Err(failure) => self.read_from_other_replicas(core, client, &key, hash, failure),
+            Ok(entry) => self.finish_local_read(core, client, &key, entry, after),
         }
     }
 
-    fn finish_local_read(&mut self, client: ReplyTo, key: &[u8], entry: Option<OwnedEntry>, after: Version) {
+    fn finish_local_read(
+        &mut self,
+        core: &mut Core,
+        client: ReplyTo,
+        key: &[u8],
+        entry: Option<OwnedEntry>,
+        after: Version,
+    ) {
         let version = entry.as_ref().map(|entry| entry.version);
-        self.shards.observe(version.unwrap_or(Version::ZERO));
+        core.shards.observe(version.unwrap_or(Version::ZERO));
         let found = if is_stale(version, after) { Err(Failure::Stale) } else { Ok(entry) };
         match found {
             // The only replica is a majority.
-            Ok(row) if !self.replicas().has_others() => self.answer_majority_read(client, key, row),
-            found => self.reply(client, Reply::Got(found)),
+            Ok(row) if !core.replicas().has_others() => self.answer_majority_read(core, client, key, row),
+            found => self.reply(core, client, Reply::Got(found)),
         }
     }
 }

@@ -1,36 +1,36 @@
 //! Continues a majority read whose write-back full disks have refused, with the state machine [`MedianRead`].
 
-use super::context::Timer;
 use super::read_machine::ReadMachine;
 use super::{Coordinator, Pending};
 use crate::base::bugs::{self, Bug};
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::read::median::MedianRead;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo, Timer};
+use crate::node::messages::mesh::{CoreRequest, Reply};
 
 impl Coordinator {
     /// Takes the next step of a read that would fail after a replica has refused a repair for lack of space. Returns
     /// false if there is none.
     #[cold]
-    pub(super) fn continue_without_space(&mut self, ticket: u64) -> bool {
+    pub(super) fn continue_without_space(&mut self, core: &mut Core, ticket: u64) -> bool {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return false;
         };
         match &mut pending.state_machine {
-            ReadMachine::Newest(_) => !bugs::is_active(Bug::ReadNeedsSpace) && self.start_median_read(ticket),
+            ReadMachine::Newest(_) => !bugs::is_active(Bug::ReadNeedsSpace) && self.start_median_read(core, ticket),
             ReadMachine::Median(read) => {
                 let has_begun = read.begin_epoch_check();
                 let number = pending.placement.number;
                 if has_begun {
-                    self.check_epoch(ReplyTo::Request(ticket), number);
+                    Coordinator::check_epoch(core, CoordinatorTicket::Read(ticket).into(), number);
                 }
                 has_begun
             }
         }
     }
 
-    fn start_median_read(&mut self, ticket: u64) -> bool {
+    fn start_median_read(&mut self, core: &mut Core, ticket: u64) -> bool {
         let mut steps = self.read_steps.take();
         let mut has_started = false;
         if let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
@@ -42,38 +42,40 @@ impl Coordinator {
             // The new ticket keeps late replies to the failed read away.
             let pending = self.pending.remove(ticket).expect("the read is pending");
             let ticket = self.pending.insert(pending);
-            self.context().set_deadline(Timer::Request(ticket));
-            self.run_read_actions(ticket, &mut steps, None);
+            core.set_deadline(Timer::Read(ticket), core.now());
+            self.run_read_actions(core, ticket, &mut steps, None);
         }
         self.read_steps.put_back(steps);
         has_started
     }
 
     /// Has core 0 check that all nodes are still in the epoch with this number. The result is delivered as a reply.
-    pub(super) fn check_epoch(&mut self, reply_to: ReplyTo, number: u64) {
-        let Some(common) = self.cluster.as_ref().and_then(|cluster| cluster.reconfig.common_epoch()) else {
-            return self.shards.send_request(0, reply_to, CoreRequest::CheckEpoch(number));
+    pub(crate) fn check_epoch(core: &mut Core, reply_to: ReplyTo, number: u64) {
+        let Some(common) = core.cluster.as_ref().and_then(|cluster| cluster.reconfig.common_epoch()) else {
+            return core.shards.send_request(0, reply_to, CoreRequest::CheckEpoch(number));
         };
-        self.shards.reply_later(reply_to, async move {
+        core.shards.reply_later(reply_to, async move {
             let is_current = common.await == Some(number) || bugs::is_active(Bug::EpochUnchecked);
-            Reply::Applied(if is_current { Ok(()) } else { Err(Failure::Lost) })
+            Reply::EpochChecked { is_current }
         });
     }
 
     /// Handles the result of [`Coordinator::check_epoch`] for a read.
-    pub(super) fn on_epoch_checked(&mut self, ticket: u64, is_current: bool) {
+    pub(super) fn on_epoch_checked(&mut self, core: &mut Core, ticket: u64, is_current: bool) {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
         // The change has probably just ended, and this node is about to hear of that.
         if !is_current && pending.repeats < REPLICAS_MAX {
             if let Some(Pending::Read(pending)) = self.pending.remove(ticket) {
-                self.retry_later(move |coordinator| coordinator.restart_read(&pending, pending.repeats + 1));
+                self.retry_later(core, move |coordinator, core| {
+                    coordinator.restart_read(core, &pending, pending.repeats + 1)
+                });
             }
         } else if let ReadMachine::Median(read) = &mut pending.state_machine {
             let mut steps = self.read_steps.take();
             read.end_epoch_check(is_current, &mut steps.actions);
-            self.run_read_actions(ticket, &mut steps, None);
+            self.run_read_actions(core, ticket, &mut steps, None);
             self.read_steps.put_back(steps);
         }
     }

@@ -14,10 +14,8 @@
 
 use std::rc::Rc;
 
-use super::Coordinator;
-use super::context::{Purpose, RequestContext, Timer};
-use super::replicas::{Replicas, check_alive};
 use super::write::WriteRequest;
+use super::{Coordinator, Purpose};
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
@@ -29,11 +27,14 @@ use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, ReplicaMask, Required};
 use crate::cluster::quorum_tracker::{QuorumTracker, Vote};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::core::Core;
+use crate::node::core::replicas::{Replicas, check_alive};
+use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReplyTo, Timer};
+use crate::node::messages::mesh::{Reply, VersionBound};
 use crate::node::peer::link::peers::NotSent;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
+use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::small_list::SmallList;
@@ -111,15 +112,15 @@ impl QueryReplies {
         })
     }
 
-    fn send_version_query(&mut self, core: &mut RequestContext<'_>, ticket: u64, request: &WriteRequest, all: bool) {
+    fn send_version_query(&mut self, core: &mut Core, now: Instant, ticket: u64, request: &WriteRequest, all: bool) {
         let keys = SmallList::map_of(&request.rows, |row| &*row.key);
         let horizon = core.shards.horizon();
-        self.send(core, ticket, &Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }), all);
+        self.send(core, now, ticket, &Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }), all);
     }
 
     /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
     /// not up, or a replica has failed or is bootstrapping.
-    fn send(&mut self, core: &mut RequestContext<'_>, ticket: u64, message: &Message<'_>, all: bool) {
+    fn send(&mut self, core: &mut Core, now: Instant, ticket: u64, message: &Message<'_>, all: bool) {
         let all = all || self.targets().iter().any(|target| target.state != PeerState::Up);
         for at in 0..self.count {
             let is_needed = all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
@@ -131,7 +132,7 @@ impl QueryReplies {
             let reply = match state {
                 PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
                 _ if core.replicas().is_me(node) => query_local_replica(core, ticket, self.hash, message),
-                _ => query_peer(core, node, ticket, self.hash, message),
+                _ => query_peer(core, now, node, ticket, self.hash, message),
             };
             if let Some(reply) = reply {
                 self.add(node, reply);
@@ -194,104 +195,118 @@ impl QuorumQueries {
 
 impl QuorumQuery {
     /// Sends the query to the replicas that were left out. A prepare phase leaves none out.
-    fn widen(&mut self, core: &mut RequestContext<'_>, ticket: u64) {
+    fn widen(&mut self, core: &mut Core, ticket: u64) {
         if let QueryPurpose::Write(request) = &self.purpose
             && let Some(members) = core.replicas().members
         {
             for target in &mut self.replies.targets[..self.replies.count] {
                 target.state = members.peers.state(target.node);
             }
-            self.replies.send_version_query(core, ticket, request, true);
+            self.replies.send_version_query(core, core.now(), ticket, request, true);
         }
     }
 }
 
 impl Coordinator {
     /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
-    pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
-        let Some(mut replies) = QueryReplies::new(self.replicas(), request.hash, request.needed) else {
-            let failure = self.replicas().missing_local_replica();
-            return self.reply(request.client, Reply::Written(Err(failure)));
+    pub(super) fn query_newest_version(&mut self, core: &mut Core, request: WriteRequest) {
+        let Some(mut replies) = QueryReplies::new(core.replicas(), request.hash, request.needed) else {
+            let failure = core.replicas().missing_local_replica();
+            return self.reply(core, request.client, Reply::Written(Err(failure)));
         };
         if let Err(failure) = check_alive(replies.quorum, replies.targets()) {
-            return self.reply(request.client, Reply::Written(Err(failure)));
+            return self.reply(core, request.client, Reply::Written(Err(failure)));
         }
         let ticket = self.queries.pending.reserve();
-        let now = self.now();
-        replies.send_version_query(&mut self.context().at(Some(now)), ticket, &request, false);
-        self.await_quorum(ticket, now, replies, QueryPurpose::Write(request));
+        let now = core.now();
+        replies.send_version_query(core, now, ticket, &request, false);
+        self.await_quorum(core, ticket, now, replies, QueryPurpose::Write(request));
     }
 
     /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
-    pub(super) fn send_prepare(&mut self, reply_to: ReplyTo, key: &[u8], ballot: Version, only_adds_data: bool) {
-        let hash = self.shards.partitioner().hash(key);
-        let needed = Required::majority(self.replicas().replication_factor());
-        let Some(mut replies) = QueryReplies::new(self.replicas(), hash, needed) else {
-            return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
+    pub(super) fn send_prepare(
+        &mut self,
+        core: &mut Core,
+        reply_to: ReplyTo,
+        key: &[u8],
+        ballot: Version,
+        only_adds_data: bool,
+    ) {
+        let hash = core.shards.partitioner().hash(key);
+        let needed = Required::majority(core.replicas().replication_factor());
+        let Some(mut replies) = QueryReplies::new(core.replicas(), hash, needed) else {
+            return self.reply(core, reply_to, Reply::Got(Err(Failure::Closed)));
         };
         // A promise of the replicas with room would stay open, and the round that closes it rewrites the value.
-        let shard = hash.shard(self.shards.owners.shards());
+        let shard = hash.shard(core.shards.owners.shards());
         let added = only_adds_data.then_some(hash).into_iter();
         if let Err(failure) =
-            self.replicas().check_room(self.shards.local(shard), replies.quorum, replies.targets(), added)
+            core.replicas().check_room(core.shards.local(shard), replies.quorum, replies.targets(), added)
         {
-            return self.reply(reply_to, Reply::Got(Err(self.add_failure_detail(failure, shard))));
+            return self.reply(core, reply_to, Reply::Got(Err(core.shards.add_failure_detail(failure, shard))));
         }
         let ticket = self.queries.pending.reserve();
         let prepare = PaxosMessage::Prepare { key, ballot, only_adds_data };
-        replies.send(&mut self.context(), ticket, &Message::Paxos(prepare), true);
-        self.await_quorum(ticket, self.now(), replies, QueryPurpose::Prepare(reply_to));
+        let now = core.now();
+        replies.send(core, now, ticket, &Message::Paxos(prepare), true);
+        self.await_quorum(core, ticket, now, replies, QueryPurpose::Prepare(reply_to));
     }
 
     /// Keeps a query that has been sent under a reserved ticket, or finishes it if it is decided already.
     #[inline]
-    fn await_quorum(&mut self, ticket: u64, now: Instant, replies: QueryReplies, purpose: QueryPurpose) {
+    fn await_quorum(
+        &mut self,
+        core: &mut Core,
+        ticket: u64,
+        now: Instant,
+        replies: QueryReplies,
+        purpose: QueryPurpose,
+    ) {
         let is_decided = replies.is_decided();
         if !is_decided {
             let all = replies.targets().iter().enumerate();
             let asked = all.filter_map(|(at, target)| (replies.queried >> at & 1 == 1).then_some(target.node));
-            self.context().set_hedged_deadline(Timer::Query(ticket), now, asked);
+            core.set_hedged_deadline(Timer::Query(ticket), now, asked);
         }
         self.queries.pending.put_back(ticket, QuorumQuery { replies, purpose });
         if is_decided {
-            self.finish_query(ticket);
+            self.finish_query(core, ticket);
         }
     }
 
     /// Handles the reply of one replica to a query. `node` is `None` for the local replica.
-    pub(super) fn on_query_reply(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
-        let node = node.or_else(|| self.replicas().me());
+    pub(super) fn on_query_reply(&mut self, core: &mut Core, ticket: u64, node: Option<NodeId>, reply: Reply) {
+        let node = node.or_else(|| core.replicas().me());
         let Some((query, node)) = self.queries.pending.get_mut(ticket).zip(node) else {
             return;
         };
         query.replies.add(node, reply);
         if !query.replies.tracker.are_all_complete() && !query.replies.is_decided() {
-            query.widen(&mut RequestContext::new(&mut self.shards, &mut self.cluster), ticket);
+            query.widen(core, ticket);
         }
         if query.replies.is_decided() {
-            self.finish_query(ticket);
+            self.finish_query(core, ticket);
         }
     }
 
     /// Sends a query to the remaining replicas, because those that were asked are late.
-    pub(super) fn hedge_query(&mut self, ticket: u64) {
+    pub(super) fn hedge_query(&mut self, core: &mut Core, ticket: u64) {
         let Some(query) = self.queries.pending.get_mut(ticket) else {
             return;
         };
-        let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster);
         let queried_before = query.replies.queried;
         query.widen(core, ticket);
         if query.replies.queried != queried_before {
             core.count_hedge();
         }
         if query.replies.is_decided() {
-            self.finish_query(ticket);
+            self.finish_query(core, ticket);
         }
     }
 
     /// Finishes a query with the replies received so far, and passes its result to the write or the Paxos round that
     /// waits for it.
-    pub(super) fn finish_query(&mut self, ticket: u64) {
+    pub(super) fn finish_query(&mut self, core: &mut Core, ticket: u64) {
         let Some(QuorumQuery { replies, purpose }) = self.queries.pending.remove(ticket) else {
             return;
         };
@@ -299,35 +314,30 @@ impl Coordinator {
         let failure = replies.refusal.unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, replies.tracker.is_enough() == Some(true)) {
             // A majority of the old replicas may have missed a write that the new ones have acknowledged.
-            (QueryPurpose::Write(request), true) if replies.placement.number != self.replicas().epoch() => {
-                self.coordinate_write(request)
+            (QueryPurpose::Write(request), true) if replies.placement.number != core.replicas().epoch() => {
+                self.coordinate_write(core, request)
             }
             (QueryPurpose::Write(request), true) => {
-                let version = self.shards.next_version_above(replies.version);
-                self.start_replication(request, version, Purpose::Plain, self.replicas().me());
+                let version = core.shards.next_version_above(replies.version);
+                self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
             }
             // The replica may only be waiting to hear from this node. No row has been sent, so a repetition is safe.
             (QueryPurpose::Write(request), false)
-                if replies.tracker.any_is_bootstrapping() && self.replicas().has_just_started() =>
+                if replies.tracker.any_is_bootstrapping() && core.replicas().has_just_started() =>
             {
-                self.retry_later(|coordinator| coordinator.coordinate_write(request));
+                self.retry_later(core, |coordinator, core| coordinator.coordinate_write(core, request));
             }
-            (QueryPurpose::Write(request), false) => self.reply(request.client, Reply::Written(Err(failure))),
-            (QueryPurpose::Prepare(reply_to), true) => self.reply(reply_to, Reply::Got(Ok(replies.row))),
-            (QueryPurpose::Prepare(reply_to), false) => self.reply(reply_to, Reply::Got(Err(failure))),
+            (QueryPurpose::Write(request), false) => self.reply(core, request.client, Reply::Written(Err(failure))),
+            (QueryPurpose::Prepare(reply_to), true) => self.reply(core, reply_to, Reply::Got(Ok(replies.row))),
+            (QueryPurpose::Prepare(reply_to), false) => self.reply(core, reply_to, Reply::Got(Err(failure))),
         }
     }
 }
 
 /// Queries the local replica. `hash` is that of the first key. Returns the reply if it is known at once.
-fn query_local_replica(
-    core: &mut RequestContext<'_>,
-    ticket: u64,
-    hash: PlacementHash,
-    message: &Message<'_>,
-) -> Option<Reply> {
+fn query_local_replica(core: &mut Core, ticket: u64, hash: PlacementHash, message: &Message<'_>) -> Option<Reply> {
     let members = &core.cluster.as_ref()?.members;
-    let reply_to = ReplyTo::Query(ticket);
+    let reply_to = CoordinatorTicket::Query(ticket).into();
     let is_bootstrapping = |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
@@ -345,13 +355,14 @@ fn query_local_replica(
 
 /// Queries a peer. Returns the reply if it is known at once.
 fn query_peer(
-    core: &mut RequestContext<'_>,
+    core: &mut Core,
+    now: Instant,
     node: NodeId,
     ticket: u64,
     hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
-    let failure = match core.send(node, Some(hash), RequestKind::QuorumQuery.tag(ticket), message).err()? {
+    let failure = match core.send(Some(now), node, Some(hash), CoordinatorTag::Query(ticket).into(), message).err()? {
         NotSent::Down => Failure::Closed,
         NotSent::Busy => Failure::Busy,
     };

@@ -12,14 +12,11 @@
 
 use std::rc::Rc;
 
-use super::context::{Purpose, RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
 use super::read_machine::ReadMachine;
-use super::replicas::Replicas;
-use super::replicas::write_message;
 use super::small_key::SmallKey;
 use super::steps::Steps;
-use super::{Coordinator, Pending};
+use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
@@ -31,12 +28,15 @@ use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
 use crate::cluster::read::Read;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::core::Core;
+use crate::node::core::replicas::{Replicas, write_message};
+use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReadStep, ReplyTo, RequestId, Timer};
+use crate::node::messages::mesh::{CasRequest, PromiseCheck, Reply};
+use crate::node::messages::request_batch::{Answers, Batched};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CasRequest, Failure, PromiseCheck, Reply};
-use crate::node::shared::request_batch::{self, Answers};
+use crate::node::shared::failure::Failure;
 use crate::store::Lookup;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -100,8 +100,8 @@ struct ReadRequest {
 }
 
 impl PendingRead {
-    pub(super) fn note_preempted(&mut self, by: Version, kind: RequestKind) {
-        self.must_repeat = kind == RequestKind::ReadRepair && self.repeats < REPLICAS_MAX;
+    fn note_preempted(&mut self, by: Version, step: ReadStep) {
+        self.must_repeat = step == ReadStep::Repair && self.repeats < REPLICAS_MAX;
         self.preempted_by = Some(by);
     }
 
@@ -112,24 +112,25 @@ impl PendingRead {
     /// Requests a row or digest from a peer. Returns an event if the request fails at once.
     fn read_from_peer(
         &self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
+        now: Option<Instant>,
         node: NodeId,
         ticket: u64,
-        kind: RequestKind,
+        step: ReadStep,
     ) -> Option<read::Event> {
         let key = &self.key[..];
-        let digest_only = kind == RequestKind::Digest;
+        let digest_only = step == ReadStep::Digest;
         let message = match self.row_check() {
             PromiseCheck::Fence(fence) => Message::Paxos(PaxosMessage::FencedRead { key, fence }),
             PromiseCheck::Enforce => Message::Paxos(PaxosMessage::Read { key, digest_only }),
             PromiseCheck::Ignore | PromiseCheck::OwnBallot(_) => Message::Read { key, digest_only },
         };
-        let sent = core.send(node, Some(self.hash), kind.tag(ticket), &message);
+        let sent = core.send(now, node, Some(self.hash), CoordinatorTag::Read(ticket, step).into(), &message);
         sent.is_err().then_some(read::Event::Failed(node))
     }
 
     /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
-    fn send_repair(&mut self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Option<read::Event> {
+    fn send_repair(&mut self, core: &mut Core, node: NodeId, ticket: u64) -> Option<read::Event> {
         let Some(newest) = self.state_machine.row() else {
             return Some(read::Event::RepairFailed(node));
         };
@@ -137,15 +138,15 @@ impl PendingRead {
         let key = &self.key[..];
         let sent = if core.replicas().is_me(node) {
             let shard = self.hash.shard(core.shards.owners.shards());
-            let reply_to = ReplyTo::ReadRepair(ticket);
+            let reply_to = CoordinatorTicket::ReadRepair(ticket).into();
             let row = Row { key, entry };
             let applied = core.shards.apply(shard, &[row], self.promise_check, reply_to);
             self.saw_full_disk |= matches!(applied, Err(Failure::Full(_)));
             applied.is_ok()
         } else {
             let message = write_message(SmallList::One(Row { key, entry }), self.promise_check);
-            let request = RequestKind::ReadRepair.tag(ticket);
-            core.send(node, Some(self.hash), request, &message).is_ok()
+            let request = CoordinatorTag::Read(ticket, ReadStep::Repair).into();
+            core.send(None, node, Some(self.hash), request, &message).is_ok()
         };
         (!sent).then_some(read::Event::RepairFailed(node))
     }
@@ -190,20 +191,21 @@ impl Coordinator {
     /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
     pub(crate) fn get<R>(
         &mut self,
+        core: &mut Core,
         key: &[u8],
         options: ReadOptions,
         request_id: RequestId,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Option<Result<R, Failure>> {
-        self.shards.counters.count(Metric::Reads);
-        let hash = self.shards.partitioner().hash(key);
-        let shard = hash.shard(self.shards.owners.shards());
-        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
-            let started = self.get_without_local_store(request_id, key, hash, options);
+        core.shards.counters.count(Metric::Reads);
+        let hash = core.shards.partitioner().hash(key);
+        let shard = hash.shard(core.shards.owners.shards());
+        let Some(store) = core.shards.local(shard).map(Rc::clone) else {
+            let started = self.get_without_local_store(core, request_id, key, hash, options);
             return started.err().map(Err);
         };
-        let is_local_only = self.cluster.is_none() || self.can_read_locally(hash, options);
-        let shards = &mut self.shards;
+        let is_local_only = core.cluster.is_none() || self.can_read_locally(core, hash, options);
+        let shards = &mut core.shards;
         // The closure answers the read, or else returns the length of a value that has to wait.
         let got = is_local_only.then(|| {
             store.get(key, hash.whole_key(), |entry| {
@@ -229,20 +231,20 @@ impl Coordinator {
             Some(Err(error)) => Some(Err(error)),
             None => None,
         };
-        if let Err(failure) = self.check_memory_only(key, hash, options).and_then(|()| self.waiting_reads.admit()) {
+        if let Err(failure) = check_memory_only(core, key, hash, options).and_then(|()| self.waiting_reads.admit()) {
             return Some(Err(failure));
         }
-        let client = ReplyTo::Client(request_id);
+        let client = CoordinatorTicket::ReadingClient(request_id).into();
         match got {
             Some(Ok(bytes)) => {
                 let read = LocalRead { client, key: key.into(), hash, after: options.after };
-                self.read_local_from_disk(read, store, bytes);
+                self.read_local_from_disk(core, read, store, bytes);
             }
             Some(Err(error)) => {
-                let failure = self.shards.logger.unreadable(&error);
-                self.read_from_other_replicas(client, key, hash, failure);
+                let failure = core.shards.logger.unreadable(&error);
+                self.read_from_other_replicas(core, client, key, hash, failure);
             }
-            None => self.start_read(client, key, hash, ReadRequest::of_client(options)),
+            None => self.start_read(core, client, key, hash, ReadRequest::of_client(options)),
         }
         None
     }
@@ -251,23 +253,30 @@ impl Coordinator {
     #[inline]
     fn get_without_local_store(
         &mut self,
+        core: &mut Core,
         client: RequestId,
         key: &[u8],
         hash: PlacementHash,
         options: ReadOptions,
     ) -> Result<(), Failure> {
-        let shard = hash.shard(self.shards.owners.shards());
-        if self.cluster.is_some() && self.shards.owns(shard) {
-            self.check_memory_only(key, hash, options)?;
+        let shard = hash.shard(core.shards.owners.shards());
+        if core.cluster.is_some() && core.shards.owns(shard) {
+            check_memory_only(core, key, hash, options)?;
             self.waiting_reads.admit()?;
-            self.start_read(ReplyTo::Client(client), key, hash, ReadRequest::of_client(options));
+            self.start_read(
+                core,
+                CoordinatorTicket::ReadingClient(client).into(),
+                key,
+                hash,
+                ReadRequest::of_client(options),
+            );
             return Ok(());
         }
-        let core = self.shards.remote_owner(shard)?;
+        let owner = core.shards.remote_owner(shard)?;
         self.waiting_reads.admit()?;
         let ReadOptions { needed, after, is_memory_only } = options;
-        let kind = request_batch::RequestKind::Read { client, hash, needed, after, is_memory_only };
-        self.shards.send_read(core, kind, key);
+        let kind = Batched::Read { client, hash, needed, after, is_memory_only };
+        core.shards.send_read(owner, kind, key);
         Ok(())
     }
 
@@ -275,62 +284,56 @@ impl Coordinator {
     /// if it is known at once, and is otherwise sent as a reply.
     pub(super) fn coordinate_read(
         &mut self,
-        (core, client): (usize, RequestId),
+        core: &mut Core,
+        (from, client): (usize, RequestId),
         key: &[u8],
         hash: PlacementHash,
         options: ReadOptions,
         answers: &mut Answers,
     ) {
-        if let Err(failure) = self.check_memory_only(key, hash, options) {
-            self.reply(ReplyTo::CoreClient { core, client }, Reply::Got(Err(failure)));
-        } else if self.cluster.is_none() || self.can_read_locally(hash, options) {
-            self.read_local((core, client), key, hash, options.after, answers);
+        if let Err(failure) = check_memory_only(core, key, hash, options) {
+            self.reply(core, ReplyTo::CoreClient { core: from, client }, Reply::Got(Err(failure)));
+        } else if core.cluster.is_none() || self.can_read_locally(core, hash, options) {
+            self.read_local(core, (from, client), key, hash, options.after, answers);
         } else {
-            self.start_read(ReplyTo::CoreClient { core, client }, key, hash, ReadRequest::of_client(options));
+            self.start_read(
+                core,
+                ReplyTo::CoreClient { core: from, client },
+                key,
+                hash,
+                ReadRequest::of_client(options),
+            );
         }
     }
 
-    /// Fails if a read of one of this core's keys may not wait for a disk, and probably would. If the local replica has
-    /// a key in memory, so have the others that are usually asked for it.
-    #[inline]
-    fn check_memory_only(&self, key: &[u8], hash: PlacementHash, options: ReadOptions) -> Result<(), Failure> {
-        if options.is_memory_only && !self.is_in_memory(key, hash) { Err(Failure::Busy) } else { Ok(()) }
-    }
-
-    #[cold]
-    fn is_in_memory(&self, key: &[u8], hash: PlacementHash) -> bool {
-        let store = self.shards.local(hash.shard(self.shards.owners.shards()));
-        self.replicas().is_complete_replica(&self.shards, hash)
-            && store.is_some_and(|store| matches!(store.get(key, hash.whole_key(), |_| ()), Ok(Lookup::Answer(()))))
-    }
-
     /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
-    fn can_read_locally(&mut self, hash: PlacementHash, options: ReadOptions) -> bool {
+    fn can_read_locally(&mut self, core: &mut Core, hash: PlacementHash, options: ReadOptions) -> bool {
         let ReadOptions { needed, after, .. } = options;
-        let Some(cluster) = &mut self.cluster else {
+        let Some(cluster) = &core.cluster else {
             return true;
         };
         let members = &cluster.members;
-        let shard = hash.shard(self.shards.owners.shards());
+        let shard = hash.shard(core.shards.owners.shards());
         matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
-            && Replicas { members: Some(members) }.is_complete_replica(&self.shards, hash)
+            && Replicas { members: Some(members) }.is_complete_replica(&core.shards, hash)
             // With N = 1, the only replica is a majority, so the read must respect promises.
-            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
-            && cluster.rng.u32(..CHECK_ONE_IN) > 0
+            && (members.replication_factor() > 1 || !core.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
+            && self.rng.u32(..CHECK_ONE_IN) > 0
     }
 
     /// Reads from all other replicas, because the local replica cannot be read.
     pub(super) fn read_from_other_replicas(
         &mut self,
+        core: &mut Core,
         client: ReplyTo,
         key: &[u8],
         hash: PlacementHash,
         failure: Failure,
     ) {
-        let others = self.replicas().replication_factor() - 1;
+        let others = core.replicas().replication_factor() - 1;
         if others == 0 {
-            return self.reply(client, Reply::Got(Err(failure)));
+            return self.reply(core, client, Reply::Got(Err(failure)));
         }
         let read_request = ReadRequest {
             purpose: Purpose::Plain,
@@ -338,26 +341,33 @@ impl Coordinator {
             local_unreadable: true,
             repeats: 0,
         };
-        self.start_read(client, key, hash, read_request);
+        self.start_read(core, client, key, hash, read_request);
     }
 
     /// Reads one of this core's keys from a majority.
-    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: PlacementHash, purpose: Purpose) {
-        let needed = Required::majority(self.replicas().replication_factor());
+    pub(super) fn read_majority(
+        &mut self,
+        core: &mut Core,
+        reply_to: ReplyTo,
+        key: &[u8],
+        hash: PlacementHash,
+        purpose: Purpose,
+    ) {
+        let needed = Required::majority(core.replicas().replication_factor());
         let options = ReadOptions::any_version(needed);
         let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0 };
-        self.start_read(reply_to, key, hash, read_request);
+        self.start_read(core, reply_to, key, hash, read_request);
     }
 
     /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
-    fn start_read(&mut self, client: ReplyTo, key: &[u8], hash: PlacementHash, read: ReadRequest) {
+    fn start_read(&mut self, core: &mut Core, client: ReplyTo, key: &[u8], hash: PlacementHash, read: ReadRequest) {
         let ReadOptions { needed, after, .. } = read.options;
-        self.shards.observe(after);
-        let Some(cluster) = &mut self.cluster else {
-            return self.reply(client, Reply::Got(Err(Failure::Closed)));
+        core.shards.observe(after);
+        let Some(cluster) = &mut core.cluster else {
+            return self.reply(core, client, Reply::Got(Err(Failure::Closed)));
         };
         let members = &mut cluster.members;
-        let now = self.shards.rt.now();
+        let now = core.shards.rt.now();
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let slice = hash.slice();
         let placement = Rc::clone(&members.placement);
@@ -366,10 +376,10 @@ impl Coordinator {
         let targets = &mut targets[..count];
         let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {
             let failure = members.missing_local_replica();
-            return self.reply(client, Reply::Got(Err(failure)));
+            return self.reply(core, client, Reply::Got(Err(failure)));
         };
         let has_local_replica = targets.first().is_some_and(|first| first.node == me);
-        let has_rows = self.shards.has_rows(hash.shard(self.shards.owners.shards()));
+        let has_rows = core.shards.has_rows(hash.shard(core.shards.owners.shards()));
         let mut bootstrapping = bootstrapping || has_local_replica && !has_rows;
         if needed == Required::LocalQuorum {
             confine_to_zone(targets, quorum, after, std::mem::take(&mut bootstrapping));
@@ -381,7 +391,7 @@ impl Coordinator {
         let may_check = quorum.is_one() || latencies.has_slow(targets);
         let check_all = read.must_ask_all()
             || quorum.is_one() && is_sampled
-            || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
+            || may_check && self.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
         let mut steps = self.read_steps.take();
         let plan =
@@ -389,7 +399,7 @@ impl Coordinator {
         let state_machine = ReadMachine::Newest(Read::start(&plan, quorum, &mut steps.actions));
         let ticket = self.pending.reserve();
         let asked = steps.actions.iter().filter_map(replica_read_by);
-        self.context().set_hedged_deadline(Timer::Request(ticket), now, asked);
+        core.set_hedged_deadline(Timer::Read(ticket), now, asked);
         let pending = Pending::Read(PendingRead {
             state_machine,
             placement,
@@ -400,7 +410,7 @@ impl Coordinator {
             options: read.options,
             has_rows,
             local_unreadable: read.local_unreadable,
-            promise_check: self.replicas().promise_check_for(needed),
+            promise_check: core.replicas().promise_check_for(needed),
             preempted_by: None,
             must_repeat: false,
             saw_bootstrapping: false,
@@ -410,100 +420,115 @@ impl Coordinator {
             is_answered: false,
         });
         self.pending.put_back(ticket, pending);
-        self.run_read_actions(ticket, &mut steps, Some(now));
+        self.run_read_actions(core, ticket, &mut steps, Some(now));
         self.read_steps.put_back(steps);
     }
 
     /// Handles a peer's response to a request of a read.
-    pub(super) fn on_peer_read(&mut self, ticket: u64, node: NodeId, kind: RequestKind, response: PeerResponse) {
-        if let PeerResponse::Refused(why) = response
-            && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
-        {
-            pending.saw_bootstrapping |= why == RefusalReason::Partial;
-            pending.saw_full_disk |= why == RefusalReason::Full;
+    pub(super) fn on_peer_read(
+        &mut self,
+        core: &mut Core,
+        ticket: u64,
+        node: NodeId,
+        step: ReadStep,
+        response: PeerResponse,
+    ) {
+        match (&response, self.pending.get_mut(ticket)) {
+            (PeerResponse::Refused(why), Some(Pending::Read(pending))) => {
+                pending.saw_bootstrapping |= *why == RefusalReason::Partial;
+                pending.saw_full_disk |= *why == RefusalReason::Full;
+            }
+            (PeerResponse::Preempted(by), Some(Pending::Read(pending))) => pending.note_preempted(*by, step),
+            _ => {}
         }
-        self.on_read_event(ticket, event_of(node, kind, response));
+        self.on_read_event(core, ticket, event_of(node, step, response));
     }
 
-    pub(super) fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
+    pub(super) fn restart_read(&mut self, core: &mut Core, pending: &PendingRead, repeats: usize) {
         let PendingRead { purpose, options, local_unreadable, .. } = *pending;
         let read_request = ReadRequest { purpose, options, local_unreadable, repeats };
-        self.start_read(pending.client, &pending.key, pending.hash, read_request);
+        self.start_read(core, pending.client, &pending.key, pending.hash, read_request);
     }
 
     /// Hedges a read that is late. While reads are overloaded, one that still waits for this node's disk is hedged as
     /// late as possible, because the other disks are likely to have a queue too. The budget of hedged requests does
     /// not protect those disks, since reads from memory add to it.
-    pub(super) fn hedge_read(&mut self, ticket: u64, now: Instant) {
-        if let Some(cluster) = &mut self.cluster
+    pub(super) fn hedge_read(&mut self, core: &mut Core, ticket: u64, now: Instant) {
+        if let Some(cluster) = &core.cluster
             && cluster.members.peers.latencies.are_reads_overloaded()
             && let Some(Pending::Read(pending)) = self.pending.get(ticket)
             && matches!(&pending.state_machine, ReadMachine::Newest(read) if read.waits_for_local_replica())
         {
             let latest = pending.started_at + cluster.members.config.hedge_delay_max();
             if now < latest {
-                return cluster.schedule_hedge(latest, Timer::Request(ticket));
+                return core.timers.schedule_hedge(latest, Timer::Read(ticket));
             }
         }
-        self.on_read_event(ticket, read::Event::Hedge);
+        self.on_read_event(core, ticket, read::Event::Hedge);
     }
 
     /// Passes an event to the state machine of a read, and executes the resulting actions.
-    pub(super) fn on_read_event(&mut self, ticket: u64, event: read::Event) {
+    pub(super) fn on_read_event(&mut self, core: &mut Core, ticket: u64, event: read::Event) {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
-        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
         let mut steps = self.read_steps.take();
         let is_hedge = matches!(event, read::Event::Hedge);
         pending.apply(core.replicas(), event, &mut steps.actions);
         if is_hedge && steps.actions.iter().any(|action| replica_read_by(action).is_some()) {
             core.count_hedge();
         }
-        self.run_read_actions(ticket, &mut steps, None);
+        self.run_read_actions(core, ticket, &mut steps, None);
         self.read_steps.put_back(steps);
     }
 
     /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
     pub(super) fn run_read_actions(
         &mut self,
+        core: &mut Core,
         ticket: u64,
         steps: &mut Steps<read::Action, read::Event>,
         now: Option<Instant>,
     ) {
         while let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) {
-            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             let action = steps.next(|event, out| pending.apply(core.replicas(), event, out));
             // A round may be about to replace the rows that the read has seen, so they cannot answer the client.
             if let Some(by) = pending.preempted_by
                 && !pending.is_answered
             {
-                return self.on_read_preempted(ticket, by);
+                return self.on_read_preempted(core, ticket, by);
             }
             let Some(action) = action else { return };
             let event = match action {
                 read::Action::Full(node) | read::Action::Digest(node) if core.replicas().is_me(node) => {
-                    let got =
-                        core.shards.fetch(&pending.key, pending.hash, pending.row_check(), ReplyTo::Request(ticket));
+                    let got = core.shards.fetch(
+                        &pending.key,
+                        pending.hash,
+                        pending.row_check(),
+                        CoordinatorTicket::Read(ticket).into(),
+                    );
                     got.map(|got| pending.local_event(node, got))
                 }
-                read::Action::Full(node) => pending.read_from_peer(core, node, ticket, RequestKind::FullRow),
-                read::Action::Digest(node) => pending.read_from_peer(core, node, ticket, RequestKind::Digest),
+                read::Action::Full(node) => pending.read_from_peer(core, now, node, ticket, ReadStep::FullRow),
+                read::Action::Digest(node) => pending.read_from_peer(core, now, node, ticket, ReadStep::Digest),
                 read::Action::Repair(node) => pending.send_repair(core, node, ticket),
                 // The replica may only be waiting to hear from this node, so the client is spared the failure.
                 read::Action::Answer(read::Outcome::Unavailable { .. })
                     if pending.saw_bootstrapping && core.replicas().has_just_started() =>
                 {
                     if let Some(Pending::Read(pending)) = self.pending.remove(ticket) {
-                        self.retry_later(move |coordinator| coordinator.restart_read(&pending, 0));
+                        self.retry_later(core, move |coordinator, core| coordinator.restart_read(core, &pending, 0));
                     }
                     return;
                 }
                 read::Action::Answer(outcome) => {
-                    if pending.saw_full_disk && outcome != read::Outcome::Found && self.continue_without_space(ticket) {
+                    if pending.saw_full_disk
+                        && outcome != read::Outcome::Found
+                        && self.continue_without_space(core, ticket)
+                    {
                         return;
                     }
-                    self.answer_read(ticket, outcome);
+                    self.answer_read(core, ticket, outcome);
                     None
                 }
                 read::Action::Finished => return self.pending.discard(ticket),
@@ -515,7 +540,7 @@ impl Coordinator {
     }
 
     /// Passes the outcome of a read to its client. The read may continue afterwards, for read repair.
-    fn answer_read(&mut self, ticket: u64, outcome: read::Outcome) {
+    fn answer_read(&mut self, core: &mut Core, ticket: u64, outcome: read::Outcome) {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
@@ -526,7 +551,7 @@ impl Coordinator {
             found = Err(Failure::Unreadable);
         }
         if let Ok(Some(entry)) = &found {
-            self.shards.observe(entry.version);
+            core.shards.observe(entry.version);
         }
         let client = pending.client;
         let hash = pending.hash;
@@ -541,25 +566,25 @@ impl Coordinator {
                     && pending.purpose == Purpose::Plain =>
             {
                 let key = SmallKey::from(&*pending.key);
-                self.answer_majority_read(client, &key, Some(row))
+                self.answer_majority_read(core, client, &key, Some(row))
             }
-            Ok(row) => self.reply(client, Reply::Got(Ok(row))),
+            Ok(row) => self.reply(core, client, Reply::Got(Ok(row))),
             Err(why) => {
-                let why = self.add_failure_detail(why, hash.shard(self.shards.owners.shards()));
-                self.reply(client, Reply::Got(Err(why)))
+                let why = core.shards.add_failure_detail(why, hash.shard(core.shards.owners.shards()));
+                self.reply(core, client, Reply::Got(Err(why)))
             }
         }
         if is_unanswered && self.controls_overload || self.waiting_reads.is_lowered() {
-            self.adapt_waiting_reads(started_at, needed);
+            self.adapt_waiting_reads(core, started_at, needed);
         }
     }
 
     /// Moves the limit on waiting reads towards the number that end well before they would be hedged. Only their time
     /// in queues counts, because a distant or silent member makes reads slow however few they are.
     #[cold]
-    fn adapt_waiting_reads(&mut self, started_at: Instant, needed: Required) {
-        let members = &self.cluster.as_ref().expect("only a cluster reads from replicas").members;
-        let queued = self.now().since(started_at).saturating_sub(self.replicas().base_round_trip(needed));
+    fn adapt_waiting_reads(&mut self, core: &mut Core, started_at: Instant, needed: Required) {
+        let members = &core.cluster.as_ref().expect("only a cluster reads from replicas").members;
+        let queued = core.now().since(started_at).saturating_sub(core.replicas().base_round_trip(needed));
         if queued < members.config.hedge_delay_max() / 2 {
             self.waiting_reads.on_quick_read();
         } else {
@@ -569,45 +594,45 @@ impl Coordinator {
 
     /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.
     #[cold]
-    fn on_read_preempted(&mut self, ticket: u64, by: Version) {
+    fn on_read_preempted(&mut self, core: &mut Core, ticket: u64, by: Version) {
         let Some(Pending::Read(pending)) = self.pending.remove(ticket) else {
             return;
         };
         let client = pending.client;
         match pending.purpose {
-            _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
-            Purpose::Paxos => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
-            Purpose::Peek => self.start_cas(client, CasRequest::peek(pending.key[..].into())),
-            Purpose::Plain => {
-                self.start_cas(client, CasRequest::read(pending.key[..].into(), self.replicas().replication_factor()))
-            }
+            _ if pending.must_repeat => self.restart_read(core, &pending, pending.repeats + 1),
+            Purpose::Paxos => self.reply(core, client, Reply::Got(Err(Failure::Preempted(by)))),
+            Purpose::Peek => self.start_cas(core, client, CasRequest::peek(pending.key[..].into())),
+            Purpose::Plain => self.start_cas(
+                core,
+                client,
+                CasRequest::read(pending.key[..].into(), core.replicas().replication_factor()),
+            ),
         }
     }
 
     /// Handles the local replica's row, which the state machine has requested.
-    pub(super) fn on_local_row(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
-        if let Some(me) = self.replicas().me()
+    pub(super) fn on_local_row(&mut self, core: &mut Core, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
+        if let Some(me) = core.replicas().me()
             && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
         {
             let event = pending.local_event(me, got);
-            self.on_read_event(ticket, event);
+            self.on_read_event(core, ticket, event);
         }
     }
 
     /// Handles the result of a read repair of the local replica.
-    pub(super) fn on_local_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
-        let Some(me) = self.replicas().me() else {
+    pub(super) fn on_local_repair(&mut self, core: &mut Core, ticket: u64, outcome: Result<(), Failure>) {
+        let Some(me) = core.replicas().me() else {
             return;
         };
         match (outcome, self.pending.get_mut(ticket)) {
-            (Err(Failure::Preempted(by)), Some(Pending::Read(read))) => {
-                read.note_preempted(by, RequestKind::ReadRepair)
-            }
+            (Err(Failure::Preempted(by)), Some(Pending::Read(read))) => read.note_preempted(by, ReadStep::Repair),
             (Err(Failure::Full(_)), Some(Pending::Read(read))) => read.saw_full_disk = true,
             _ => {}
         }
         let event = if outcome.is_ok() { read::Event::Repaired(me) } else { read::Event::RepairFailed(me) };
-        self.on_read_event(ticket, event);
+        self.on_read_event(core, ticket, event);
     }
 }
 
@@ -630,12 +655,12 @@ fn replica_read_by(action: &read::Action) -> Option<NodeId> {
 }
 
 /// Converts a peer's response into an event for the state machine.
-fn event_of(node: NodeId, kind: RequestKind, response: PeerResponse) -> read::Event {
-    match (kind, response) {
-        (RequestKind::FullRow, PeerResponse::Got(entry)) => read::Event::Full(node, entry),
-        (RequestKind::Digest, PeerResponse::Digest(digest)) => read::Event::Digest(node, digest),
-        (RequestKind::ReadRepair, PeerResponse::Written) => read::Event::Repaired(node),
-        (RequestKind::ReadRepair, _) => read::Event::RepairFailed(node),
+fn event_of(node: NodeId, step: ReadStep, response: PeerResponse) -> read::Event {
+    match (step, response) {
+        (ReadStep::FullRow, PeerResponse::Got(entry)) => read::Event::Full(node, entry),
+        (ReadStep::Digest, PeerResponse::Digest(digest)) => read::Event::Digest(node, digest),
+        (ReadStep::Repair, PeerResponse::Written) => read::Event::Repaired(node),
+        (ReadStep::Repair, _) => read::Event::RepairFailed(node),
         _ => read::Event::Failed(node),
     }
 }
@@ -648,4 +673,18 @@ fn client_result(outcome: read::Outcome, read: &mut ReadMachine) -> Result<Optio
         read::Outcome::TimedOut { answered, needed } => Err(Failure::TimedOut { answered, needed }),
         read::Outcome::Stale => Err(Failure::Stale),
     }
+}
+
+/// Fails if a read of one of this core's keys may not wait for a disk, and probably would. If the local replica has
+/// a key in memory, so have the others that are usually asked for it.
+#[inline]
+fn check_memory_only(core: &Core, key: &[u8], hash: PlacementHash, options: ReadOptions) -> Result<(), Failure> {
+    if options.is_memory_only && !is_in_memory(core, key, hash) { Err(Failure::Busy) } else { Ok(()) }
+}
+
+#[cold]
+fn is_in_memory(core: &Core, key: &[u8], hash: PlacementHash) -> bool {
+    let store = core.shards.local(hash.shard(core.shards.owners.shards()));
+    core.replicas().is_complete_replica(&core.shards, hash)
+        && store.is_some_and(|store| matches!(store.get(key, hash.whole_key(), |_| ()), Ok(Lookup::Answer(()))))
 }

@@ -3,7 +3,7 @@
 use crate::base::record::OwnedEntry;
 use crate::cluster::read::median::MedianRead;
 use crate::cluster::read::{Action, Event, Read};
-use crate::node::shared::mesh::PromiseCheck;
+use crate::node::messages::mesh::PromiseCheck;
 
 pub(super) enum ReadMachine {
     /// Every read begins by looking for the newest row.

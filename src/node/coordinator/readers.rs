@@ -13,7 +13,7 @@ use crate::cluster::PeerState;
 use crate::cluster::quorum::Required;
 use crate::cluster::scan_plan::NodeSlices;
 use crate::node::peer::membership::Membership;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The choice of replicas for one request. Its clones share the list of skipped replicas.
 #[derive(Clone)]

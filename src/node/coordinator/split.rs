@@ -7,8 +7,10 @@ use super::write::WriteRequest;
 use super::{Coordinator, Pending};
 use crate::base::record::OwnedRow;
 use crate::base::version::Version;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{Failure, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
+use crate::node::messages::mesh::Reply;
+use crate::node::shared::failure::Failure;
 
 /// A write that was split, and waits for its parts.
 pub(super) struct SplitWrite {
@@ -22,14 +24,14 @@ pub(super) struct SplitWrite {
 impl Coordinator {
     /// Returns the write if all its rows have the same replicas. Otherwise starts one write for each set of replicas,
     /// and returns `None`.
-    pub(super) fn split_if_needed(&mut self, request: WriteRequest) -> Option<WriteRequest> {
-        let placement = self.cluster.as_ref().map(|cluster| &cluster.members.placement);
+    pub(super) fn split_if_needed(&mut self, core: &mut Core, request: WriteRequest) -> Option<WriteRequest> {
+        let placement = core.cluster.as_ref().map(|cluster| &cluster.members.placement);
         let Some(placement) = placement.filter(|placement| placement.number != request.epoch && request.rows.len() > 1)
         else {
             return Some(request);
         };
         let replicas_of =
-            |row: &OwnedRow| placement.replica_signature(self.shards.partitioner().hash(&row.key).slice());
+            |row: &OwnedRow| placement.replica_signature(core.shards.partitioner().hash(&row.key).slice());
         let first = replicas_of(&request.rows[0]);
         if request.rows.iter().all(|row| replicas_of(row) == first) {
             return Some(request);
@@ -40,17 +42,17 @@ impl Coordinator {
         }
         let epoch = placement.number;
         let split = SplitWrite { client: request.client, parts_left: parts.len(), outcome: None };
-        let reply_to = ReplyTo::Split(self.pending.insert(Pending::Split(Box::new(split))));
+        let reply_to = CoordinatorTicket::Split(self.pending.insert(Pending::Split(Box::new(split)))).into();
         for rows in parts.into_values() {
             let part =
-                WriteRequest::new(self.shards.partitioner(), reply_to, request.shard, rows, request.needed, epoch);
-            self.coordinate_write(part);
+                WriteRequest::new(core.shards.partitioner(), reply_to, request.shard, rows, request.needed, epoch);
+            self.coordinate_write(core, part);
         }
         None
     }
 
     /// Handles the reply of one part, and replies to the client after the last one.
-    pub(super) fn on_split_reply(&mut self, ticket: u64, reply: &Reply) {
+    pub(super) fn on_split_reply(&mut self, core: &mut Core, ticket: u64, reply: &Reply) {
         let (Some(Pending::Split(split)), Reply::Written(part)) = (self.pending.get_mut(ticket), reply) else {
             return;
         };
@@ -64,7 +66,7 @@ impl Coordinator {
         if split.parts_left == 0 {
             let client = split.client;
             self.pending.remove(ticket);
-            self.reply(client, Reply::Written(outcome));
+            self.reply(core, client, Reply::Written(outcome));
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use crate::base::limits::READS_WAITING_MAX;
 use crate::base::time::Instant;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::rt::net::Token;
 
 /// The limit never falls below this, which keeps a slow disk busy.
@@ -72,7 +72,7 @@ impl WaitingReads {
         Ok(())
     }
 
-    pub(super) fn release(&mut self, count: usize) {
+    pub(crate) fn release(&mut self, count: usize) {
         self.count -= count;
     }
 

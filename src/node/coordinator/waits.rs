@@ -2,31 +2,35 @@
 
 use super::{Coordinator, Pending};
 use crate::base::hash::KeyHash;
-use crate::node::peer::link::state::{RequestKind, RequestTag};
-use crate::node::shared::waits::{Cause, Wait, Waits};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTag, RequestTag};
+use crate::node::messages::waits::{Cause, Wait, Waits};
 
 impl Coordinator {
-    pub(crate) fn waits(&self) -> Waits {
+    pub(crate) fn waits(&self, core: &Core) -> Waits {
         let mut waits = Waits::default();
-        waits.oldest_log_write = self.shards.oldest_log_write();
-        waits.lacks_memory = self.shards.rt.memory_pool().has_waiters();
+        waits.oldest_log_write = core.shards.oldest_log_write();
+        waits.lacks_memory = core.shards.rt.memory_pool().has_waiters();
         waits.has_blocked = self.cas.has_blocked();
         waits.holds_commits = self.transactions.is_held();
         waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
         let reads = self.pending.values().filter(|request| !matches!(request, Pending::Write(_)));
         waits.reads = reads.filter_map(unanswered_key).map(KeyHash::fingerprint).collect();
-        let Some(cluster) = &self.cluster else {
+        let Some(cluster) = &core.cluster else {
             return waits;
         };
         let peers = &cluster.members.peers;
-        let now = self.now();
+        let now = core.now();
         for (node, tag, sent) in peers.outstanding() {
+            let RequestTag::Coordinator(tag) = tag else {
+                continue;
+            };
             let key = self.key_waiting_for(tag);
-            let is_scan = matches!(tag.kind, RequestKind::Page(_)) && self.scans.is_open(tag.ticket);
+            let is_scan = matches!(tag, CoordinatorTag::ScanPage { scan, .. } if self.scans.is_open(scan));
             if key.is_some() || is_scan {
                 let name = peers.member_table.name(node).to_owned();
-                let cause = match tag.kind {
-                    RequestKind::Cas => Cause::Proposer(name),
+                let cause = match tag {
+                    CoordinatorTag::Cas(_) => Cause::Proposer(name),
                     _ => Cause::Member(name),
                 };
                 waits.add_member(key.map(KeyHash::fingerprint), &Wait { cause, age: now.since(sent) });
@@ -36,14 +40,14 @@ impl Coordinator {
     }
 
     /// Returns the key of the request that still needs a member's response.
-    fn key_waiting_for(&self, RequestTag { ticket, kind }: RequestTag) -> Option<KeyHash> {
-        match kind {
-            RequestKind::Write | RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
+    fn key_waiting_for(&self, tag: CoordinatorTag) -> Option<KeyHash> {
+        match tag {
+            CoordinatorTag::Read(ticket, _) | CoordinatorTag::Write(ticket) => {
                 unanswered_key(self.pending.get(ticket)?)
             }
-            RequestKind::QuorumQuery => self.queries.key_of(ticket),
-            RequestKind::Cas => self.cas.forwarded_key(ticket),
-            _ => None,
+            CoordinatorTag::Query(ticket) => self.queries.key_of(ticket),
+            CoordinatorTag::Cas(ticket) => self.cas.forwarded_key(ticket),
+            CoordinatorTag::SuccessorSearch(_) | CoordinatorTag::ScanPage { .. } => None,
         }
     }
 }

@@ -24,10 +24,8 @@
 
 use std::rc::Rc;
 
-use super::context::{Purpose, RequestContext, Timer};
-use super::replicas::write_message;
 use super::steps::Steps;
-use super::{Coordinator, Pending};
+use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
@@ -40,19 +38,22 @@ use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
 use crate::cluster::write::Write;
 use crate::cluster::{REPLICAS_MAX, write};
+use crate::node::core::Core;
+use crate::node::core::replicas::write_message;
+use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReplyTo, RequestId, Timer};
+use crate::node::messages::mesh::Reply;
 use crate::node::peer::link::peers::NotSent;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{Failure, FreeSpace, Reply};
+use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::wire::protocol::RefusalReason;
 use crate::wire::small_list::SmallList;
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
-pub(super) struct WriteRequest {
+pub(crate) struct WriteRequest {
     pub client: ReplyTo,
     pub rows: Vec<OwnedRow>,
     /// The hash of the first key.
@@ -80,7 +81,7 @@ pub(super) struct PendingWrite {
 }
 
 impl WriteRequest {
-    pub(super) fn new(
+    pub(crate) fn new(
         partitioner: Partitioner,
         client: ReplyTo,
         shard: u16,
@@ -104,11 +105,11 @@ impl WriteRequest {
 }
 
 impl PendingWrite {
-    fn send(&self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Result<(), write::Refusal> {
+    fn send(&self, core: &mut Core, now: Option<Instant>, node: NodeId, ticket: u64) -> Result<(), write::Refusal> {
         let rows = SmallList::map_of(&self.request.rows, OwnedRow::as_row);
         let promise_check = core.replicas().promise_check_for(self.request.needed);
         if core.replicas().is_me(node) {
-            let reply_to = ReplyTo::Request(ticket);
+            let reply_to = CoordinatorTicket::Write(ticket).into();
             let sent = core.shards.apply(self.request.shard, &rows, promise_check, reply_to);
             return sent.map_err(|failure| match failure {
                 Failure::Full(_) => write::Refusal::Full,
@@ -118,30 +119,25 @@ impl PendingWrite {
         }
         let message = write_message(rows, promise_check);
         let hash = Some(self.request.hash);
-        let tag = RequestKind::Write.tag(ticket);
-        core.send(node, hash, tag, &message).map_err(|not_sent| match not_sent {
+        let tag = CoordinatorTag::Write(ticket).into();
+        core.send(now, node, hash, tag, &message).map_err(|not_sent| match not_sent {
             NotSent::Down => write::Refusal::Closed,
             NotSent::Busy => write::Refusal::Busy,
         })
     }
 
     /// Stores a hint for a replica that has missed the write.
-    fn store_hint(&self, core: &mut RequestContext<'_>, node: NodeId) {
+    fn store_hint(&self, core: &mut Core, node: NodeId) {
         if let Some(cluster) = &mut core.cluster {
             let members = &cluster.members;
             let repair = &mut cluster.repair;
-            repair.store_hints(core.shards, members, node, self.request.shard, &self.request.rows);
+            repair.store_hints(&core.shards, members, node, self.request.shard, &self.request.rows);
         }
     }
 
     /// The first key, unless the client has been answered.
     pub(super) fn unanswered_key(&self) -> Option<KeyHash> {
         (!self.state_machine.is_answered()).then_some(self.request.hash.whole_key())
-    }
-
-    pub(super) fn note_preempted(&mut self, node: NodeId, by: Version) {
-        self.preempted.push(node);
-        self.promised = self.promised.max(by);
     }
 }
 
@@ -150,43 +146,53 @@ impl Coordinator {
     /// version is assigned later. After `Ok`, the outcome is delivered to the request later.
     pub(crate) fn write_key(
         &mut self,
+        core: &mut Core,
         row: Row<'_>,
         needed: Required,
         written: WriteKind,
         request_id: RequestId,
     ) -> Result<(), Failure> {
-        let hash = self.shards.partitioner().hash(row.key);
-        let shard = hash.shard(self.shards.owners.shards());
-        let reply_to = ReplyTo::WritingClient { request_id, written };
-        if self.cluster.is_none() || !self.shards.owns(shard) {
-            return self.route_write(shard, needed, &mut [row], reply_to);
+        let hash = core.shards.partitioner().hash(row.key);
+        let shard = hash.shard(core.shards.owners.shards());
+        let reply_to = CoordinatorTicket::WritingClient { request_id, written }.into();
+        if core.cluster.is_none() || !core.shards.owns(shard) {
+            return self.route_write(core, shard, needed, &mut [row], reply_to);
         }
         // `route_write` would hash the key again.
-        self.coordinate_write(WriteRequest {
-            client: reply_to,
-            rows: vec![OwnedRow::of(&row)],
-            hash,
-            shard,
-            needed,
-            epoch: self.replicas().epoch(),
-        });
+        self.coordinate_write(
+            core,
+            WriteRequest {
+                client: reply_to,
+                rows: vec![OwnedRow::of(&row)],
+                hash,
+                shard,
+                needed,
+                epoch: core.replicas().epoch(),
+            },
+        );
         Ok(())
     }
 
     /// Writes a row to a majority, for the only client that writes its key plainly. `newest` is the highest version
     /// that this client has seen there, which saves the version query. A Paxos round that it has missed preempts the
     /// write, which the key's proposer then repeats.
-    pub(super) fn write_own_key(&mut self, row: Row<'_>, newest: Version, reply_to: ReplyTo) -> Result<(), Failure> {
-        let hash = self.shards.partitioner().hash(row.key);
-        let shard = hash.shard(self.shards.owners.shards());
-        let needed = Required::majority(self.replicas().replication_factor());
-        if self.cluster.is_none() || !self.shards.owns(shard) {
-            return self.route_write(shard, needed, &mut [row], reply_to);
+    pub(super) fn write_own_key(
+        &mut self,
+        core: &mut Core,
+        row: Row<'_>,
+        newest: Version,
+        reply_to: ReplyTo,
+    ) -> Result<(), Failure> {
+        let hash = core.shards.partitioner().hash(row.key);
+        let shard = hash.shard(core.shards.owners.shards());
+        let needed = Required::majority(core.replicas().replication_factor());
+        if core.cluster.is_none() || !core.shards.owns(shard) {
+            return self.route_write(core, shard, needed, &mut [row], reply_to);
         }
         let rows = vec![OwnedRow::of(&row)];
-        let request = WriteRequest { client: reply_to, rows, hash, shard, needed, epoch: self.replicas().epoch() };
-        let version = self.shards.next_version_above(newest);
-        self.start_replication(request, version, Purpose::Plain, self.replicas().me());
+        let request = WriteRequest { client: reply_to, rows, hash, shard, needed, epoch: core.replicas().epoch() };
+        let version = core.shards.next_version_above(newest);
+        self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
         Ok(())
     }
 
@@ -194,19 +200,20 @@ impl Coordinator {
     /// `Ok`, the outcome is delivered later as a reply.
     pub(super) fn route_write(
         &mut self,
+        core: &mut Core,
         shard: u16,
         needed: Required,
         rows: &mut [Row<'_>],
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
-        let epoch = self.replicas().epoch();
+        let epoch = core.replicas().epoch();
         // This core coordinates the writes of its shard even if the shard is closed, because other replicas can store
         // them.
-        if self.shards.owns(shard) {
-            return self.write_to_own_shard(reply_to, shard, rows, needed, epoch);
+        if core.shards.owns(shard) {
+            return self.write_to_own_shard(core, reply_to, shard, rows, needed, epoch);
         }
-        let core = self.shards.remote_owner(shard)?;
-        self.shards.send_write(core, reply_to, shard, rows, needed, epoch);
+        let owner = core.shards.remote_owner(shard)?;
+        core.shards.send_write(owner, reply_to, shard, rows, needed, epoch);
         Ok(())
     }
 
@@ -215,41 +222,42 @@ impl Coordinator {
     #[inline]
     pub(super) fn write_to_own_shard(
         &mut self,
+        core: &mut Core,
         reply_to: ReplyTo,
         shard: u16,
         rows: &mut [Row<'_>],
         needed: Required,
         epoch: u64,
     ) -> Result<(), Failure> {
-        if self.cluster.is_none() && !self.cas.must_hold_write(rows.iter().map(|row| row.key)) {
-            return assign_version_and_log(&mut self.shards, shard, rows, reply_to);
+        if core.cluster.is_none() && !self.cas.must_hold_write(rows.iter().map(|row| row.key)) {
+            return assign_version_and_log(&mut core.shards, shard, rows, reply_to);
         }
         let rows = rows.iter().map(OwnedRow::of).collect();
-        self.coordinate_write(WriteRequest::new(self.shards.partitioner(), reply_to, shard, rows, needed, epoch));
+        self.coordinate_write(core, WriteRequest::new(core.shards.partitioner(), reply_to, shard, rows, needed, epoch));
         Ok(())
     }
 
     /// Coordinates a write on the core that owns its shard: assigns the version, if necessary after a quorum query, and
     /// starts the write. The reply to its client carries the version.
-    pub(super) fn coordinate_write(&mut self, request: WriteRequest) {
-        debug_assert!(self.shards.owns(request.shard), "only the core that owns a shard assigns its versions");
+    pub(crate) fn coordinate_write(&mut self, core: &mut Core, request: WriteRequest) {
+        debug_assert!(core.shards.owns(request.shard), "only the core that owns a shard assigns its versions");
         let WriteRequest { client, needed, .. } = request;
-        if self.cluster.is_none() {
+        if core.cluster.is_none() {
             if self.cas.must_hold_write(request.keys()) {
                 self.cas.hold_write(request);
-            } else if let Err(failure) = request.write_standalone(&mut self.shards) {
-                self.reply(client, Reply::Written(Err(failure)));
+            } else if let Err(failure) = request.write_standalone(&mut core.shards) {
+                self.reply(core, client, Reply::Written(Err(failure)));
             }
             return;
         }
-        let Some(request) = self.split_if_needed(request) else {
+        let Some(request) = self.split_if_needed(core, request) else {
             return;
         };
-        if !self.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
-            let version = self.shards.next_version();
-            return self.start_replication(request, version, Purpose::Plain, self.replicas().me());
+        if !core.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
+            let version = core.shards.next_version();
+            return self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
         }
-        self.query_newest_version(request);
+        self.query_newest_version(core, request);
     }
 
     /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
@@ -257,6 +265,7 @@ impl Coordinator {
     /// replica, its acknowledgement is awaited, so that the client can read its own write there.
     pub(super) fn start_replication(
         &mut self,
+        core: &mut Core,
         mut request: WriteRequest,
         version: Version,
         purpose: Purpose,
@@ -264,20 +273,20 @@ impl Coordinator {
     ) {
         let version = set_versions(request.rows.iter_mut().map(|row| &mut row.entry.version), version);
         let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let targets = self.replicas().targets(request.hash, &mut targets);
-        let Some((placement, me)) = self.replicas().placement().zip(self.replicas().me()) else {
-            return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
+        let targets = core.replicas().targets(request.hash, &mut targets);
+        let Some((placement, me)) = core.replicas().placement().zip(core.replicas().me()) else {
+            return self.reply(core, request.client, Reply::Written(Err(Failure::Closed)));
         };
         let slice = request.hash.slice();
         let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed) else {
-            let failure = self.replicas().missing_local_replica();
-            return self.reply(request.client, Reply::Written(Err(failure)));
+            let failure = core.replicas().missing_local_replica();
+            return self.reply(core, request.client, Reply::Written(Err(failure)));
         };
         let added = request.rows.iter().filter(|row| !row.entry.as_entry().adds_no_data());
-        let added = added.map(|row| self.shards.partitioner().hash(&row.key));
-        if let Err(failure) = self.replicas().check_room(self.shards.local(request.shard), quorum, targets, added) {
-            let failure = self.add_failure_detail(failure, request.shard);
-            return self.reply(request.client, Reply::Written(Err(failure)));
+        let added = added.map(|row| core.shards.partitioner().hash(&row.key));
+        if let Err(failure) = core.replicas().check_room(core.shards.local(request.shard), quorum, targets, added) {
+            let failure = core.shards.add_failure_detail(failure, request.shard);
+            return self.reply(core, request.client, Reply::Written(Err(failure)));
         }
         let mut steps = self.write_steps.take();
         let mut state_machine = Write::start(targets, quorum, None, &mut steps.actions);
@@ -285,8 +294,8 @@ impl Coordinator {
             state_machine.await_replica(node);
         }
         let ticket = self.pending.reserve();
-        let now = Some(self.now());
-        self.context().at(now).set_deadline(Timer::Request(ticket));
+        let now = core.now();
+        core.set_deadline(Timer::Write(ticket), now);
         let pending = Pending::Write(PendingWrite {
             state_machine,
             version,
@@ -298,32 +307,48 @@ impl Coordinator {
             request,
         });
         self.pending.put_back(ticket, pending);
-        self.run_write_actions(ticket, &mut steps, now);
+        self.run_write_actions(core, ticket, &mut steps, Some(now));
         self.write_steps.put_back(steps);
     }
 
     /// Passes an event to the state machine of a write, and executes the resulting actions.
-    pub(super) fn on_write_event(&mut self, ticket: u64, event: write::Event) {
+    pub(super) fn on_write_event(&mut self, core: &mut Core, ticket: u64, event: write::Event) {
         let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
         let mut steps = self.write_steps.take();
         pending.state_machine.on(event, &mut steps.actions);
         if !steps.actions.is_empty() {
-            self.run_write_actions(ticket, &mut steps, None);
+            self.run_write_actions(core, ticket, &mut steps, None);
         }
         self.write_steps.put_back(steps);
     }
 
+    /// Handles a peer's response to a write.
+    pub(super) fn on_peer_write(&mut self, core: &mut Core, ticket: u64, node: NodeId, response: &PeerResponse) {
+        if let PeerResponse::Preempted(by) = response {
+            self.note_preempted_write(ticket, node, *by);
+        }
+        self.on_write_event(core, ticket, event_of(node, response));
+    }
+
+    /// Records that a replica has stored a write below the ballot that it had promised.
+    fn note_preempted_write(&mut self, ticket: u64, node: NodeId, by: Version) {
+        if let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) {
+            pending.preempted.push(node);
+            pending.promised = pending.promised.max(by);
+        }
+    }
+
     /// Handles the local replica's result for a write.
-    pub(super) fn on_local_write(&mut self, ticket: u64, outcome: Result<(), Failure>) {
-        let Some(me) = self.replicas().me() else {
+    pub(super) fn on_local_write(&mut self, core: &mut Core, ticket: u64, outcome: Result<(), Failure>) {
+        let Some(me) = core.replicas().me() else {
             return;
         };
         let event = match outcome {
             Ok(()) => write::Event::Applied(me),
             Err(Failure::Preempted(by)) => {
-                self.note_preempted(ticket, me, by, RequestKind::Write);
+                self.note_preempted_write(ticket, me, by);
                 write::Event::Applied(me)
             }
             Err(Failure::Full(_)) => write::Event::Refused(me, write::Refusal::Full),
@@ -331,23 +356,28 @@ impl Coordinator {
             Err(Failure::Closed) => write::Event::Refused(me, write::Refusal::Closed),
             Err(_) => write::Event::Lost(me),
         };
-        self.on_write_event(ticket, event);
+        self.on_write_event(core, ticket, event);
     }
 
     /// Executes the actions of a write's state machine, and feeds back the events that they cause immediately.
-    fn run_write_actions(&mut self, ticket: u64, steps: &mut Steps<write::Action, write::Event>, now: Option<Instant>) {
+    fn run_write_actions(
+        &mut self,
+        core: &mut Core,
+        ticket: u64,
+        steps: &mut Steps<write::Action, write::Event>,
+        now: Option<Instant>,
+    ) {
         while let Some(Pending::Write(pending)) = self.pending.get_mut(ticket)
             && let Some(action) = steps.next(|event, out| pending.state_machine.on(event, out))
         {
-            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             match action {
-                write::Action::Send(node) => match pending.send(core, node, ticket) {
+                write::Action::Send(node) => match pending.send(core, now, node, ticket) {
                     Ok(()) => {}
                     // The local replica is sent the write first, so no replica has it yet. If the others stored it
                     // now, reads through this node would miss a write that it has acknowledged.
                     Err(write::Refusal::Busy) if core.replicas().is_me(node) => {
                         let client = pending.request.client;
-                        self.reply(client, Reply::Written(Err(Failure::Busy)));
+                        self.reply(core, client, Reply::Written(Err(Failure::Busy)));
                         return self.pending.discard(ticket);
                     }
                     Err(refusal) => steps.events.push(write::Event::Refused(node, refusal)),
@@ -356,7 +386,7 @@ impl Coordinator {
                     Some(nodes) => nodes.push(node),
                     None => pending.store_hint(core, node),
                 },
-                write::Action::Answer(outcome) => self.answer_write(ticket, outcome),
+                write::Action::Answer(outcome) => self.answer_write(core, ticket, outcome),
                 write::Action::Finished => return self.pending.discard(ticket),
             }
         }
@@ -364,7 +394,7 @@ impl Coordinator {
 
     /// Replies to the client. A plain write that has no majority without preempted replicas goes to the key's proposer
     /// instead.
-    fn answer_write(&mut self, ticket: u64, outcome: write::Outcome) {
+    fn answer_write(&mut self, core: &mut Core, ticket: u64, outcome: write::Outcome) {
         let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
@@ -378,7 +408,7 @@ impl Coordinator {
                     Purpose::Paxos => Err(Failure::Preempted(pending.promised)),
                     Purpose::Plain | Purpose::Peek => {
                         let request = pending.request.clone();
-                        return self.resolve_preempted_write(request);
+                        return self.resolve_preempted_write(core, request);
                     }
                 }
             }
@@ -386,13 +416,12 @@ impl Coordinator {
         };
         // The proposal is now chosen, so it may reach the other replicas at any later time.
         if let Some(nodes) = pending.deferred_hints.take_if(|_| outcome.is_ok()) {
-            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster);
             for node in nodes {
                 pending.store_hint(core, node);
             }
         }
-        let outcome = outcome.map_err(|why| self.add_failure_detail(why, shard));
-        self.reply(client, Reply::Written(outcome));
+        let outcome = outcome.map_err(|why| core.shards.add_failure_detail(why, shard));
+        self.reply(core, client, Reply::Written(outcome));
     }
 }
 
@@ -416,7 +445,7 @@ fn set_versions<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Versio
 }
 
 /// Converts a peer's response to a write into an event for the state machine.
-pub(super) fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
+fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
     match response {
         PeerResponse::Written | PeerResponse::Preempted(_) => write::Event::Applied(node),
         PeerResponse::Refused(RefusalReason::Busy | RefusalReason::Outdated) => {

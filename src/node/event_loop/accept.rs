@@ -75,7 +75,7 @@ impl EventLoop<'_> {
     /// True if new clients stay in the kernel's queue, because a descriptor may soon be free. They wait only briefly,
     /// since health checks wait behind them. A member's clients never wait, since other members would too.
     fn must_clients_wait(&mut self, now: Instant) -> bool {
-        if self.coordinator.cluster.is_some() || !self.net.has_only_reserved_descriptors() {
+        if self.router.core.cluster.is_some() || !self.net.has_only_reserved_descriptors() {
             self.accepting.short_since = None;
             return false;
         }
@@ -96,7 +96,7 @@ impl EventLoop<'_> {
             return;
         }
         self.accepting.quiet_until = Some(self.now + ACCEPT_WARN_INTERVAL);
-        self.coordinator.shards.logger.warn(&format!(
+        self.router.core.shards.logger.warn(&format!(
             "core {}: cannot accept more than {} connections, and clients are waiting: {why}; raise the limit of \
              open files (ulimit -n, LimitNOFILE=) or close idle connections",
             self.rt.core(),
@@ -114,13 +114,13 @@ impl EventLoop<'_> {
             return None;
         };
         self.counters.exceeded_limit.set(Some((limit, self.now)));
-        self.coordinator.shards.logger.warn_once_a_minute("connections", &limit.warning());
+        self.router.core.shards.logger.warn_once_a_minute("connections", &limit.warning());
         Some(limit)
     }
 
     /// Starts to serve the connection that was accepted last, here or on another core.
     pub(super) fn on_accepted(&mut self, token: Token, client: IpAddr) {
-        let keeps_reserve = self.coordinator.cluster.is_some() || self.accepting.short_since.is_some();
+        let keeps_reserve = self.router.core.cluster.is_some() || self.accepting.short_since.is_some();
         let is_in_descriptor_reserve = keeps_reserve && self.net.is_in_descriptor_reserve();
         if is_in_descriptor_reserve || !self.try_move_client(token, client) {
             let has_waited_in_stall = self.accepting.has_waited_in_stall;
@@ -131,7 +131,7 @@ impl EventLoop<'_> {
     /// Starts to serve a new connection, or rejects it if this core has used up its reserve too.
     pub(super) fn start_connection(&mut self, token: Token, arrival: Arrival) {
         let now = self.now;
-        let connections_max = self.coordinator.shards.shared.tunables.connections_per_core_max;
+        let connections_max = self.router.core.shards.shared.tunables.connections_per_core_max;
         let beyond = self.exceeded_limit(arrival, connections_max);
         if self.clients.conns.len() < connections_max + RESERVED_CONNECTIONS_PER_CORE {
             self.counters.count(Metric::ConnectionsAccepted);

@@ -10,7 +10,7 @@ use super::EventLoop;
 use super::accept::Arrival;
 use crate::base::limits::{BALANCED_CONNECTIONS_PER_SECOND, CORE_LAG_MAX, STALL_DELAY_MAX};
 use crate::base::time::Instant;
-use crate::node::shared::mesh::{MovedClient, Msg, MsgKind};
+use crate::node::messages::mesh::{MovedClient, Msg, MsgKind};
 use crate::rt::net::Token;
 
 /// Counts the new connections for which a core has looked for another.
@@ -57,7 +57,7 @@ impl EventLoop<'_> {
         {
             let has_waited_in_stall = self.accepting.has_waited_in_stall;
             let moved = MovedClient { connection, client, accepted_at: self.now, has_waited_in_stall };
-            self.coordinator.shards.port.send(core, Msg(MsgKind::MovedClient(Box::new(moved))));
+            self.router.core.shards.port.send(core, Msg(MsgKind::MovedClient(Box::new(moved))));
             return true;
         }
         load.end_arrival();
@@ -67,7 +67,7 @@ impl EventLoop<'_> {
     /// Returns the other core with the fewest connections, among those that do not lag. Each core searches in another
     /// order, so that they rarely choose the same one at once.
     fn least_loaded_core(&self) -> Option<usize> {
-        let cores = self.coordinator.shards.owners.cores();
+        let cores = self.router.core.shards.owners.cores();
         let others = (1..cores).map(|offset| (self.rt.core() + offset) % cores);
         let lags = |core: usize| self.loads.of(core).due_at().is_some_and(|due_at| self.now > due_at + CORE_LAG_MAX);
         others.filter(|core| !lags(*core)).min_by_key(|core| self.loads.of(*core).connections())
@@ -88,7 +88,7 @@ impl EventLoop<'_> {
                 }
                 Err(error) => {
                     let warning = format!("a new connection could not move to another core: {error}");
-                    self.coordinator.shards.logger.warn_once_a_minute("moved connections", &warning);
+                    self.router.core.shards.logger.warn_once_a_minute("moved connections", &warning);
                 }
             }
         }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use super::EventLoop;
 use super::scheduler::{BulkQueue, BulkScheduler};
+use crate::node::messages::mesh::Reply;
 use crate::node::shards::PageLength;
 use crate::node::shared::counters::WorkClass;
-use crate::node::shared::mesh::Reply;
 use crate::rt::net::Token;
 
 /// The bulk work of one core. The pages that have yet to be read are queued in `Shards`.
@@ -47,7 +47,7 @@ impl EventLoop<'_> {
     }
 
     fn next_bulk_queue(&self) -> Option<BulkQueue> {
-        let shards = &self.coordinator.shards;
+        let shards = &self.router.core.shards;
         self.bulk.scheduler.next(|queue| match queue {
             BulkQueue::ShortPages => shards.can_read_page(PageLength::Short),
             BulkQueue::LongPages => shards.can_read_page(PageLength::Long),
@@ -58,11 +58,11 @@ impl EventLoop<'_> {
 
     fn run_bulk_step(&mut self, queue: BulkQueue) {
         match queue {
-            BulkQueue::ShortPages => self.coordinator.shards.read_next_page(PageLength::Short),
-            BulkQueue::LongPages => self.coordinator.shards.read_next_page(PageLength::Long),
+            BulkQueue::ShortPages => self.router.core.shards.read_next_page(PageLength::Short),
+            BulkQueue::LongPages => self.router.core.shards.read_next_page(PageLength::Long),
             BulkQueue::ArrivedPages => {
                 if let Some((from, ticket, page)) = self.bulk.arrived_pages.pop_front() {
-                    self.coordinator.on_core_reply(from, ticket, page);
+                    self.router.on_core_reply(from, ticket, page);
                 }
             }
             BulkQueue::Connections => {

@@ -22,12 +22,12 @@ use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
 use crate::node::api::overload::Overload;
 use crate::node::api::response::encode::Encoder;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
+use crate::node::messages::request_batch::RequestBatch;
 use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
-use crate::node::shared::request_batch::RequestBatch;
 use crate::node::shared::spares::Spares;
 use crate::rt::net::Token;
 
@@ -110,7 +110,8 @@ impl Clients {
 impl EventLoop<'_> {
     /// Passes the answers in a batch that another core has returned to their connections.
     pub(super) fn on_returned_batch(&mut self, from: usize, batch: Box<RequestBatch>) {
-        self.coordinator.on_batch_answers(from, batch.answers.len());
+        self.router.core.shards.on_reads_answered(from, batch.answers.len());
+        self.router.coordinator.waiting_reads.release(batch.answers.len());
         for (token, indexes) in batch.answers.by_connection() {
             let Some(conn) = self.clients.conns.get_mut(&token) else {
                 for _ in indexes {
@@ -125,15 +126,15 @@ impl EventLoop<'_> {
                 }
                 conn.fill_entry(request_id, entry, &mut self.clients.spare_buffers);
             }
-            self.coordinator.writable.push(token);
+            self.router.core.outbox.writable.push(token);
         }
         for token in &batch.waiters {
             if let Some(conn) = self.clients.conns.get_mut(token) {
                 conn.output_hold().on_batch_returned();
-                self.coordinator.writable.push(*token);
+                self.router.core.outbox.writable.push(*token);
             }
         }
-        self.coordinator.shards.reuse_batch(batch);
+        self.router.core.shards.reuse_batch(batch);
     }
 
     /// Ends the holds of output that have lasted too long, and drops the timers of those that have ended.
@@ -147,7 +148,7 @@ impl EventLoop<'_> {
                     return;
                 }
                 conn.output_hold().end();
-                self.coordinator.writable.push(timer.connection);
+                self.router.core.outbox.writable.push(timer.connection);
             }
             self.clients.hold_timers.pop_front();
         }
@@ -157,16 +158,16 @@ impl EventLoop<'_> {
     /// once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
         self.resume_held_reads();
-        for (token, grant) in self.coordinator.admitted.drain(..) {
+        for (token, grant) in self.router.core.outbox.admitted.drain(..) {
             if let Some(conn) = self.clients.conns.get_mut(&token) {
                 conn.on_memory_result(grant, self.now);
-                self.coordinator.writable.push(token);
+                self.router.core.outbox.writable.push(token);
             }
         }
         let mut items = 0;
-        while !(self.coordinator.outcomes.is_empty() && self.coordinator.writable.is_empty()) {
+        while !(self.router.core.outbox.outcomes.is_empty() && self.router.core.outbox.writable.is_empty()) {
             let spare = std::mem::take(&mut self.clients.outcomes);
-            let mut outcomes = std::mem::replace(&mut self.coordinator.outcomes, spare);
+            let mut outcomes = std::mem::replace(&mut self.router.core.outbox.outcomes, spare);
             for (request_id, outcome) in outcomes.drain(..) {
                 self.record_outcome(request_id, outcome);
             }
@@ -182,7 +183,7 @@ impl EventLoop<'_> {
     #[inline]
     fn resume_held_reads(&mut self) {
         let mut items = 0;
-        while let Some(read) = self.coordinator.waiting_reads.take_turn(self.now) {
+        while let Some(read) = self.router.coordinator.waiting_reads.take_turn(self.now) {
             self.serve_connection(read.connection, |conn, context, _| conn.resume_held_read(context, read));
             if self.is_out_of_time(&mut items) {
                 break;
@@ -212,24 +213,24 @@ impl EventLoop<'_> {
         }
         let is_large = outcome.value_bytes() > SMALL_REQUEST_BYTES_MAX;
         // `Busy` tells the client that nothing was done.
-        if is_large && !has_written && self.coordinator.shards.memory.is_over_budget() {
+        if is_large && !has_written && self.router.core.shards.memory.is_over_budget() {
             outcome = Outcome::Failed(Failure::Busy);
         }
         conn.fill(request_id, outcome);
         if is_large {
             // Account for the memory now, because the connection may be served much later.
-            let held = &self.coordinator.shards.memory.connections;
+            let held = &self.router.core.shards.memory.connections;
             let others = held.get() - conn.counted;
             conn.counted = conn.held_bytes();
             held.set(others + conn.counted);
         }
-        self.coordinator.writable.push(request_id.token);
+        self.router.core.outbox.writable.push(request_id.token);
     }
 
     /// Advances each connection that may have output, once. Returns false if the iteration has run out of time.
     fn advance_writable(&mut self, items: &mut usize) -> bool {
         let mut touched = std::mem::take(&mut self.clients.touched);
-        touched.append(&mut self.coordinator.writable);
+        touched.append(&mut self.router.core.outbox.writable);
         touched.sort_unstable();
         touched.dedup();
         // Continue where the last iteration ran out of time, or the connections with the highest tokens would never be
@@ -243,17 +244,16 @@ impl EventLoop<'_> {
         }
         let has_served_all = served == touched.len();
         self.clients.next_touched = touched.get(served).copied();
-        self.coordinator.writable.extend(touched.drain(..).skip(served));
+        self.router.core.outbox.writable.extend(touched.drain(..).skip(served));
         self.clients.touched = touched;
         has_served_all
     }
 
     /// Wakes the connections whose scans need not wait any longer.
     pub(super) fn wake_waiting_scans(&mut self) {
-        let (scans, core) = self.coordinator.scans();
-        let places = scans.places(&core);
+        let places = self.router.coordinator.scans.places(&self.router.core);
         let admitted = self.clients.scan_queue.first(places);
-        self.coordinator.writable.extend(admitted);
+        self.router.core.outbox.writable.extend(admitted);
     }
 
     /// Runs `serve` on one connection, updates the memory accounting, and removes the connection if it has ended.
@@ -265,10 +265,13 @@ impl EventLoop<'_> {
         let Some(conn) = self.clients.conns.get_mut(&token) else {
             return;
         };
-        let memory = Rc::clone(&self.coordinator.shards.memory);
+        let memory = Rc::clone(&self.router.core.shards.memory);
         let mut context = Context {
             net: &mut self.net,
-            coordinator: self.coordinator,
+            core: &mut self.router.core,
+            coordinator: &mut self.router.coordinator,
+            admin: &mut self.router.admin,
+            watches: &mut self.router.watches,
             out: &mut self.clients.out,
             spare_buffers: &mut self.clients.spare_buffers,
             field_cache: &mut self.clients.field_cache,

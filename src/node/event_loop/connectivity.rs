@@ -3,9 +3,9 @@
 
 use super::EventLoop;
 use crate::node::Announce;
+use crate::node::messages::mesh::{MsgKind, broadcast};
+use crate::node::messages::opened_shards::Started;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::mesh::{MsgKind, broadcast};
-use crate::node::shared::opened_shards::Started;
 
 /// How far the cores have got in reaching the other members.
 pub(super) struct Startup {
@@ -34,13 +34,13 @@ impl EventLoop<'_> {
         if before == Connectivity::Pending {
             self.become_ready().await;
         }
-        let shards = &mut self.coordinator.shards;
+        let shards = &mut self.router.core.shards;
         broadcast(&shards.rt, &mut shards.port, || MsgKind::Connectivity(connectivity));
         self.on_connectivity(self.rt.core(), connectivity);
     }
 
     async fn become_ready(&mut self) {
-        if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.coordinator.cluster) {
+        if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.router.core.cluster) {
             if let Some(controller) = &mut cluster.repair.purging.controller {
                 controller.record_age_if_clock_is_behind(&cluster.members).await;
             }
@@ -63,7 +63,7 @@ impl EventLoop<'_> {
         }
         self.startup.connectivity = all;
         // Requests on these connections may have waited for this.
-        self.coordinator.writable.extend(self.clients.conns.keys());
+        self.router.core.outbox.writable.extend(self.clients.conns.keys());
         if let Some((announce, started)) = self.startup.announce.take() {
             announce(&started);
         }

@@ -2,8 +2,8 @@
 
 use super::EventLoop;
 use crate::node::api::auth::tokens::Tokens;
+use crate::node::messages::mesh::SizeMessage;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::prefix_usage::SizeMessage;
 use crate::rt::reload::Latest;
 use crate::rt::tls::Tls;
 
@@ -25,15 +25,15 @@ impl EventLoop<'_> {
         if self.rt.core() == 0 {
             self.counters.set(Metric::PrefixRulesHash, new.fingerprint().into());
         }
-        self.coordinator.keep_history(new.history.clone());
-        self.coordinator.with_admin(|admin, core| admin.sizes.set_limits(core.shards, &new.size_limits));
+        self.router.coordinator.keep_history(&self.router.core, new.history.clone());
+        self.router.admin.sizes.set_limits(&mut self.router.core.shards, &new.size_limits);
         self.clients.encoder.prefix_rules = (!new.is_empty()).then_some(new);
     }
 
     pub(super) fn on_size_message(&mut self, from: usize, message: SizeMessage) {
         // The sender may have seen newer rules, and does not repeat a size.
         self.reload_prefix_rules();
-        self.coordinator.with_admin(|admin, _| admin.sizes.on_message(from, message));
+        self.router.admin.sizes.on_message(from, message);
     }
 
     /// Applies new credentials, if there are any. Called in each iteration before requests are read.
@@ -44,7 +44,7 @@ impl EventLoop<'_> {
         self.counters.tokens.set_tokens(new.tokens.metric_names());
         self.clients.access_policy.tokens = new.tokens;
         // Open watches check their tokens when they are woken.
-        self.coordinator.writable.extend(self.clients.conns.keys());
+        self.router.core.outbox.writable.extend(self.clients.conns.keys());
         // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
             self.counters.set(Metric::CertificateExpiry, new.tls.as_ref().map_or(0, Tls::expiry));

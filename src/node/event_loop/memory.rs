@@ -42,7 +42,7 @@ impl EventLoop<'_> {
     /// return.
     #[inline]
     pub(super) fn balance_memory(&mut self) -> bool {
-        self.coordinator.shards.memory.report();
+        self.router.core.shards.memory.report();
         if self.memory.survey_at <= self.now {
             self.survey_memory();
         }
@@ -50,7 +50,7 @@ impl EventLoop<'_> {
         if self.memory.fitted_to == Some(in_transit) {
             return false;
         }
-        let fits = self.coordinator.shards.shared.table_memory.refit_cache(SHRINK_STEP_BYTES);
+        let fits = self.router.core.shards.shared.table_memory.refit_cache(SHRINK_STEP_BYTES);
         self.memory.fitted_to = fits.then_some(in_transit);
         !fits
     }
@@ -64,7 +64,7 @@ impl EventLoop<'_> {
             self.rt.memory_pool().replace_overhead(self.memory.overhead, overhead);
             self.memory.overhead = overhead;
         }
-        let shards = &self.coordinator.shards;
+        let shards = &self.router.core.shards;
         if shards.shared.table_memory.is_exhausted() {
             for (_, store) in shards.open() {
                 store.flush_early();
@@ -85,10 +85,10 @@ impl EventLoop<'_> {
 
     /// Returns the memory that this core holds beyond its cache, memtables, indexes and admitted requests.
     fn overhead_bytes(&self) -> u64 {
-        let shards = &self.coordinator.shards;
+        let shards = &self.router.core.shards;
         let mut bytes = self.clients.conns.len() as u64 * CONNECTION_BYTES;
         bytes += shards.open().map(|(_, store)| store.queued_bytes()).sum::<u64>();
-        if let Some(cluster) = &self.coordinator.cluster {
+        if let Some(cluster) = &self.router.core.cluster {
             bytes += peer_request_bytes(cluster).saturating_sub(shards.memory.peer_requests.get()) as u64;
             bytes += self.inbound_links.values().map(InboundLink::memory_bytes).sum::<usize>() as u64;
             bytes += cluster.repair.memory_bytes() + shards.comparison_bytes();

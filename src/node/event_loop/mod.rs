@@ -1,4 +1,4 @@
-//! The event loop of one core. It is the only task that touches the core's sockets, connections and coordinator.
+//! The event loop of one core. It is the only task that touches the core's sockets, connections and router.
 //!
 //! One iteration does the following:
 //!
@@ -50,12 +50,13 @@ use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
 use super::api::monitor::MonitorConfig;
 use super::api::prefix_rules::PrefixRules;
-use super::coordinator::Coordinator;
+use super::messages::address::{CoordinatorTicket, ReplyTo};
+use super::messages::mesh::{ConnectionTransfer, Msg, MsgKind, Reply};
+use super::messages::opened_shards::Started;
 use super::replica::link::InboundLink;
+use super::router::Router;
 use super::shared::cluster_view::Connectivity;
 use super::shared::counters::{Counters, WorkClass};
-use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Reply};
-use super::shared::opened_shards::Started;
 use super::shared::spares::Spares;
 use crate::base::hash::Map;
 use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES, REUSED_VALUE_BYTES_MAX};
@@ -81,7 +82,7 @@ const BUSY_ITEMS_MIN: usize = 4;
 pub(crate) struct EventLoop<'r> {
     rt: Rt,
     net: Net,
-    coordinator: &'r mut Coordinator,
+    router: &'r mut Router,
     counters: Rc<Counters>,
     loads: CoreLoads,
     clients: Clients,
@@ -119,24 +120,24 @@ impl<'r> EventLoop<'r> {
     pub(crate) fn new(
         rt: &Rt,
         net: Net,
-        coordinator: &'r mut Coordinator,
+        router: &'r mut Router,
         access_policy: AccessPolicy,
         monitor: MonitorConfig,
         early: Vec<(usize, Msg)>,
         announce: (Announce, Started),
     ) -> EventLoop<'r> {
-        let counters = Rc::clone(&coordinator.shards.counters);
-        let logger = coordinator.shards.logger.clone();
+        let counters = Rc::clone(&router.core.shards.counters);
+        let logger = router.core.shards.logger.clone();
         let announce = (rt.core() == 0).then_some(announce);
-        let cores = coordinator.shards.owners.cores();
-        let spare_buffers = Spares::new(&coordinator.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
-        let overload = overload::for_core(coordinator);
+        let cores = router.core.shards.owners.cores();
+        let spare_buffers = Spares::new(&router.core.shards.memory, cores, REUSED_VALUE_BYTES_MAX);
+        let overload = overload::for_core(router);
         EventLoop {
             rt: rt.clone(),
             net,
             startup: Startup::new(cores, announce),
-            secrets: coordinator.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
-            coordinator,
+            secrets: router.core.cluster.as_ref().and_then(|cluster| cluster.members.config.secrets.clone()),
+            router,
             clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms(), spare_buffers, overload),
             counters,
             inbound_links: Map::default(),
@@ -162,7 +163,7 @@ impl<'r> EventLoop<'r> {
 
     /// Serves until the node is told to stop and all cores have finished their pending work.
     pub(crate) async fn serve(&mut self) -> io::Result<()> {
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             cluster.members.peers.start_probe();
         }
         // This must precede the first reply to a ping. A peer that hears from this node must also learn which rows this
@@ -196,8 +197,8 @@ impl<'r> EventLoop<'r> {
             self.clients.overload.review_at,
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
-            self.coordinator.wake_at(),
-            self.coordinator.waiting_reads.next_turn_at(),
+            self.router.wake_at(),
+            self.router.coordinator.waiting_reads.next_turn_at(),
             self.net.park_limit(self.now),
         ]
         .into_iter()
@@ -206,10 +207,10 @@ impl<'r> EventLoop<'r> {
         self.due_at = until.map(|until| until.max(self.now));
         let stopping = self.shutdown.has_begun();
         let stop = &mut self.stop;
-        let coordinator = &self.coordinator;
+        let router = &self.router;
         let ready = &mut |cx: &mut std::task::Context<'_>| {
             // Every source must be polled, so that each registers the waker.
-            let something = coordinator.poll_any(cx).is_ready();
+            let something = router.poll_any(cx).is_ready();
             let must_stop = !stopping && stop.poll_raised(cx).is_ready();
             something || must_stop
         };
@@ -226,7 +227,11 @@ impl<'r> EventLoop<'r> {
             }
         }
         self.wake_waiting_scans();
-        worked |= !(self.messages.is_empty() && self.coordinator.writable.is_empty());
+        let outbox = &self.router.core.outbox;
+        worked |= !(self.messages.is_empty()
+            && outbox.writable.is_empty()
+            && outbox.outcomes.is_empty()
+            && outbox.handovers.is_empty());
         worked |= self.balance_memory();
         self.clients.shrink_buffer();
         Ok(worked)
@@ -236,15 +241,15 @@ impl<'r> EventLoop<'r> {
     fn serve_small_work(&mut self) -> io::Result<bool> {
         self.now = self.rt.now();
         self.check_for_stall(self.now);
-        self.coordinator.tick(self.now);
+        self.router.tick(self.now);
         self.reload_credentials();
         self.reload_prefix_rules();
         if let Some(secrets) = self.secrets.as_mut().and_then(Latest::changed) {
             self.set_secrets(secrets);
         }
         self.poll_monitor();
-        self.clients.encoder.date.refresh(self.coordinator.shards.wall_ms);
-        self.clients.encoder.now_ms = self.coordinator.shards.now_ms();
+        self.clients.encoder.date.refresh(self.router.core.shards.wall_ms);
+        self.clients.encoder.now_ms = self.router.core.shards.now_ms();
         let mut worked = self.exchange_messages();
         let mut events = std::mem::take(&mut self.events);
         self.bulk.connections.clear();
@@ -266,19 +271,21 @@ impl<'r> EventLoop<'r> {
                 break;
             }
             if items.is_multiple_of(SOCKETS_PER_EXCHANGE) {
-                if self.coordinator.shards.port.has_arrived() {
+                if self.router.core.shards.port.has_arrived() {
                     self.exchange_messages();
                 } else if !self.clients.hold_timers.is_empty() {
                     // Output waits for the queued batches.
-                    self.coordinator.shards.port.ship();
+                    self.router.core.shards.port.ship();
                 }
             }
         }
         self.events = events;
-        worked |= self.coordinator.handle_peer_responses();
+        self.publish_member_state();
+        worked |= self.router.deliver_peer_responses();
         worked |= self.deliver_task_results();
         worked |= self.run_reconfig_calls();
         self.poll_timers()?;
+        self.router.deliver_handovers();
         self.deliver_outcomes();
         if self.rt.stop().is_raised() {
             worked |= self.advance_shutdown();
@@ -293,7 +300,7 @@ impl<'r> EventLoop<'r> {
     /// was any work.
     fn exchange_messages(&mut self) -> bool {
         let worked = self.handle_messages();
-        self.coordinator.shards.port.ship();
+        self.router.core.shards.port.ship();
         self.deliver_outcomes();
         worked
     }
@@ -301,39 +308,44 @@ impl<'r> EventLoop<'r> {
     /// Sends the queued messages to peers and to other cores.
     fn send_messages(&mut self) {
         self.send_to_peers();
-        self.coordinator.shards.port.ship();
+        self.router.core.shards.port.ship();
     }
 
     /// Handles messages from other cores, finished writes and finished tasks. Returns true if there were any.
     fn handle_messages(&mut self) -> bool {
-        self.coordinator.shards.port.receive(&mut self.messages);
-        self.coordinator.shards.shared.completions().take(&mut self.completions);
+        self.router.core.shards.port.receive(&mut self.messages);
+        self.router.core.shards.shared.completions().take(&mut self.completions);
         self.items_served += self.messages.len() + self.completions.len();
         let worked = self.items_served > 0;
         let mut items = 0;
         while let Some((from, message)) = self.messages.pop_front() {
             match message.0 {
-                MsgKind::Request { ticket, request } => self.coordinator.on_core_request(from, ticket, request),
+                MsgKind::Request { ticket, request } => {
+                    self.router.on_request(ReplyTo::Core { core: from, ticket }, request)
+                }
                 MsgKind::Reply { ticket, reply: page @ Reply::Page(_) } => {
                     self.bulk.arrived_pages.push_back((from, ticket, page))
                 }
-                MsgKind::Reply { ticket, reply } => self.coordinator.on_core_reply(from, ticket, reply),
-                MsgKind::Batch(batch) => self.coordinator.on_core_batch(from, batch),
+                MsgKind::Reply { ticket, reply } => self.router.on_core_reply(from, ticket, reply),
+                MsgKind::Batch(batch) => self.router.coordinator.on_batch(&mut self.router.core, from, batch),
                 MsgKind::ReturnedBatch(batch) => self.on_returned_batch(from, batch),
-                MsgKind::ReadReply { client, reply } => self.coordinator.on_read_reply(from, client, reply),
+                MsgKind::ReadReply { client, reply } => {
+                    self.router.core.shards.on_reads_answered(from, 1);
+                    self.router.on_reply(CoordinatorTicket::ReadingClient(client).into(), reply);
+                }
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
-                MsgKind::PopularKey(key) => self.coordinator.on_popular_key(key),
+                MsgKind::PopularKey(key) => self.router.coordinator.on_popular_key(&self.router.core, key),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;
                     // After the next start, the clocks of all cores begin above this version anyway.
-                    self.coordinator.shards.clock.observe(reached);
+                    self.router.core.shards.clock.observe(reached);
                 }
                 MsgKind::ConnectionTransfer(ConnectionTransfer { connection, peer }) => {
                     match self.net.adopt(connection) {
                         Ok(token) => self.adopt_inbound_link(token, peer),
                         Err(error) => {
                             let line = format!("link of a peer: {error}");
-                            self.coordinator.shards.logger.warn(&line);
+                            self.router.core.shards.logger.warn(&line);
                         }
                     }
                 }
@@ -341,7 +353,6 @@ impl<'r> EventLoop<'r> {
                 kind @ (MsgKind::MemberIdentity(..)
                 | MsgKind::Rollback(_)
                 | MsgKind::Purge(_)
-                | MsgKind::BeginFullPass
                 | MsgKind::ViewChanged(_)
                 | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
                 kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),
@@ -354,11 +365,13 @@ impl<'r> EventLoop<'r> {
             }
         }
         for done in self.completions.drain(..) {
-            self.coordinator.on_log_completion(done);
+            if let Some((reply_to, reply)) = self.router.core.shards.on_log_completion(done) {
+                self.router.on_reply(reply_to, reply);
+            }
         }
         let worked = self.deliver_task_results() || worked;
-        if let Some(why) = self.coordinator.shards.shared.completions().take_failure() {
-            self.coordinator.shards.logger.warn(&why);
+        if let Some(why) = self.router.core.shards.shared.completions().take_failure() {
+            self.router.core.shards.logger.warn(&why);
             self.fault = Some(why);
             self.rt.stop().raise();
         }
@@ -367,7 +380,7 @@ impl<'r> EventLoop<'r> {
 
     /// Delivers the results of finished tasks, and of this iteration's requests that needed no task.
     fn deliver_task_results(&mut self) -> bool {
-        let arrived = self.coordinator.deliver_task_results();
+        let arrived = self.router.deliver_task_results();
         self.items_served += arrived;
         arrived > 0
     }

@@ -2,16 +2,16 @@
 //! their requests wait for.
 
 use super::EventLoop;
+use crate::node::messages::mesh::{Msg, MsgKind};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::counters::cpu_usage::CPU_SAMPLE_INTERVAL;
-use crate::node::shared::mesh::{Msg, MsgKind};
 
 impl EventLoop<'_> {
     /// Called before the results of an iteration are handled, while the requests that they end are still pending.
     #[inline]
     pub(super) fn poll_monitor(&mut self) {
         let monitor = &mut self.clients.monitor;
-        monitor.wall_ms = self.coordinator.shards.wall_ms;
+        monitor.wall_ms = self.router.core.shards.wall_ms;
         // The counters of all cores are summed, so only core 0 reports the node's count.
         if let Some(dropped) = monitor.dropped_lines()
             && self.rt.core() == 0
@@ -33,8 +33,8 @@ impl EventLoop<'_> {
     }
 
     fn sample_waits(&mut self) {
-        self.clients.monitor.on_waits(self.now, &self.coordinator.waits());
-        let port = &mut self.coordinator.shards.port;
+        self.clients.monitor.on_waits(self.now, &self.router.coordinator.waits(&self.router.core));
+        let port = &mut self.router.core.shards.port;
         for core in (0..port.cores()).filter(|core| *core != self.rt.core()) {
             if self.clients.cores_asked_for_waits.insert(core) {
                 port.send(core, Msg(MsgKind::WaitsRequest));
@@ -47,7 +47,7 @@ impl EventLoop<'_> {
             self.clients.cores_asked_for_waits.remove(&from);
             return self.clients.monitor.on_waits(self.now, &waits);
         }
-        let waits = Box::new(self.coordinator.waits());
-        self.coordinator.shards.port.send(from, Msg(MsgKind::Waits(waits)));
+        let waits = Box::new(self.router.coordinator.waits(&self.router.core));
+        self.router.core.shards.port.send(from, Msg(MsgKind::Waits(waits)));
     }
 }

@@ -7,30 +7,33 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::quorum::Required;
 use crate::node::api::overload::class::Class;
 use crate::node::api::overload::{ClusterTimes, Overload};
-use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
+use crate::node::router::Router;
 use crate::node::shared::request_kind::RequestKind;
 
-pub(super) fn for_core(coordinator: &Coordinator) -> Overload {
-    let times = coordinator.cluster.as_ref().map(|cluster| {
+pub(super) fn for_core(router: &Router) -> Overload {
+    let times = router.core.cluster.as_ref().map(|cluster| {
         let config = &cluster.members.config;
         ClusterTimes { hedge_delay_max: config.hedge_delay_max(), network_timeout: config.timeout }
     });
-    Overload::new(coordinator.controls_overload, times)
+    Overload::new(router.coordinator.controls_overload, times)
 }
 
 /// Returns the time that the requests of a class take without any queue.
-fn distance_of(class: Class, coordinator: &Coordinator) -> Duration {
-    let round_trips = round_trip_of(class, coordinator) * class.round_trips();
+fn distance_of(class: Class, router: &Router) -> Duration {
+    let round_trips = round_trip_of(class, &router.core) * class.round_trips();
     match class.kind {
         // A transaction also joins a group if only those of other cores write its key.
-        RequestKind::Transaction | RequestKind::ContendedTransaction => round_trips.max(coordinator.group_wait()),
+        RequestKind::Transaction | RequestKind::ContendedTransaction => {
+            round_trips.max(router.coordinator.group_wait(&router.core))
+        }
         _ => round_trips,
     }
 }
 
 /// Returns the time of a round trip to the members that the requests of a class need.
-fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
-    let admission = coordinator.admission();
+fn round_trip_of(class: Class, core: &Core) -> Duration {
+    let admission = core.admission();
     let needed = match class.kind {
         RequestKind::Get | RequestKind::MultiGet | RequestKind::Scan => admission.read_quorum(class.level),
         RequestKind::Write | RequestKind::Batch => admission.write_quorum(class.level),
@@ -38,17 +41,13 @@ fn round_trip_of(class: Class, coordinator: &Coordinator) -> Duration {
         _ => admission.write_quorum(ConsistencyLevel::Quorum),
     };
     // A request that is denied asks nobody.
-    let to_replicas = needed.map_or(Duration::ZERO, |needed| coordinator.replicas().base_round_trip(needed));
-    if class.has_proposer() {
-        to_replicas.max(coordinator.replicas().base_round_trip_to_proposer())
-    } else {
-        to_replicas
-    }
+    let to_replicas = needed.map_or(Duration::ZERO, |needed| core.replicas().base_round_trip(needed));
+    if class.has_proposer() { to_replicas.max(core.replicas().base_round_trip_to_proposer()) } else { to_replicas }
 }
 
 /// True for reads of keys that leave some replica out. A limit on the others may be due to one slow member.
-fn is_hedged(class: Class, coordinator: &Coordinator) -> bool {
-    let needed = coordinator.admission().read_quorum(class.level);
+fn is_hedged(class: Class, core: &Core) -> bool {
+    let needed = core.admission().read_quorum(class.level);
     let asks_all = matches!(needed, Ok(Required::Global(acks)) if acks.count == acks.of);
     matches!(class.kind, RequestKind::Get | RequestKind::MultiGet) && !asks_all
 }
@@ -57,7 +56,7 @@ impl EventLoop<'_> {
     #[inline]
     pub(super) fn poll_overload(&mut self) {
         match self.clients.overload.review_at {
-            None => self.coordinator.has_replied = false,
+            None => self.router.core.outbox.has_replied = false,
             Some(at) if at <= self.now => self.review_overload(),
             Some(_) => {}
         }
@@ -65,13 +64,13 @@ impl EventLoop<'_> {
 
     #[cold]
     fn review_overload(&mut self) {
-        let is_stalled = !std::mem::take(&mut self.coordinator.has_replied);
-        let changes = self.clients.overload.review(self.now, is_stalled, |class| distance_of(class, self.coordinator));
+        let is_stalled = !std::mem::take(&mut self.router.core.outbox.has_replied);
+        let changes = self.clients.overload.review(self.now, is_stalled, |class| distance_of(class, self.router));
         self.counters.limits.set(self.clients.overload.reports());
-        self.coordinator.writable.extend(changes.probed);
+        self.router.core.outbox.writable.extend(changes.probed);
         let limits_hedged_reads =
-            self.clients.overload.limited_classes().any(|class| is_hedged(class, self.coordinator));
-        if let Some(cluster) = &mut self.coordinator.cluster {
+            self.clients.overload.limited_classes().any(|class| is_hedged(class, &self.router.core));
+        if let Some(cluster) = &mut self.router.core.cluster {
             let latencies = &mut cluster.members.peers.latencies;
             latencies.set_reads_overloaded(limits_hedged_reads);
             if changes.doubts_distance {
@@ -85,11 +84,11 @@ impl EventLoop<'_> {
                 kind.name(),
                 timeout.as_millis()
             );
-            self.coordinator.shards.logger.warn_once_a_minute(kind.name(), &line);
+            self.router.core.shards.logger.warn_once_a_minute(kind.name(), &line);
         }
         if changes.has_new_backlog {
             let left = self.clients.conns.iter().filter(|(_, conn)| conn.has_client_left());
-            self.coordinator.writable.extend(left.map(|(token, _)| *token));
+            self.router.core.outbox.writable.extend(left.map(|(token, _)| *token));
         }
     }
 }

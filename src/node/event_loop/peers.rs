@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use super::EventLoop;
-use crate::node::coordinator::ClusterState;
+use crate::node::core::{ClusterState, Core};
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::epoch::DrainStep;
+use crate::node::messages::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
 use crate::node::reconfig::{CoreParts, Reconfig};
 use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext, StatusKind};
+use crate::node::router::Router;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::epoch_msg::DrainStep;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
 use crate::rt::net::Token;
 use crate::wire::secrets::Secrets;
 
@@ -42,7 +43,7 @@ impl EventLoop<'_> {
         }
         if self.inbound_links.contains_key(&token) {
             self.serve_peer(token, readable);
-        } else if let Some(cluster) = &mut self.coordinator.cluster
+        } else if let Some(cluster) = &mut self.router.core.cluster
             && !cluster.reconfig.on_ready(&mut self.net, &cluster.members, token, &mut self.input)
         {
             let members = &mut cluster.members;
@@ -56,7 +57,7 @@ impl EventLoop<'_> {
 
     /// Starts to serve a peer's connection as an inbound link.
     pub(super) fn adopt_inbound_link(&mut self, token: Token, peer: InboundPeer) {
-        let Some(cluster) = &mut self.coordinator.cluster else {
+        let Some(cluster) = &mut self.router.core.cluster else {
             return self.net.close(token);
         };
         cluster.members.on_inbound_link(&mut self.net, &peer.name);
@@ -68,7 +69,7 @@ impl EventLoop<'_> {
     /// Applies changed cluster secrets to all links.
     #[cold]
     pub(super) fn set_secrets(&mut self, secrets: Secrets) {
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             cluster.members.peers.set_secrets(&mut self.net, secrets);
         }
         for token in self.inbound_links.keys().copied().collect::<Vec<_>>() {
@@ -84,7 +85,7 @@ impl EventLoop<'_> {
         serve: impl FnOnce(&mut InboundLink, &mut LinkContext<'_>, &mut [u8]) -> Result<(), LinkClosed>,
     ) {
         let link = self.inbound_links.get_mut(&token);
-        let cluster = &self.coordinator.cluster;
+        let cluster = &self.router.core.cluster;
         let Some((link, cluster)) = link.zip(cluster.as_ref()) else {
             return;
         };
@@ -99,33 +100,33 @@ impl EventLoop<'_> {
             cas_requests: &mut cas_requests,
             status_requests: &mut status_requests,
             net: &mut self.net,
-            shards: &mut self.coordinator.shards,
+            shards: &mut self.router.core.shards,
             members: &cluster.members,
             is_stopping: self.shutdown.refuses_peers,
         };
         let result = serve(link, &mut context, &mut self.input);
         for (request_id, partitioner, rpc) in epoch_rpcs {
-            cluster.reconfig.answer_rpc(&self.coordinator.shards, ReplyTo::Peer(request_id), partitioner, rpc);
+            cluster.reconfig.answer_rpc(&self.router.core.shards, ReplyTo::Peer(request_id), partitioner, rpc);
         }
         for (request_id, request) in move_requests {
-            cluster.reconfig.serve_move(&mut self.coordinator.shards, ReplyTo::Peer(request_id), request);
+            cluster.reconfig.serve_move(&mut self.router.core.shards, ReplyTo::Peer(request_id), request);
         }
         if link.is_link() {
-            let holds = self.coordinator.backup_holds();
-            holds.on_request(link.name(), link.last_frame_at);
+            self.router.admin.backups.holds.on_request(link.name(), link.last_frame_at);
         }
         if let Err(reason) = result {
             self.close_inbound_link(token, &reason);
         }
+        let Router { core, coordinator, admin, .. } = &mut *self.router;
         for (request_id, kind) in status_requests {
-            self.coordinator.with_admin(|admin, core| match kind {
+            match kind {
                 StatusKind::Node => admin.send_status_to_peer(core, request_id),
                 StatusKind::Top => admin.top.answer_member(core, request_id),
                 StatusKind::Sizes(slices) => admin.sizes.answer(core, ReplyTo::Peer(request_id), slices),
-            });
+            }
         }
         for (request_id, cas) in cas_requests {
-            self.coordinator.start_cas(ReplyTo::Peer(request_id), cas);
+            coordinator.start_cas(core, ReplyTo::Peer(request_id), cas);
         }
     }
 
@@ -136,14 +137,14 @@ impl EventLoop<'_> {
             && let LinkClosed::ProtocolError(why) = reason
         {
             let line = format!("link of peer {}: {why}", link.name());
-            let logger = &self.coordinator.shards.logger;
+            let logger = &self.router.core.shards.logger;
             logger.warn_once_a_minute(&line, &line);
         }
     }
 
     /// Adds what the inbound links have sent to the metrics. This is done periodically, because it looks up names.
     fn count_reply_bytes(&mut self) {
-        let Some(cluster) = &mut self.coordinator.cluster else {
+        let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };
         let peers = &mut cluster.members.peers;
@@ -159,7 +160,7 @@ impl EventLoop<'_> {
 
     /// Sends the queued replies and requests to other members, with one write per link.
     pub(super) fn send_to_peers(&mut self) {
-        let replies = &mut self.coordinator.peer_replies;
+        let replies = &mut self.router.core.outbox.peer_replies;
         let mut touched: Vec<Token> = Vec::new();
         for run in replies.chunk_by(|a, b| a.0.token == b.0.token) {
             let token = run[0].0.token;
@@ -179,12 +180,12 @@ impl EventLoop<'_> {
                 self.close_inbound_link(token, &reason);
             }
         }
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             cluster.members.peers.flush(&mut self.net);
-            let memory = &self.coordinator.shards.memory;
+            let memory = &self.router.core.shards.memory;
             // A hung member must not use up the memory that clients need, so at most a quarter of the budget for
             // requests is counted here. The rest is overhead.
-            let cores = self.coordinator.shards.owners.cores();
+            let cores = self.router.core.shards.owners.cores();
             let most = self.rt.memory_pool().size() as usize / 4 / cores;
             memory.peer_requests.set(most.min(peer_request_bytes(cluster)));
         }
@@ -208,16 +209,26 @@ impl EventLoop<'_> {
         for token in std::mem::take(&mut self.inbound_links).into_keys() {
             self.net.close(token);
         }
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             cluster.members.peers.close(&mut self.net);
+        }
+    }
+
+    /// Shares the identities and the state of rollback detection with the other cores, and renews the bound in `CLOCK`.
+    pub(super) fn publish_member_state(&mut self) {
+        let Core { shards, cluster, .. } = &mut self.router.core;
+        if let Some(cluster) = cluster {
+            cluster.members.publish_identities(&mut shards.port);
+            cluster.clock_writer.renew(&mut cluster.members, shards.wall_ms);
+            cluster.members.rollback_guard.share(&shards.rt, &mut shards.port);
         }
     }
 
     /// Handles the timers for request deadlines, purging, heartbeats and hints, and closes inbound links that have gone
     /// silent.
     pub(super) fn poll_peers(&mut self) {
-        self.coordinator.poll_timers();
-        let Some(cluster) = &mut self.coordinator.cluster else {
+        self.router.poll_timers();
+        let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };
         let members = &mut cluster.members;
@@ -231,12 +242,12 @@ impl EventLoop<'_> {
         if !is_due {
             return;
         }
-        self.coordinator.sweep_promises();
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        self.router.coordinator.sweep_promises(&mut self.router.core);
+        if let Some(cluster) = &mut self.router.core.cluster {
             let members = &mut cluster.members;
             let repair = &mut cluster.repair;
-            repair.poll_purging(&mut self.coordinator.shards, members);
-            self.coordinator.shards.free_idle_comparisons();
+            repair.poll_purging(&mut self.router.core.shards, members);
+            self.router.core.shards.free_idle_comparisons();
         }
         self.share_view();
         self.poll_handoffs();
@@ -251,10 +262,10 @@ impl EventLoop<'_> {
 
     /// Runs `work` on this core's state for membership changes. Returns `None` on a standalone node.
     fn with_reconfig<R>(&mut self, work: impl FnOnce(&mut Reconfig, &mut CoreParts<'_>) -> R) -> Option<R> {
-        let ClusterState { members, repair, reconfig, .. } = &mut **self.coordinator.cluster.as_mut()?;
+        let ClusterState { members, repair, reconfig, .. } = &mut **self.router.core.cluster.as_mut()?;
         Some(work(
             reconfig,
-            &mut CoreParts { net: &mut self.net, shards: &mut self.coordinator.shards, members, repair },
+            &mut CoreParts { net: &mut self.net, shards: &mut self.router.core.shards, members, repair },
         ))
     }
 
@@ -269,9 +280,7 @@ impl EventLoop<'_> {
             MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
             MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
             MsgKind::Purge(message) => parts.repair.purging.on_message(parts.members, from, *message),
-            MsgKind::BeginFullPass => {
-                parts.repair.begin_full_pass(parts.shards);
-            }
+
             MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
             MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
             _ => {}
@@ -280,7 +289,7 @@ impl EventLoop<'_> {
 
     /// Advances a membership change, using the epoch watermarks of the inbound links.
     fn poll_reconfig(&mut self) {
-        let Some(cluster) = &self.coordinator.cluster else {
+        let Some(cluster) = &self.router.core.cluster else {
             return;
         };
         let member_list = &cluster.members.peers.member_table;
@@ -297,12 +306,11 @@ impl EventLoop<'_> {
         };
         let gone: Vec<Token> = links().filter(|(_, link)| is_over(link)).map(|(token, _)| *token).collect();
         gone.into_iter().for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
-        let finished = self.coordinator.drain_step().filter(|step| self.poll_drain(*step));
+        let finished = self.router.core.drain_step().filter(|step| self.poll_drain(*step));
         if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead, finished))
             == Some(true)
         {
-            let (watches, core) = self.coordinator.watches();
-            watches.on_placement_change(&core);
+            self.router.watches.on_placement_change(&self.router.core);
             self.share_view();
         }
     }
@@ -310,12 +318,12 @@ impl EventLoop<'_> {
     /// Returns true if this core has no work left for a step of the drain. Wakes long polls, so that they end early.
     fn poll_drain(&mut self, step: DrainStep) -> bool {
         if step == DrainStep::Proposals {
-            return !self.coordinator.has_key_requests();
+            return !self.router.coordinator.has_key_requests();
         }
         let mut is_finished = true;
         for (token, conn) in &mut self.clients.conns {
             if conn.pipeline().delays_drain() {
-                self.coordinator.writable.push(*token);
+                self.router.core.outbox.writable.push(*token);
                 is_finished = false;
             }
         }
@@ -323,38 +331,38 @@ impl EventLoop<'_> {
     }
 
     fn poll_handoffs(&mut self) {
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             let members = &cluster.members;
             let repair = &mut cluster.repair;
-            repair.poll_handoffs(&self.coordinator.shards, members);
+            repair.poll_handoffs(&self.router.core.shards, members);
         }
     }
 
     /// How many of the other members this core has heard from since the start, or knows to be unreachable.
     pub(super) fn probe_peers(&mut self) -> Connectivity {
         let now = self.rt.now();
-        let cluster = self.coordinator.cluster.as_mut();
+        let cluster = self.router.core.cluster.as_mut();
         cluster.map_or(Connectivity::All, |cluster| cluster.members.probe_peers(now))
     }
 
     /// Sends this core's view of the cluster to the other cores, if it has changed.
     pub(super) fn share_view(&mut self) {
-        if let Some(cluster) = &mut self.coordinator.cluster {
+        if let Some(cluster) = &mut self.router.core.cluster {
             let has_dirty_slices = cluster.repair.dirty_slice_targets(&cluster.members);
             let owes_slices = !cluster.repair.unsent_slices(&cluster.members).is_empty();
             let links = self.inbound_links.values();
             let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
-            let port = &mut self.coordinator.shards.port;
+            let port = &mut self.router.core.shards.port;
             cluster.members.share_view(has_dirty_slices, owes_slices, linked_cores, port);
         }
     }
 
     /// Persists the dirty slices that must be sent to other members. Returns true once all of them are on disk.
     pub(super) fn save_dirty_slices(&mut self) -> bool {
-        self.coordinator.cluster.as_mut().is_none_or(|cluster| {
+        self.router.core.cluster.as_mut().is_none_or(|cluster| {
             let members = &cluster.members;
             let repair = &mut cluster.repair;
-            repair.save_all_dirty_slices(&self.coordinator.shards, members)
+            repair.save_all_dirty_slices(&self.router.core.shards, members)
         })
     }
 
@@ -365,7 +373,7 @@ impl EventLoop<'_> {
             Some((core, peer)) => match self.net.detach(token) {
                 Ok(connection) => {
                     let transfer = ConnectionTransfer { connection, peer };
-                    self.coordinator.shards.port.send(core, Msg(MsgKind::ConnectionTransfer(transfer)));
+                    self.router.core.shards.port.send(core, Msg(MsgKind::ConnectionTransfer(transfer)));
                 }
                 Err(_) => self.net.close(token),
             },

@@ -59,7 +59,7 @@ impl EventLoop<'_> {
             self.shutdown.accept_until = Some(now + SHUTDOWN_DRAIN_PERIOD);
             self.shutdown.force_close_at = Some(now + SHUTDOWN_GRACE);
             // Wake the requests that wait for the other members to be reached.
-            self.coordinator.writable.extend(self.clients.conns.keys());
+            self.router.core.outbox.writable.extend(self.clients.conns.keys());
             return true;
         };
         if !self.shutdown.closing {
@@ -81,12 +81,12 @@ impl EventLoop<'_> {
         let has_clients = !self.clients.conns.is_empty() || self.loads.of(self.rt.core()).has_arrivals();
         // Requests from peers would otherwise keep this core busy for as long as the cluster is in use.
         self.shutdown.refuses_peers = !has_clients;
-        if now < force_close_at && (has_clients || self.coordinator.is_busy()) {
+        if now < force_close_at && (has_clients || self.router.is_busy()) {
             return false;
         }
         self.shutdown.drained = true;
         self.shutdown.cores_drained += 1;
-        broadcast_drained(&mut self.coordinator.shards);
+        broadcast_drained(&mut self.router.core.shards);
         true
     }
 
@@ -110,9 +110,9 @@ impl EventLoop<'_> {
     /// True if this core may exit: no core has clients any more, and the requests that this core coordinates for them
     /// are settled with the other members. `SHUTDOWN_GRACE` limits the wait for this.
     pub(super) fn is_finished(&mut self) -> bool {
-        let all_drained = self.shutdown.cores_drained >= self.coordinator.shards.owners.cores();
+        let all_drained = self.shutdown.cores_drained >= self.router.core.shards.owners.cores();
         let is_overdue = self.shutdown.force_close_at.is_some_and(|force_close_at| self.now >= force_close_at);
-        let is_idle = all_drained && !self.coordinator.is_busy();
+        let is_idle = all_drained && !self.router.is_busy();
         self.shutdown.drained && (is_overdue || is_idle && self.save_dirty_slices() && self.close_links_gracefully())
     }
 }

@@ -19,7 +19,9 @@ use std::time::Duration;
 use super::changed_list;
 use crate::base::slices::Slices;
 use crate::base::version::Version;
-use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
+use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
+use crate::node::messages::opened_shards::OpenedShards;
 use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::{self, MembersFile};
@@ -28,8 +30,6 @@ use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::{LABEL, Origin};
 use crate::node::shared::error::NodeError;
-use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
-use crate::node::shared::opened_shards::OpenedShards;
 use crate::rt::Rt;
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::format::initial_current;
@@ -51,23 +51,19 @@ type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
-pub(in crate::node) async fn load_cluster_state(
-    rt: &Rt,
-    coordinator: &mut Coordinator,
-    dir: &Path,
-) -> Result<Version, NodeError> {
-    let Some(cluster) = &mut coordinator.cluster else {
-        check_single_node(&coordinator.shards, dir).await?;
+pub(in crate::node) async fn load_cluster_state(rt: &Rt, core: &mut Core, dir: &Path) -> Result<Version, NodeError> {
+    let Some(cluster) = &mut core.cluster else {
+        check_single_node(&core.shards, dir).await?;
         return Ok(Version::ZERO);
     };
     // Purge nothing until core 0 reports which tombstones all replicas have.
-    coordinator.shards.shared.limit_purging(0);
+    core.shards.shared.limit_purging(0);
     let members = &mut cluster.members;
     let clock = clock_bound::read(rt, &members.dir).await?;
     let clock_floor = Version::at_ms(clock.bound_ms);
     members.rollback_guard.state = clock.rollback_state;
-    coordinator.shards.clock.observe(clock_floor);
-    members.origin = read_origin(&coordinator.shards, &members.dir).await;
+    core.shards.clock.observe(clock_floor);
+    members.origin = read_origin(&core.shards, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;
     if !members.config.reconfig.reforms {
         stored_members.check_backup(&members.config.topology).map_err(|bad| NodeError::OtherMembers(bad.why))?;
@@ -83,8 +79,8 @@ pub(in crate::node) async fn load_cluster_state(
         members.load_foreign_slices(&stored_members).await?;
     }
     let epoch_file = members.restore(stored_members, epoch_file);
-    coordinator.shards.shared.placement.set(members.placement_id());
-    cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
+    core.shards.shared.placement.set(members.placement_id());
+    cluster.reconfig.begin(&mut core.shards, members, epoch_file);
     Ok(clock_floor)
 }
 
@@ -125,23 +121,20 @@ async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
 
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
 /// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
-pub(in crate::node) async fn persist_startup_state(
-    coordinator: &mut Coordinator,
-    found: &OpenedShards,
-) -> Result<(), NodeError> {
-    let Some(cluster) = &mut coordinator.cluster else {
+pub(in crate::node) async fn persist_startup_state(core: &mut Core, found: &OpenedShards) -> Result<(), NodeError> {
+    let Some(cluster) = &mut core.cluster else {
         return Ok(());
     };
     let failed = |why| NodeError::File { why, kind: Some(std::io::ErrorKind::Other) };
     // The previous process may have replaced a file and ended before it synced the directory. If this process sent the
     // content of such a file to peers, a power loss would make the directory look rolled back.
-    let rt = &coordinator.shards.rt;
+    let rt = &core.shards.rt;
     let dir = &cluster.members.dir;
     rt.sync_dir(dir).await.map_err(|error| NodeError::File {
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    if found.may_have_rows(coordinator.shards.owners.shards()) {
+    if found.may_have_rows(core.shards.owners.shards()) {
         let replicated = cluster.members.placement.slices_of(cluster.members.config.me);
         cluster.members.hand_over.make_provisional(&found.owed, &replicated);
     } else {
@@ -164,17 +157,13 @@ pub(in crate::node) async fn persist_startup_state(
 }
 
 /// Loads the persisted state of tombstone purging. Runs on core 0, once all shards are open.
-pub(in crate::node) async fn load_purge_state(
-    rt: &Rt,
-    coordinator: &mut Coordinator,
-    found: &OpenedShards,
-) -> Result<(), NodeError> {
-    let Some(cluster) = &mut coordinator.cluster else {
+pub(in crate::node) async fn load_purge_state(rt: &Rt, core: &mut Core, found: &OpenedShards) -> Result<(), NodeError> {
+    let Some(cluster) = &mut core.cluster else {
         return Ok(());
     };
     let members = &mut cluster.members;
     let stored = purge_file::read(rt, &members.dir).await?;
-    let has_rows = found.may_have_rows(coordinator.shards.owners.shards());
+    let has_rows = found.may_have_rows(core.shards.owners.shards());
     let clock = clock_bound::read(rt, &members.dir).await?;
     // A time in the future stems from a wrong clock, and would keep the directory from ever counting as an old copy.
     let empty_ms = clock.empty_ms.filter(|empty_ms| *empty_ms <= rt.wall_ms()).unwrap_or_default();
@@ -183,26 +172,26 @@ pub(in crate::node) async fn load_purge_state(
     }
     let backup_ms = members.origin.as_ref().map_or(0, |origin| origin.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms).max(empty_ms));
-    cluster.repair.purging.start(members, stored, age_ms, &mut coordinator.shards.port).await;
+    cluster.repair.purging.start(members, stored, age_ms, &mut core.shards.port).await;
     Ok(())
 }
 
 /// Opens the shards of this core. A corrupt shard stays closed.
 pub(in crate::node) async fn open_shards(
     rt: &Rt,
-    coordinator: &mut Coordinator,
+    core: &mut Core,
     options: &Options,
     clock_floor: Version,
 ) -> Result<Box<OpenedShards>, NodeError> {
     let mut found = Box::new(OpenedShards::NONE);
-    let openings = open_in_batches(rt, &coordinator.shards, options, &mut found).await;
-    let has_other_replicas = coordinator.replicas().has_others();
-    let shards = &mut coordinator.shards;
+    let openings = open_in_batches(rt, &core.shards, options, &mut found).await;
+    let has_other_replicas = core.replicas().has_others();
+    let shards = &mut core.shards;
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
         let mut written_alone = Slices::NONE;
         let opening = opening?;
-        let hints = match &coordinator.cluster {
+        let hints = match &core.cluster {
             Some(cluster) => {
                 let opened = OpenedHints::open(shards, &cluster.members, &shard_options).await;
                 Some(opened.map_err(|error| cannot_open(shard, error))?)
@@ -216,7 +205,7 @@ pub(in crate::node) async fn open_shards(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
                 }
-                if let (Some(cluster), Some(hints)) = (&coordinator.cluster, &hints) {
+                if let (Some(cluster), Some(hints)) = (&core.cluster, &hints) {
                     written_alone =
                         changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, &hints.owed).await?;
                     changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
@@ -239,7 +228,7 @@ pub(in crate::node) async fn open_shards(
                 true
             }
         };
-        if let (Some(cluster), Some(hints)) = (&mut coordinator.cluster, hints) {
+        if let (Some(cluster), Some(hints)) = (&mut core.cluster, hints) {
             found.owed.union(&hints.owed);
             let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
             cluster.repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
@@ -335,11 +324,11 @@ fn cannot_open(shard: u16, error: OpenError) -> NodeError {
 /// Returns the messages that arrived early from cores that are already serving, or `None` if the node is told to stop.
 pub(in crate::node) async fn wait_for_all_cores(
     rt: &Rt,
-    coordinator: &mut Coordinator,
+    core: &mut Core,
     found: &mut OpenedShards,
 ) -> Option<Vec<(usize, Msg)>> {
-    let shards = coordinator.shards.owners.shards();
-    let port = &mut coordinator.shards.port;
+    let shards = core.shards.owners.shards();
+    let port = &mut core.shards.port;
     let mut any_has_rows = false;
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
@@ -376,7 +365,7 @@ pub(in crate::node) async fn wait_for_all_cores(
         }
     }
     any_has_rows |= rt.core() == 0 && found.may_have_rows(shards);
-    if let Some(cluster) = coordinator.cluster.as_mut().filter(|_| any_has_rows) {
+    if let Some(cluster) = core.cluster.as_mut().filter(|_| any_has_rows) {
         cluster.members.on_rows_found();
     }
     Some(early)

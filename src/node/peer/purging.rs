@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::config::ClusterSettings;
 use super::link::peers::Peers;
-use super::link::state::{PeerResponse, RequestKind};
+use super::link::state::PeerResponse;
 use super::membership::Membership;
 use super::membership::member_table::Role;
 use super::purge_file;
@@ -27,8 +27,9 @@ use crate::base::time::{Instant, millis, nanos};
 use crate::cluster::PeerState;
 use crate::cluster::purge::{Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
 use crate::cluster::vote::votes_needed;
-use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
-use crate::node::shared::purge_status::{PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass};
+use crate::node::messages::address::RequestTag;
+use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
+use crate::node::messages::purge::{PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass};
 use crate::node::shared::repair_status::PassProblem;
 use crate::rt::mesh::Port;
 use crate::wire::protocol::Message;
@@ -279,7 +280,7 @@ impl PurgeController {
                 poll.sent_at = None;
                 poll.has_no_repair = false;
             } else if poll.sent_at.is_none_or(|sent_at| now.since(sent_at) >= pause) {
-                let request = RequestKind::PurgeReport.tag(now.0);
+                let request = RequestTag::PurgeReport(now);
                 let message = Message::Watch(WatchMessage::StatusRequest);
                 poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);
             }

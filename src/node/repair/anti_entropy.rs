@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use self::full::FullPass;
 use self::page::PageError;
-pub(crate) use self::plan::overlapping_shards;
 use self::routine::RoutinePass;
 use super::{RepairParts, RepairTask};
 use crate::base::limits::CLOCK_SKEW_MAX;

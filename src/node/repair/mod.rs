@@ -119,12 +119,11 @@ impl ReplicaRepair {
         }
     }
 
-    /// Begins a full anti-entropy pass of this core's shards. Returns false if anti-entropy is disabled.
-    pub(crate) fn begin_full_pass(&mut self, shards: &Shards) -> bool {
+    /// Begins a full anti-entropy pass of this core's shards.
+    pub(crate) fn begin_full_pass(&mut self, shards: &Shards) {
         if let Some(passes) = &self.anti_entropy {
             passes.borrow_mut().request_full_pass(shards);
         }
-        self.anti_entropy.is_some()
     }
 
     /// Reports the outcome of anti-entropy passes to core 0 and, on core 0, advances the purge limit.

@@ -1,7 +1,7 @@
 //! The other replicas from which a local shard gets back what it has lost.
 
 use super::RepairParts;
-use super::anti_entropy::overlapping_shards;
+use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 

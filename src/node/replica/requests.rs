@@ -16,11 +16,12 @@ use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::cluster::majority;
-use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
-use crate::node::shared::mesh::{
-    CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, ShardFilter,
+use crate::node::messages::address::{PeerRequestId, ReplyTo};
+use crate::node::messages::mesh::{
+    CasRequest, CompareRequest, CompareResult, CoreRequest, LocalRequest, PromiseCheck, Reply, ShardFilter,
     VersionBound,
 };
+use crate::node::shared::failure::Failure;
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
 use crate::wire::protocol::epochs::EpochMessage;
@@ -291,7 +292,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         Reply::Displaced(Ok(page)) => send(&Message::History(HistoryMessage::Page(page.clone()))),
         Reply::PullStatus(Ok(status)) => send(&Message::PullStatus(status.clone())),
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
-        Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
+        Reply::Top(Ok(top)) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
         Reply::Timeline(Ok(timeline)) => send(&Message::Timeline(timeline.clone())),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
@@ -307,6 +308,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
         | Reply::Timeline(Err(failure))
+        | Reply::Top(Err(failure))
         | Reply::Displaced(Err(failure))
         | Reply::PullStatus(Err(failure))
         | Reply::Changes(Err(failure))
@@ -320,6 +322,9 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Backup(_)
         | Reply::Compaction(_)
         | Reply::Transaction(_)
+        | Reply::EpochChecked { .. }
+        | Reply::Woken
+        | Reply::TransactionsHeld(_)
         | Reply::Memory(_) => send(&Message::Refused { why: RefusalReason::Unknown }),
     }
 }

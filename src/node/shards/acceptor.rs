@@ -7,8 +7,9 @@ use super::{PendingOp, Shards};
 use crate::base::hash::KeyHash;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::version::Version;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply, VersionBound};
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, Reply, VersionBound};
+use crate::node::shared::failure::Failure;
 use crate::store::Store;
 
 /// The number of keys that a task looks up between two yields.

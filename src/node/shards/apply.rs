@@ -3,8 +3,9 @@
 use super::{OnCommit, PendingOp, Shards};
 use crate::base::bugs::{self, Bug};
 use crate::base::record::{OwnedRow, Row};
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, VersionBound};
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, PromiseCheck, Reply, VersionBound};
+use crate::node::shared::failure::Failure;
 
 /// A request that was divided among several shards.
 pub(super) struct Gather {

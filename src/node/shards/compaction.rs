@@ -1,8 +1,9 @@
 //! Starts the manual compaction of all shards of the node, and collects its status.
 
 use super::Shards;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{Failure, LocalRequest, Reply};
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{LocalRequest, Reply};
+use crate::node::shared::failure::Failure;
 use crate::store::compaction::manual::CompactionStatus;
 
 impl Shards {

@@ -6,10 +6,11 @@ use super::{PendingOp, Shards};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::cluster::quorum::Required;
+use crate::node::messages::address::{ReplyTo, RequestId};
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
+use crate::node::messages::request_batch::{Batched, RequestBatch, Requests};
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
-use crate::node::shared::request_batch::{RequestBatch, RequestKind, Requests};
+use crate::node::shared::failure::Failure;
 use crate::store::Lookup;
 
 impl Shards {
@@ -34,7 +35,7 @@ impl Shards {
 
     /// Asks another core to read a key. The entry returns with the batch, or is delivered later as a reply.
     #[inline(always)] // Saves a copy of the request.
-    pub(crate) fn send_read(&mut self, core: usize, kind: RequestKind, key: &[u8]) {
+    pub(crate) fn send_read(&mut self, core: usize, kind: Batched, key: &[u8]) {
         self.begin_batched_request(core).push_read(kind, key);
         self.last_read_core = core;
     }
@@ -61,7 +62,7 @@ impl Shards {
     ) {
         if Requests::takes_write(rows) {
             let ticket = self.tickets.insert(PendingOp::CoreRequest(reply_to, false));
-            self.begin_batched_request(core).push_write(RequestKind::Write { ticket, shard, needed, epoch }, rows);
+            self.begin_batched_request(core).push_write(Batched::Write { ticket, shard, needed, epoch }, rows);
         } else {
             let rows = rows.iter().map(OwnedRow::of).collect();
             self.send_request(core, reply_to, CoreRequest::Write { shard, rows, needed, epoch });

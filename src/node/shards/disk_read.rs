@@ -5,9 +5,10 @@ use std::rc::Rc;
 use super::Shards;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{BODY_COPIES, MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES_MAX};
-use crate::node::shared::mailbox::ReplyTo;
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{PromiseCheck, Reply};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::memory::MemoryUsage;
-use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
 use crate::store::read::Loaded;
 use crate::store::{Lookup, Store};
 

@@ -10,8 +10,8 @@ use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::Reply;
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::Reply;
 use crate::store::read::Loaded;
 use crate::store::{Lookup, ReadError, Store};
 

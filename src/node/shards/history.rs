@@ -7,9 +7,10 @@ use crate::base::history::retention::Grace;
 use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER};
 use crate::base::limits::DISPLACED_PAGE_BYTES;
 use crate::base::version::Version;
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, Reply, VersionBound};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply, VersionBound};
 use crate::store::history::read::PastError;
 
 impl Shards {

@@ -28,6 +28,7 @@ mod records;
 mod subscribers;
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -38,17 +39,19 @@ use self::owners::ShardMap;
 pub(crate) use self::pages::PageLength;
 use self::pages::Pages;
 use self::subscribers::Subscribers;
-use super::shared::counters::{Counters, Metric, Snapshot};
+use super::messages::address::ReplyTo;
+use super::messages::mesh::{Msg, PromiseCheck, Reply};
+use super::messages::request_batch::RequestBatch;
+use super::shared::counters::{Counters, Metric, Snapshot, WorkClass};
+use super::shared::failure::{Failure, FreeSpace};
 use super::shared::logging::Logger;
-use super::shared::mailbox::{Mailbox, ReplyTo};
+use super::shared::mailbox::Mailbox;
 use super::shared::memory::MemoryUsage;
-use super::shared::mesh::{Failure, FreeSpace, Msg, PromiseCheck, Reply};
-use super::shared::request_batch::RequestBatch;
 use super::shared::spares::Spares;
 use super::shared::task::Requests;
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::{MEMORY_WAIT_TIMEOUT, SPARE_BYTES_MAX};
+use crate::base::limits::{CONNECTION_WARNING_PERIOD, MEMORY_WAIT_TIMEOUT, SPARE_BYTES_MAX};
 use crate::base::record::Row;
 use crate::base::slab::Slab;
 use crate::base::version::{Clock, Version};
@@ -68,6 +71,7 @@ pub(crate) use self::barrier::Barrier;
 /// Gives one core access to every shard of the node.
 pub(crate) struct Shards {
     pub rt: Rt,
+    pub data_dir: PathBuf,
     pub owners: ShardMap,
     pub shared: Rc<Shared>,
     pub warmer: Rc<Warmer>,
@@ -159,6 +163,7 @@ impl Shards {
     /// `origin` identifies this node and core in the versions that the core assigns.
     pub(crate) fn new(
         rt: &Rt,
+        data_dir: PathBuf,
         owners: ShardMap,
         shared: &Rc<Shared>,
         port: Port<Msg>,
@@ -168,6 +173,7 @@ impl Shards {
         let memory = Rc::new(MemoryUsage::new(rt.memory_pool()));
         Shards {
             rt: rt.clone(),
+            data_dir,
             owners,
             shared: Rc::clone(shared),
             warmer: Warmer::new(shared),
@@ -394,11 +400,20 @@ impl Shards {
         }))
     }
 
+    /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.
+    pub(crate) fn add_failure_detail(&self, failure: Failure, shard: u16) -> Failure {
+        match (failure, self.not_open_failure(shard)) {
+            (Failure::Closed | Failure::Unavailable { alive: 0, .. }, damaged @ Failure::Damaged(_)) => damaged,
+            (Failure::Full(FreeSpace::Unknown), _) => self.disk_full_failure(shard),
+            _ => failure,
+        }
+    }
+
     /// Handles the completion of a log write. Returns the reply and its recipient, if the reply is ready.
     pub(crate) fn on_log_completion(&mut self, done: Completion) -> Option<(ReplyTo, Reply)> {
         if !self.log_waiters.is_empty() {
             for reply_to in self.log_waiters.remove(&done.ticket).unwrap_or_default() {
-                self.reply_soon(reply_to, Reply::Applied(Ok(())));
+                self.reply_soon(reply_to, Reply::Woken);
             }
         }
         let outcome = done.result.map_err(Failure::from);
@@ -440,13 +455,13 @@ impl Shards {
         self.mailbox.push((reply_to, reply));
     }
 
-    /// Delivers an empty reply after the given delay.
+    /// Delivers [`Reply::Woken`] after the given delay.
     pub(crate) fn wake_after(&self, delay: Duration, reply_to: ReplyTo) {
         let rt = self.rt.clone();
         let mailbox = Rc::clone(&self.mailbox);
         self.rt.spawn(async move {
             rt.sleep(delay).await;
-            mailbox.push((reply_to, Reply::Applied(Ok(()))));
+            mailbox.push((reply_to, Reply::Woken));
         });
     }
 
@@ -515,6 +530,15 @@ impl Shards {
         snapshot.add(Metric::CacheMisses, misses);
         snapshot.add(Metric::CacheRowHits, self.shared.cache().row_hits());
         snapshot.add(Metric::CacheRowBytes, self.shared.cache().row_bytes());
+        let now = self.rt.now();
+        snapshot.busy[WorkClass::Background as usize] = self.rt.task_time();
+        snapshot.cores.push(self.counters.cpu_samples.get().usage(self.rt.core(), now, self.rt.core_time()));
+        if let Some((limit, exceeded_at)) = self.counters.exceeded_limit.get()
+            && now.since(exceeded_at) < CONNECTION_WARNING_PERIOD
+        {
+            snapshot.connection_limit = Some(limit);
+        }
+        snapshot.overloaded = self.counters.overloaded_kinds(now);
         snapshot
     }
 }

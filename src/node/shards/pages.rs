@@ -9,9 +9,10 @@ use super::history::past_failure;
 use crate::base::limits::{JOINED_PAGES_TIME_MAX, SCAN_PAGE_ROWS, SHORT_PAGE_ROWS_MAX};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::time::Instant;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, Reply};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
 use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::history::read::past_page;
@@ -72,7 +73,10 @@ impl Shards {
     /// Forgets the queued pages of this core's scan with this ticket. They get no reply.
     pub(crate) fn drop_queued_pages(&mut self, ticket: u64) {
         for queue in &mut self.pages.queued {
-            queue.retain(|request| !matches!(request.reply_to, ReplyTo::ScanPage { scan, .. } if scan == ticket));
+            queue.retain(|request| match request.reply_to {
+                ReplyTo::Coordinator(CoordinatorTicket::ScanPage { scan, .. }) => scan != ticket,
+                _ => true,
+            });
         }
     }
 

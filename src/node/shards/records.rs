@@ -7,7 +7,7 @@ use crate::base::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::RESERVED_KEY_BYTE;
 use crate::base::scan::{Projection, ScanRange};
 use crate::base::version::Version;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The keys of transaction records, each with the version of its stored row.
 type RecordKeys = Vec<(Box<[u8]>, Version)>;

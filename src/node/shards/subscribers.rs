@@ -18,8 +18,9 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX};
 use crate::base::slices::SLICES_BYTES;
 use crate::base::time::Instant;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, Reply};
+use crate::node::shared::failure::Failure;
 use crate::store::Store;
 use crate::store::feed::{Feed, FeedMemory};
 

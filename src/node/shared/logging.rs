@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::mesh::Failure;
+use super::failure::Failure;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::store::ReadError;

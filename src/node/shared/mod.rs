@@ -1,23 +1,19 @@
-//! Types that all modules of the node use, and the messages between cores.
+//! Types that all modules of the node use: counters, failures, the log, memory and tasks.
 
 pub(crate) mod backup_files;
 pub(super) mod cluster_view;
 pub(super) mod connection_limit;
 pub(super) mod counters;
 pub(super) mod deadlines;
-pub(crate) mod epoch_msg;
 pub(crate) mod error;
+pub(crate) mod failure;
 pub(super) mod logging;
 pub(super) mod mailbox;
 pub(super) mod memory;
-pub(crate) mod mesh;
 pub(super) mod metrics;
-pub(crate) mod opened_shards;
 pub(crate) mod prefix_usage;
-pub(super) mod purge_status;
 pub(super) mod quota;
 pub(crate) mod repair_status;
-pub(super) mod request_batch;
 pub(super) mod request_kind;
 pub(super) mod send_buffer;
 pub(crate) mod settings_report;
@@ -25,5 +21,3 @@ pub(super) mod spares;
 pub(crate) mod tar;
 pub(super) mod task;
 pub(super) mod token_counters;
-pub(crate) mod top;
-pub(super) mod waits;

@@ -1,6 +1,4 @@
-//! Pure. What the cores tell each other about the prefixes that have a size limit.
-
-use crate::store::sizes::SliceSizes;
+//! Pure. The size of a prefix that has a limit.
 
 /// The size of a prefix in the whole cluster, and its limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,11 +13,4 @@ impl PrefixUsage {
     pub(crate) fn overlaps(&self, prefix: &str) -> bool {
         self.prefix.starts_with(prefix) || prefix.starts_with(&self.prefix)
     }
-}
-
-pub(crate) enum SizeMessage {
-    /// To core 0: the sizes that have changed in the sender's shards.
-    Changed(Vec<(String, SliceSizes)>),
-    /// From core 0: the prefixes that are beyond their limits.
-    Exceeded(Vec<PrefixUsage>),
 }

@@ -5,7 +5,7 @@ use crate::base::bugs::{self, Bug};
 use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::time::Instant;
-use crate::node::sources::ScanSource;
+use crate::node::core::sources::ScanSource;
 
 /// The next request to one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,17 +22,17 @@ use self::cursor::{CursorStep, SourceCursor};
 use self::resume_token::WatchStart;
 use self::sources::{Choice, SourceChooser};
 use self::state_machine::{ExpiryContext, WatchEvent, WatchState};
+use super::core::Core;
+use super::core::sources::page_request;
+use super::messages::address::{ReplyTo, RequestTag, WatchTicket};
+use super::messages::mesh::Reply;
 use super::peer::link::peers::NotSent;
-use super::peer::link::state::{PeerResponse, RequestKind};
+use super::peer::link::state::PeerResponse;
 use super::peer::membership::Membership;
 use super::shards::Shards;
 use super::shared::counters::Metric;
-use super::shared::mailbox::ReplyTo;
-use super::shared::mesh::{Failure, Reply};
-use super::sources::page_request;
-use super::sources::planner::SourcePlanner;
+use super::shared::failure::Failure;
 use crate::base::changefeed::{FeedResponse, WatchedKeys};
-use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
     WATCHES_PER_CORE_MAX,
@@ -64,34 +64,6 @@ pub(crate) struct WatchOptions {
     pub heartbeat: Duration,
     /// True if the watch ends when this node reaches too few replicas of its keys.
     pub needs_quorum: bool,
-}
-
-/// The parts of a core that its watches use.
-pub(crate) struct WatchContext<'a> {
-    pub shards: &'a mut Shards,
-    /// `None` on a standalone node.
-    pub members: Option<&'a mut Membership>,
-    pub planner: &'a mut SourcePlanner,
-    /// The connections that have output to send.
-    pub writable: &'a mut Vec<Token>,
-}
-
-impl WatchContext<'_> {
-    fn may_serve_reads(&self) -> bool {
-        let members = self.members.as_ref();
-        members.is_none_or(|members| members.may_serve(false).is_ok())
-    }
-
-    fn send(
-        &mut self,
-        node: NodeId,
-        hash: Option<PlacementHash>,
-        ticket: u64,
-        message: &Message<'_>,
-    ) -> Result<(), NotSent> {
-        let members = self.members.as_mut().ok_or(NotSent::Down)?;
-        members.peers.send(node, hash, RequestKind::Watch.tag(ticket), message)
-    }
 }
 
 /// All watches of one core, with their unanswered requests.
@@ -164,7 +136,7 @@ impl Watches {
     /// same clock that the read uses to test the expiry.
     pub(crate) fn start(
         &mut self,
-        core: &mut WatchContext<'_>,
+        core: &mut Core,
         connection: Token,
         tenant: Tenant,
         options: WatchOptions,
@@ -201,7 +173,7 @@ impl Watches {
     }
 
     /// Removes a watch, if it still exists. Replies that arrive for it later are dropped.
-    pub(crate) fn end(&mut self, core: &mut WatchContext<'_>, id: u64) {
+    pub(crate) fn end(&mut self, core: &mut Core, id: u64) {
         if let Some(watch) = self.all.remove(&id) {
             self.quota.release(watch.tenant);
             let (events, expiries) = watch.accounted_bytes;
@@ -212,7 +184,7 @@ impl Watches {
     }
 
     /// Takes the oldest event of a watch. If there is none, more data is requested.
-    pub(crate) fn next_event(&mut self, core: &mut WatchContext<'_>, id: u64) -> Option<WatchEvent> {
+    pub(crate) fn next_event(&mut self, core: &mut Core, id: u64) -> Option<WatchEvent> {
         let state = &mut self.all.get_mut(&id)?.state;
         let event = state.next_event(core.shards.now_ms());
         if event.is_none() {
@@ -222,8 +194,8 @@ impl Watches {
     }
 
     /// Tells this core's shards of the new placement, and makes its watches choose their sources again.
-    pub(crate) fn on_placement_change(&mut self, core: &WatchContext<'_>) {
-        if let Some(members) = &core.members {
+    pub(crate) fn on_placement_change(&mut self, core: &Core) {
+        if let Some(members) = core.members() {
             core.shards.shared.placement.set(members.placement_id());
         }
         self.reset_sources();
@@ -237,7 +209,7 @@ impl Watches {
     }
 
     /// Sends all requests for which a watch has capacity, and wakes its connection if it has events.
-    fn advance(&mut self, core: &mut WatchContext<'_>, id: u64) {
+    fn advance(&mut self, core: &mut Core, id: u64) {
         let Some(watch) = self.all.get_mut(&id) else {
             return;
         };
@@ -249,7 +221,7 @@ impl Watches {
         core.shards.memory.scans.update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
         self.expiry_bytes = self.expiry_bytes + state.expiries.bytes - expiries;
         if state.has_events() {
-            core.writable.push(watch.connection);
+            core.outbox.writable.push(watch.connection);
         }
         if !watch.is_paused && !state.is_full() && !core.shards.rt.stop().is_raised() {
             for at in 0..state.cursors.len() {
@@ -264,8 +236,8 @@ impl Watches {
     }
 
     /// Sends the next request of a cursor, if it has one.
-    fn request_from_source(&mut self, core: &mut WatchContext<'_>, id: u64, at: usize) {
-        let has_capacity = self.may_request_page(core.shards);
+    fn request_from_source(&mut self, core: &mut Core, id: u64, at: usize) {
+        let has_capacity = self.may_request_page(&core.shards);
         let Some(watch) = self.all.get_mut(&id) else {
             return;
         };
@@ -287,7 +259,7 @@ impl Watches {
         let shard = cursor.source.shard;
         let step = cursor.step;
         let state = &watch.state;
-        let reply_to = ReplyTo::Watch(ticket);
+        let reply_to = ReplyTo::Watch(WatchTicket(ticket));
         let hash = node.and_then(|_| state.keys.placement(core.shards.partitioner()));
         let sent = match (node, step) {
             (None, CursorStep::Page) => {
@@ -298,11 +270,23 @@ impl Watches {
             }
             (Some(node), CursorStep::Page) => {
                 let range = state.range(at);
-                core.send(node, hash, ticket, &page_request(shard, &range, SCAN_PAGE_ROWS))
+                core.send(
+                    None,
+                    node,
+                    hash,
+                    RequestTag::Watch(WatchTicket(ticket)),
+                    &page_request(shard, &range, SCAN_PAGE_ROWS),
+                )
             }
             (Some(node), _) => {
                 let request = state.changes_request(at);
-                core.send(node, hash, ticket, &Message::Watch(WatchMessage::FeedRequest(request)))
+                core.send(
+                    None,
+                    node,
+                    hash,
+                    RequestTag::Watch(WatchTicket(ticket)),
+                    &Message::Watch(WatchMessage::FeedRequest(request)),
+                )
             }
         };
         let failure = match sent {
@@ -313,7 +297,7 @@ impl Watches {
         core.shards.reply_soon(reply_to, Reply::Changes(Err(failure)));
     }
 
-    pub(super) fn on_peer_response(&mut self, core: &mut WatchContext<'_>, ticket: u64, response: PeerResponse) {
+    pub(super) fn on_peer_response(&mut self, core: &mut Core, ticket: WatchTicket, response: PeerResponse) {
         let reply = match response {
             PeerResponse::Page(page) => Reply::Page(Ok(page)),
             PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
@@ -325,13 +309,13 @@ impl Watches {
         self.on_reply(core, ticket, reply);
     }
 
-    pub(super) fn on_reply(&mut self, core: &mut WatchContext<'_>, ticket: u64, reply: Reply) {
+    pub(super) fn on_reply(&mut self, core: &mut Core, WatchTicket(ticket): WatchTicket, reply: Reply) {
         let Some(request) = self.requests.remove(ticket) else {
             return;
         };
         self.large_requests -= usize::from(request.is_large);
         debug_assert!(self.large_requests <= self.requests.len(), "only requests in flight are counted");
-        let context = self.expiry_context(core.shards);
+        let context = self.expiry_context(&core.shards);
         let at = request.cursor;
         if let Some(watch) = self.all.get_mut(&request.watch)
             && let Some(cursor) = watch.state.cursors.get_mut(at)
@@ -348,8 +332,8 @@ impl Watches {
         self.advance(core, request.watch);
     }
 
-    fn serve_queue(&mut self, core: &mut WatchContext<'_>) {
-        while self.may_request_page(core.shards)
+    fn serve_queue(&mut self, core: &mut Core) {
+        while self.may_request_page(&core.shards)
             && let Some(id) = self.queue.pop_front()
         {
             self.all.entry(id).and_modify(|watch| watch.is_queued = false);
@@ -363,19 +347,19 @@ impl Watches {
     }
 
     /// Handles the timers of all watches. Called once per loop iteration.
-    pub(super) fn poll(&mut self, core: &mut WatchContext<'_>, now: Instant) {
+    pub(super) fn poll(&mut self, core: &mut Core, now: Instant) {
         if self.tick_at.is_none_or(|at| at > now) {
             return;
         }
         self.tick_at = (!self.all.is_empty()).then_some(now + TICK);
-        if !core.may_serve_reads() {
+        if !may_serve_reads(core) {
             // This node may not serve reads, so the watches will find no sources, and fail.
             self.reset_sources();
         }
-        for ticket in self.timed_out_requests(core.members.as_deref(), now) {
-            self.on_reply(core, ticket, Reply::Changes(Err(Failure::Closed)));
+        for ticket in self.timed_out_requests(core.members(), now) {
+            self.on_reply(core, WatchTicket(ticket), Reply::Changes(Err(Failure::Closed)));
         }
-        let context = self.expiry_context(core.shards);
+        let context = self.expiry_context(&core.shards);
         for watch in self.all.values_mut() {
             if watch.quorum_failure(core).is_some() {
                 // The watch fails when it chooses its sources again.
@@ -383,7 +367,7 @@ impl Watches {
             }
             watch.tick(now, context);
             if watch.until.is_some_and(|until| until <= now) {
-                core.writable.push(watch.connection);
+                core.outbox.writable.push(watch.connection);
             }
         }
         self.serve_queue(core);
@@ -406,13 +390,13 @@ impl Watches {
 
 impl Watch {
     /// Returns the failure that ends the watch, if its keys may be written where this node does not see it.
-    fn quorum_failure(&self, core: &WatchContext<'_>) -> Option<Failure> {
-        let members = core.members.as_deref().filter(|_| self.needs_quorum)?;
+    fn quorum_failure(&self, core: &Core) -> Option<Failure> {
+        let members = core.members().filter(|_| self.needs_quorum)?;
         members.watch_failure(self.state.keys.placement(core.shards.partitioner()).map(|hash| hash.slice()))
     }
 
-    fn choose_sources(&mut self, core: &mut WatchContext<'_>) {
-        if !core.may_serve_reads() {
+    fn choose_sources(&mut self, core: &mut Core) {
+        if !may_serve_reads(core) {
             return self.state.fail(Failure::Lost);
         }
         if let Some(failure) = self.quorum_failure(core) {
@@ -425,14 +409,14 @@ impl Watch {
         }
     }
 
-    fn wait_for(&mut self, core: &WatchContext<'_>, node: NodeId) {
+    fn wait_for(&mut self, core: &Core, node: NodeId) {
         self.is_paused = true;
-        let members = core.members.as_ref().expect("only a member has peers");
+        let members = core.members().expect("only a member has peers");
         self.state.wait_for(members.peers.member_table.name(node));
     }
 
-    fn on_changes(&mut self, core: &mut WatchContext<'_>, at: usize, response: FeedResponse, context: ExpiryContext) {
-        let Some(members) = core.members.as_deref() else {
+    fn on_changes(&mut self, core: &mut Core, at: usize, response: FeedResponse, context: ExpiryContext) {
+        let Some(members) = core.members() else {
             return self.state.on_changes(at, response, context);
         };
         let me = members.config.me;
@@ -456,7 +440,7 @@ impl Watch {
         self.state.report_incomplete(name);
     }
 
-    fn on_failure(&mut self, core: &WatchContext<'_>, at: usize, failure: Failure) {
+    fn on_failure(&mut self, core: &Core, at: usize, failure: Failure) {
         self.is_paused = true;
         if matches!(failure, Failure::Busy) {
             return;
@@ -487,4 +471,8 @@ impl Watch {
             self.state.heartbeat();
         }
     }
+}
+
+fn may_serve_reads(core: &Core) -> bool {
+    core.members().is_none_or(|members| members.may_serve(false).is_ok())
 }

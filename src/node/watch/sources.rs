@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::WatchContext;
 use super::resume_token::SourceIds;
 use crate::base::bugs::{self, Bug};
 use crate::base::changefeed::WatchedKeys;
@@ -17,11 +16,12 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::scan_plan::NodeSlices;
 use crate::cluster::{PeerState, REPLICAS_MAX};
+use crate::node::core::Core;
+use crate::node::core::sources::planner::SourcePlanner;
+use crate::node::core::sources::{ScanSource, sources_of_plan, standalone_sources};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mesh::Failure;
-use crate::node::sources::planner::SourcePlanner;
-use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
+use crate::node::shared::failure::Failure;
 
 /// What a watch without sources does next.
 pub(super) enum Choice {
@@ -53,13 +53,13 @@ impl SourceChooser {
     /// `named` are the sources of the token from which the watch resumes.
     pub(super) fn choose(
         &mut self,
-        core: &mut WatchContext<'_>,
+        core: &mut Core,
         keys: &WatchedKeys,
         named: Option<&SourceIds>,
     ) -> Result<Choice, Failure> {
         let local_shards = core.shards.owners.shards();
         let only = keys.placement(core.shards.partitioner());
-        let Some(members) = core.members.as_deref() else {
+        let Some(members) = core.cluster.as_ref().map(|cluster| &cluster.members) else {
             let all = Choice::Read(source_ids(keys, Vec::new()), standalone_sources(local_shards, only));
             return self.excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
         };
@@ -72,10 +72,10 @@ impl SourceChooser {
             return Ok(Choice::Wait(down.node));
         }
         named.take_if(|plan| !plan.iter().all(|part| self.may_stay_with(members, part, now)));
-        let mut plan = named.or_else(|| self.new_plan(members, core.planner, only));
+        let mut plan = named.or_else(|| self.new_plan(members, &mut core.planner, only));
         if plan.is_none() && !self.avoided.is_empty() {
             self.avoided.clear();
-            plan = self.new_plan(members, core.planner, only);
+            plan = self.new_plan(members, &mut core.planner, only);
         }
         let mut plan = plan.ok_or(Failure::Unavailable { alive: 0, needed: 1 })?;
         self.down_since.retain(|node, _| plan.iter().any(|part| part.node == *node));
@@ -109,14 +109,8 @@ impl SourceChooser {
 
     /// Notes whether a member refuses writes. Returns true if the watch must choose its sources again, because that has
     /// lasted for `failover` and other replicas can take over.
-    pub(super) fn leaves_full(
-        &mut self,
-        core: &mut WatchContext<'_>,
-        keys: &WatchedKeys,
-        node: NodeId,
-        is_full: bool,
-    ) -> bool {
-        let Some(members) = core.members.as_deref().filter(|_| is_full) else {
+    pub(super) fn leaves_full(&mut self, core: &mut Core, keys: &WatchedKeys, node: NodeId, is_full: bool) -> bool {
+        let Some(members) = core.cluster.as_ref().map(|cluster| &cluster.members).filter(|_| is_full) else {
             self.full_since.remove(&node);
             return false;
         };
@@ -125,7 +119,7 @@ impl SourceChooser {
             return false;
         }
         self.avoided.push(node);
-        let has_others = self.new_plan(members, core.planner, keys.placement(core.shards.partitioner())).is_some();
+        let has_others = self.new_plan(members, &mut core.planner, keys.placement(core.shards.partitioner())).is_some();
         if !has_others {
             self.avoided.pop();
         }

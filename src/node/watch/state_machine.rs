@@ -27,8 +27,8 @@ use crate::base::hash::KeyHash;
 use crate::base::limits::{CLOCK_SKEW_MAX, FEED_WAIT, SCAN_PAGE_BYTES};
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
-use crate::node::shared::mesh::Failure;
-use crate::node::sources::ScanSource;
+use crate::node::core::sources::ScanSource;
+use crate::node::shared::failure::Failure;
 
 /// A source's clock has jumped if it advances by more than this between two replies.
 const CLOCK_JUMP_MS: u64 = FEED_WAIT.as_millis() as u64 + 1000;

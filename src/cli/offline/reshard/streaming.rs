@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::repair::anti_entropy::overlapping_shards;
-use crate::node::shared::epoch_msg::StreamProgress;
+use crate::base::hash::partitioner::overlapping_shards;
+use crate::node::messages::epoch::StreamProgress;
 
 /// Maps the progress of `from` old shards to `to` new ones. A new shard resumes at the smallest key reached by any of
 /// the old shards that overlap it. Some rows are then sent twice, which is harmless.

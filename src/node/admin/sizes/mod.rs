@@ -8,18 +8,18 @@ mod totals;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::totals::{Sources, Totals};
-use super::context::AdminContext;
 use crate::base::limits::{SIZE_REPORT_INTERVAL, SIZE_STARTUP_TIME};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::core::Core;
+use crate::node::messages::address::{AdminTag, ReplyTo, RequestTag};
+use crate::node::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, SizeMessage, broadcast};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
-use crate::node::shared::prefix_usage::{PrefixUsage, SizeMessage};
+use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
 
@@ -63,12 +63,12 @@ impl SizeLimits {
         }
     }
 
-    pub(super) fn poll(&mut self, core: &mut AdminContext<'_>, now: Instant) {
+    pub(super) fn poll(&mut self, core: &mut Core, now: Instant) {
         if self.wake_at.is_none_or(|at| now < at) {
             return;
         }
         self.wake_at = Some(now + SIZE_REPORT_INTERVAL);
-        let shards = &mut *core.shards;
+        let shards = &mut core.shards;
         let epoch = core.cluster.as_ref().map_or(0, |cluster| cluster.members.placement.number);
         // A slice may return to this node after a cleanup has removed its rows.
         if self.epoch.replace(epoch).is_some_and(|earlier| earlier != epoch) {
@@ -79,7 +79,7 @@ impl SizeLimits {
         if shards.rt.core() == 0 {
             self.totals.on_core_sizes(0, changes);
             if let Some(cluster) = &mut core.cluster {
-                self.ask_members(cluster.members);
+                self.ask_members(&mut cluster.members);
             }
             self.publish(shards);
         } else if !changes.is_empty() {
@@ -89,7 +89,7 @@ impl SizeLimits {
 
     fn ask_members(&mut self, members: &mut Membership) {
         self.totals.set_sources(choose_sources(members));
-        let tag = RequestKind::Sizes.tag(self.totals.generation);
+        let tag = RequestTag::Admin(AdminTag::Sizes { generation: self.totals.generation });
         for (node, slices) in self.totals.remote_sources().clone() {
             let request = Message::Watch(WatchMessage::SizesRequest(Box::new(slices)));
             if !can_report(members, node) {
@@ -119,7 +119,7 @@ impl SizeLimits {
     }
 
     /// Answers another member's request for the sizes in `slices`, or passes it to core 0.
-    pub(crate) fn answer(&self, core: &mut AdminContext<'_>, reply_to: ReplyTo, slices: Box<Slices>) {
+    pub(crate) fn answer(&self, core: &mut Core, reply_to: ReplyTo, slices: Box<Slices>) {
         if core.shards.rt.core() == 0 {
             core.reply(reply_to, Reply::Json(serde_json::json!(self.totals.report(&slices)).to_string()));
         } else {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::sketch::Sketch;
 use crate::base::time::Instant;
-use crate::node::shared::top::{Accesses, Client, Key, Top};
+use crate::node::messages::top::{Accesses, Client, Key, Top};
 
 const WINDOW: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@
 //! item stays if it has more than about one in `SETS * WAYS` of the accesses.
 
 use crate::base::hash::KeyHash;
-use crate::node::shared::top::{Accesses, Counted};
+use crate::node::messages::top::{Accesses, Counted};
 
 const SETS: usize = 32;
 const WAYS: usize = 8;

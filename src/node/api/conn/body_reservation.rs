@@ -90,7 +90,7 @@ impl Conn {
             }
             BodyReservation::Granted { .. } => {
                 self.reservation = BodyReservation::None;
-                context.coordinator.shards.rt.trim_heap();
+                context.core.shards.rt.trim_heap();
             }
             BodyReservation::Queued(_) => return false,
             BodyReservation::TimedOut => {
@@ -105,7 +105,7 @@ impl Conn {
         if !self.responder.pipeline.is_empty() {
             return false;
         }
-        let shards = &context.coordinator.shards;
+        let shards = &context.core.shards;
         match shards.rt.memory_pool().take(cost) {
             Some(grant) => self.on_memory_result(Some(grant), context.now),
             None => {

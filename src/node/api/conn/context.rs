@@ -8,6 +8,7 @@ use super::output_hold::HoldTimer;
 use super::scan_queue::ScanQueue;
 use crate::base::time::Instant;
 use crate::http::server::field_cache::FieldCache;
+use crate::node::admin::Admin;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::Monitor;
 use crate::node::api::overload::Overload;
@@ -15,15 +16,20 @@ use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::quota::Tenant;
 use crate::node::shared::spares::Spares;
+use crate::node::watch::Watches;
 use crate::rt::net::{Net, Token};
 
 /// The core's shared state, which the event loop passes to one connection at a time.
 pub(crate) struct Context<'a> {
     pub net: &'a mut Net,
+    pub core: &'a mut Core,
     pub coordinator: &'a mut Coordinator,
+    pub admin: &'a mut Admin,
+    pub watches: &'a mut Watches,
     pub field_cache: &'a mut FieldCache,
     pub encoder: &'a Encoder,
     /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
@@ -55,7 +61,7 @@ impl Context<'_> {
     /// Returns true if the node only finishes the requests that it has started, because it is leaving the cluster.
     #[inline]
     pub(in crate::node::api) fn is_leaving(&self) -> bool {
-        self.coordinator.drain_step().is_some()
+        self.core.drain_step().is_some()
     }
 
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
@@ -70,8 +76,11 @@ impl Context<'_> {
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
     #[inline(never)]
     pub(in crate::node::api) fn admit_scan(&mut self, token: Token, tenant: Tenant) -> bool {
-        let (scans, core) = self.coordinator.scans();
-        let places = if scans.has_reserve_for(tenant) { usize::MAX } else { scans.places(&core) };
+        let places = if self.coordinator.scans.has_reserve_for(tenant) {
+            usize::MAX
+        } else {
+            self.coordinator.scans.places(self.core)
+        };
         self.scan_queue.admit(token, places)
     }
 
@@ -84,9 +93,7 @@ impl Context<'_> {
         }
         match self.connectivity {
             Connectivity::Pending => true,
-            Connectivity::Replicas(reached) => {
-                self.coordinator.admission().needs_more_replicas(op.startup_level(), reached)
-            }
+            Connectivity::Replicas(reached) => self.core.admission().needs_more_replicas(op.startup_level(), reached),
             Connectivity::All => false,
         }
     }

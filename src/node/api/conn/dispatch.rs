@@ -9,10 +9,8 @@ use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Propos
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
-use crate::cluster::change::ChangeRequest;
+use crate::cluster::change::{ChangeError, ChangeRequest};
 use crate::cluster::live_merge::Isolation;
-use crate::node::admin::change_membership;
-use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::collection;
 use crate::node::api::endpoints::mget::MultiGet;
@@ -32,15 +30,19 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::coordinator::outcome::{Denied, Outcome};
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::merge::ScanQuery;
+use crate::node::core::admission::Denied;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo, RequestId};
+use crate::node::messages::mesh::{CasRequest, CoreRequest, Reply};
+use crate::node::messages::outcome::Outcome;
+use crate::node::messages::status::{StatusPurpose, not_ready_reasons};
+use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::counters::{Counters, Metric, ReadKind, WriteKind};
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CasRequest, Failure};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::quota::Tenant;
 use crate::rt::net::Unread;
 
@@ -55,7 +57,7 @@ impl Responder {
             Op::Data(ref op) if context.is_leaving() => Err(leaving_error(op)),
             Op::Data(ref op) if self.has_waited_in_stall && self.is_abandoned(context, op) => Err(ApiError::Abandoned),
             Op::Data(DataOp::Get { ref key, level, after, ref mut tags }) => {
-                match context.coordinator.admission().read_quorum(level) {
+                match context.core.admission().read_quorum(level) {
                     Ok(needed) => {
                         let required = ReadOptions { needed, after, is_memory_only: self.is_memory_only() };
                         if let Err(failure) = self.get(context, options, request_id, key, required, tags) {
@@ -99,12 +101,11 @@ impl Responder {
                 scan(context, request_id, query, level, row_format, tenant)
             }
             DataOp::MultiGet { keys, level, row_format } => {
-                let coordinator = &*context.coordinator;
                 // The reads of one wave travel together in any order.
-                let order = if keys.len() <= coordinator.waiting_reads.wave_max() {
+                let order = if keys.len() <= context.coordinator.waiting_reads.wave_max() {
                     (0..keys.len()).collect()
                 } else {
-                    coordinator.replicas().read_order(&coordinator.shards, keys.len(), |at| &keys[at])
+                    context.core.replicas().read_order(&context.core.shards, keys.len(), |at| &keys[at])
                 };
                 let mget = MultiGet::new(keys, order, level, row_format, context.now);
                 context.encoder.counters.count(Metric::Mgets);
@@ -182,7 +183,7 @@ impl Responder {
     /// Answers whether the node is ready.
     fn ready(&mut self, context: &mut Context<'_>, options: ResponseOptions) {
         let encoder = context.encoder;
-        let view = context.coordinator.with_admin(|_, core| core.view());
+        let view = context.core.members().map(Membership::view);
         let reasons = not_ready_reasons(view.as_ref(), context.stopping);
         self.push_response(context, options, |out| encoder.ready(out, options, &reasons));
     }
@@ -194,7 +195,7 @@ impl Responder {
         options: ResponseOptions,
         mut mget: Box<MultiGet>,
     ) {
-        let required = match context.coordinator.admission().read_quorum(mget.level) {
+        let required = match context.core.admission().read_quorum(mget.level) {
             Ok(needed) => ReadOptions { is_memory_only: self.is_memory_only(), ..ReadOptions::any_version(needed) },
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
@@ -204,7 +205,8 @@ impl Responder {
         let waiting_max = if self.read_hold.has_had_turn() { reads.free().max(1) } else { reads.wave_max() };
         let counters = &context.encoder.counters;
         let reads_before = counters.get(Metric::Reads);
-        if let Err(failure) = mget.start_wave(context.coordinator, required, self.next_request_id(), waiting_max)
+        if let Err(failure) =
+            mget.start_wave(context.coordinator, context.core, required, self.next_request_id(), waiting_max)
             && !self.try_hold_read(context, failure)
         {
             mget.fail(failure.into());
@@ -233,9 +235,9 @@ impl Responder {
         let encoder = context.encoder;
         // Most reads finish within this loop iteration, so their latency cannot be measured with the iteration's cached
         // time.
-        let since = encoder.counters.should_time_read().then(|| context.coordinator.now());
+        let since = encoder.counters.should_time_read().then(|| context.core.now());
         let mut encoded = None;
-        let found = context.coordinator.get(key, required, request_id, |entry| {
+        let found = context.coordinator.get(context.core, key, required, request_id, |entry| {
             let out = if first { &mut *context.out } else { encoded.insert(context.spare_buffers.take()) };
             match &tags {
                 Some(tags) => encoder.found(out, tags.select(options, entry), entry),
@@ -243,7 +245,7 @@ impl Responder {
             }
         });
         if let (Some(since), Some(Ok(()))) = (since, &found) {
-            encoder.counters.add_read(ReadKind::Get, context.coordinator.now().since(since));
+            encoder.counters.add_read(ReadKind::Get, context.core.now().since(since));
         }
         let state = match (found, encoded) {
             (Some(Ok(())), None) => return Ok(()),
@@ -276,7 +278,7 @@ fn scan(
     row_format: RowFormat,
     tenant: Tenant,
 ) -> Result<State, ApiError> {
-    let needed = context.coordinator.admission().read_quorum(level)?;
+    let needed = context.core.admission().read_quorum(level)?;
     // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
     let waits_for_intents =
         needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
@@ -292,15 +294,14 @@ fn write_batch(
     items: &[BatchItem<'_>],
     level: ConsistencyLevel,
 ) -> Result<State, ApiError> {
-    let coordinator = &mut *context.coordinator;
     let now = context.now;
-    let needed = coordinator.admission().write_quorum(level)?;
+    let needed = context.core.admission().write_quorum(level)?;
     for (at, item) in items.iter().enumerate() {
         check_expiry(item.expiry, context.encoder.now_ms)
             .map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
     }
     for item in items {
-        coordinator.replicas().check_zone_has(item.key.as_bytes(), needed)?;
+        context.core.replicas().check_zone_has(item.key.as_bytes(), needed)?;
     }
     context.encoder.counters.count(Metric::Batches);
     context.encoder.counters.add(Metric::BatchKeys, items.len() as u64);
@@ -308,33 +309,38 @@ fn write_batch(
         // The key browser sends this to learn the right of its token. Nothing is written, so there is no latency.
         return Ok(State::Ready(ReadyResponse::Outcome(Outcome::Written(WriteKind::Batch, None))));
     }
-    coordinator.write_batch(items, needed, request_id);
-    Ok(State::Write(now, coordinator.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
+    context.coordinator.write_batch(context.core, items, needed, request_id);
+    Ok(State::Write(now, context.core.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
 }
 
 /// Asks for the status of the manual compaction, after starting one if `starts` is true.
 fn compaction(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
-    context.coordinator.shards.request_compaction(starts, ReplyTo::Client(request_id))?;
+    context.core.shards.request_compaction(starts, ReplyTo::Operator(request_id))?;
     Ok(State::Admin(None))
 }
 
 /// Asks for the status of anti-entropy, after starting a full pass if `starts` is true.
 fn repair(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
-    if starts && !context.coordinator.begin_full_pass() {
-        return Err(ApiError::RepairDisabled);
+    if starts {
+        if context.core.members().is_none_or(|members| members.config.anti_entropy.every.is_none()) {
+            return Err(ApiError::RepairDisabled);
+        }
+        for core in 0..context.core.shards.owners.cores() {
+            context.core.request(core, ReplyTo::Discard, CoreRequest::BeginFullPass);
+        }
     }
     node_status(context, request_id, StatusPurpose::Repair)
 }
 
 /// Asks all members for their status.
 fn cluster_status(context: &mut Context<'_>, request_id: RequestId) -> Result<State, ApiError> {
-    context.coordinator.shards.check_capacity(0)?;
-    context.coordinator.with_admin(|admin, core| admin.query_cluster_status(core, ReplyTo::Client(request_id)));
+    context.core.shards.check_capacity(0)?;
+    context.core.request(0, ReplyTo::Operator(request_id), CoreRequest::ClusterStatus);
     Ok(State::Admin(None))
 }
 
 fn settings(context: &mut Context<'_>, request_id: RequestId) -> State {
-    context.coordinator.with_admin(|admin, core| admin.report_settings(core, ReplyTo::Client(request_id)));
+    context.admin.report_settings(context.core, ReplyTo::Operator(request_id));
     State::Admin(None)
 }
 
@@ -344,28 +350,33 @@ fn reconfigure(
     request_id: RequestId,
     request: Option<Box<ChangeRequest>>,
 ) -> Result<State, ApiError> {
-    context.coordinator.shards.check_capacity(0)?;
-    context.coordinator.with_admin(|_, core| change_membership(core, ReplyTo::Client(request_id), request));
+    context.core.shards.check_capacity(0)?;
+    if context.core.members().is_none() {
+        let why = "this node runs alone: start it once with -join, and -peers naming itself";
+        let refusal = Box::new(Err(ChangeError::Refused(why.to_owned())));
+        context.core.reply(ReplyTo::Operator(request_id), Reply::Changed(refusal));
+    } else {
+        context.core.request(0, ReplyTo::Operator(request_id), CoreRequest::Change(request));
+    }
     Ok(State::Admin(None))
 }
 
 /// Asks for the busiest keys and clients.
 fn top(context: &mut Context<'_>, request_id: RequestId, of_cluster: bool) -> Result<State, ApiError> {
-    context.coordinator.with_admin(|admin, core| admin.top.start(core, ReplyTo::Client(request_id), of_cluster))?;
+    context.admin.top.start(context.core, ReplyTo::Operator(request_id), of_cluster)?;
     Ok(State::Admin(None))
 }
 
 /// Asks all cores for their part of the node's status.
 fn node_status(context: &mut Context<'_>, request_id: RequestId, purpose: StatusPurpose) -> Result<State, ApiError> {
-    context.coordinator.with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?;
+    context.admin.request_node_status(context.core, request_id, purpose)?;
     Ok(State::Admin(None))
 }
 
 /// Starts the write of one key.
 fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrite<'_>) -> Result<State, ApiError> {
-    let coordinator = &mut *context.coordinator;
     let encoder = context.encoder;
-    let admission = coordinator.admission();
+    let admission = context.core.admission();
     let options = &request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
     if let Some(condition) = options.condition {
@@ -379,9 +390,9 @@ fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrit
     // Only a value with an expiry is copied, in order to put the row metadata in front of it.
     let expiring = options.expiry.map(|_| options.entry(state, request.effect, encoder.now_ms));
     let entry = expiring.as_ref().map_or(Entry { version, state }, OwnedEntry::as_entry);
-    let started = coordinator.write_key(Row { key, entry }, needed, written, request_id);
+    let started = context.coordinator.write_key(context.core, Row { key, entry }, needed, written, request_id);
     started.inspect_err(|_| encoder.counters.count(Metric::WritesFailed))?;
-    let is_version_deferred = coordinator.replicas().is_version_deferred(needed);
+    let is_version_deferred = context.core.replicas().is_version_deferred(needed);
     let barrier = is_version_deferred.then(|| KeyBarrier::on(key));
     Ok(State::Write(context.now, barrier))
 }
@@ -393,7 +404,6 @@ fn propose(
     request: &mut KeyWrite<'_>,
     condition: Condition,
 ) -> Result<State, ApiError> {
-    let coordinator = &mut *context.coordinator;
     let encoder = context.encoder;
     let key = &request.key[..];
     let options = &mut request.options;
@@ -404,14 +414,16 @@ fn propose(
         wants_expiry: request.effect.increment().is_some(),
         change: options.entry(request.content.state(), request.effect, encoder.now_ms),
     };
-    let needed = Needed::AtLeast(coordinator.admission().cas_quorum(options.level)?);
+    let needed = Needed::AtLeast(context.core.admission().cas_quorum(options.level)?);
     let proposal = Proposal { command: Command::Write(write), needed };
-    if let Some(limit) = limit_of(coordinator.exceeded_limits(), key).filter(|_| may_shrink(request)).cloned() {
+    if let Some(limit) = limit_of(&context.admin.sizes.exceeded, key).filter(|_| may_shrink(request)).cloned() {
         return ShrinkingWrite::start(context, request_id, key, proposal, limit).map(Box::new).map(State::Shrinking);
     }
-    let client = ReplyTo::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) };
+    let client =
+        CoordinatorTicket::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) }
+            .into();
     let any_of = std::mem::take(&mut request.options.any_of);
-    coordinator.start_cas_any_of(client, CasRequest::new(key.into(), proposal), any_of);
+    context.coordinator.start_cas_any_of(context.core, client, CasRequest::new(key.into(), proposal), any_of);
     Ok(State::Write(context.now, Some(KeyBarrier::on(key))))
 }
 

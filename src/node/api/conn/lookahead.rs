@@ -17,7 +17,7 @@ static END_OF_HEAD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\
 /// that need no further look.
 #[inline(never)]
 pub(super) fn prefetch_gets(context: &Context<'_>, key: &[u8], unparsed: &[u8]) -> usize {
-    let shards = &context.coordinator.shards;
+    let shards = &context.core.shards;
     if !shards.is_worth_prefetching() {
         return unparsed.len();
     }

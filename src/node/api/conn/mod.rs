@@ -57,12 +57,12 @@ use crate::http::server::parser::{Next, Parser, Phase};
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::request::Request;
 use crate::http::server::status::{Reject, Status};
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::mesh::InboundPeer;
+use crate::node::messages::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
 use crate::node::shared::connection_limit::ConnectionLimit;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::InboundPeer;
 use crate::node::shared::spares::Spares;
 use crate::rt::net::{Net, Token, Unread};
 use std::cell::Cell;
@@ -275,9 +275,8 @@ impl Conn {
     /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
         self.responder.shed_after_close(context);
-        let (scans, core) = context.coordinator.scans();
         for ticket in self.responder.pipeline.scans() {
-            scans.end(&core, ticket);
+            context.coordinator.scans.end(context.core, ticket);
         }
         if let Some(watch) = self.responder.pipeline.watch() {
             watch.end(context);
@@ -336,7 +335,7 @@ impl Conn {
         let mut prefetched_to = 0;
         let policy = context.policy;
         let checks_host = self.checks_host;
-        let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
+        let body_bytes_max = context.core.shards.memory.body_bytes_max();
         loop {
             self.stalled = self.must_stall(context, &input[used..]);
             if self.stalled {
@@ -444,7 +443,7 @@ impl Conn {
             return false;
         }
         let binding = context.net.binding(self.responder.token);
-        let accepted = match &context.coordinator.cluster {
+        let accepted = match &context.core.cluster {
             Some(cluster) => cluster.members.accept_handshake(fields, binding).map_err(ApiError::from),
             None => Err(ApiError::UnknownPath),
         };

@@ -19,9 +19,9 @@ use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::op::{Access, DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
-use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::spares::Spares;
 
 /// The request queue of one connection. Between requests it is empty and holds no memory.

@@ -33,7 +33,7 @@ impl Context<'_> {
     fn is_exempt(&self, request: &BackupRequest) -> bool {
         match request {
             BackupRequest::Hold(..) | BackupRequest::Report(..) => true,
-            BackupRequest::Create(name) => self.coordinator.is_held_for(name),
+            BackupRequest::Create(name) => self.admin.backups.holds.includes(name, self.core.now()),
             _ => false,
         }
     }

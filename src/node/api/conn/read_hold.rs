@@ -26,7 +26,7 @@ use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::waiting_reads::HeldRead;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::rt::net::Unread;
 
 /// How the reads of a connection have been held since it last had no unread requests.
@@ -65,15 +65,14 @@ impl Responder {
     /// must then keep the read for another attempt.
     #[cold]
     pub(super) fn try_hold_read(&mut self, context: &mut Context<'_>, failure: Failure) -> bool {
-        let coordinator = &mut *context.coordinator;
         if failure != Failure::Busy
-            || !coordinator.waiting_reads.is_full()
+            || !context.coordinator.waiting_reads.is_full()
             || self.read_hold.stage == HoldStage::TimedOut
         {
             return false;
         }
-        let deadline = context.now + coordinator.replicas().timeout();
-        coordinator.waiting_reads.hold(HeldRead { connection: self.token, since: context.now, deadline });
+        let deadline = context.now + context.core.replicas().timeout();
+        context.coordinator.waiting_reads.hold(HeldRead { connection: self.token, since: context.now, deadline });
         context.encoder.counters.uncount(Metric::Reads);
         self.read_hold.stage = HoldStage::Queued;
         true

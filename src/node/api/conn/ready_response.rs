@@ -3,7 +3,7 @@
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::spares::Spares;
 
 /// A response in the form in which it became known. The buffers are the core's, and are used again afterwards.

@@ -29,8 +29,8 @@ use crate::node::api::prefix_rules::size_check::violated_limit;
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::mailbox::RequestId;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 
@@ -191,10 +191,10 @@ impl Responder {
         if let Some(rules) = context.prefix_rules
             && let Op::Data(op) = op
         {
-            if !context.coordinator.exceeded_limits().is_empty() && self.refuse_beyond_limit(context, options, op) {
+            if !context.admin.sizes.exceeded.is_empty() && self.refuse_beyond_limit(context, options, op) {
                 return;
             }
-            options.rule = rules.apply(op, context.coordinator.admission().default_levels());
+            options.rule = rules.apply(op, context.core.admission().default_levels());
         }
         if options.frame.http10 && op.is_streamed() {
             // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
@@ -219,7 +219,7 @@ impl Responder {
     /// Refuses an operation that a size limit forbids. Returns true if it has.
     #[cold]
     fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &DataOp<'_>) -> bool {
-        let Some(usage) = violated_limit(context.coordinator.exceeded_limits(), op) else {
+        let Some(usage) = violated_limit(&context.admin.sizes.exceeded, op) else {
             return false;
         };
         let error = ApiError::QuotaExceeded(Box::new(usage.clone()));
@@ -247,7 +247,7 @@ impl Responder {
     ) {
         let mut options = ResponseOptions { json: reject.json, ..ResponseOptions::CLOSE };
         options.frame.cors = context.policy.cors_fields(head.field("Origin"));
-        let bytes_max = context.coordinator.shards.memory.body_bytes_max();
+        let bytes_max = context.core.shards.memory.body_bytes_max();
         let error = match (reject.status, body_limit) {
             (Status::ContentTooLarge, limit) if bytes_max < limit.unwrap_or(BATCH_BODY_BYTES_MAX) => {
                 ApiError::BodyBeyondMemory { bytes_max }
@@ -290,7 +290,7 @@ impl Responder {
     /// Holds the earlier responses back if the read that has just started travels to another core in a batch.
     #[inline]
     pub(super) fn hold_output_for(&mut self, context: &mut Context<'_>, read: RequestId) {
-        if context.coordinator.shards.await_batch_of(read)
+        if context.core.shards.await_batch_of(read)
             && let Some(number) = self.output_hold.add_batch()
         {
             context.hold_timers.push_back(HoldTimer {

@@ -19,7 +19,7 @@ use crate::node::api::overload::{Client, Ending, QueueId, Waiter};
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::request_kind::RequestKind;
 use crate::rt::net::Unread;
 
@@ -267,8 +267,7 @@ impl Responder {
             _ => None,
         };
         if let Some(ticket) = scan {
-            let (scans, mut core) = context.coordinator.scans();
-            scans.cancel(&mut core, ticket);
+            context.coordinator.scans.cancel(context.core, ticket);
         }
     }
 }

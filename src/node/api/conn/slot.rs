@@ -16,7 +16,7 @@ use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::outcome::Outcome;
 
 /// One request in the pipeline. It is moved for every request that waits, so its large states are boxed.
 pub(crate) struct Slot {

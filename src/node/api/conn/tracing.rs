@@ -128,7 +128,7 @@ impl Responder {
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
         if !matches!(op, Op::Data(DataOp::Get { .. } | DataOp::Write(_))) || context.monitor.logs(arrival.writes) {
-            let has_history = || context.coordinator.shards.shared.history_windows().is_on();
+            let has_history = || context.core.shards.shared.history_windows().is_on();
             context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms, has_history);
         }
         id
@@ -136,9 +136,9 @@ impl Responder {
 
     #[inline]
     fn count(&self, context: &mut Context<'_>, (request, caller): Received<'_>, op: &Op<'_>, accesses: usize) {
-        if !context.coordinator.sampler().skip(context.now, accesses) {
-            let partitioner = context.coordinator.shards.partitioner();
-            context.coordinator.sampler().sample(
+        if !context.admin.top.sampler.skip(context.now, accesses) {
+            let partitioner = context.core.shards.partitioner();
+            context.admin.top.sampler.sample(
                 context.now,
                 (context.monitor.proxies.client(self.client, request.fields), caller.name()),
                 accesses,

@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::scan::StreamProgress;
 use crate::http::server::response::{ContentType, Stream};
 use crate::http::server::status::Status;
+use crate::node::admin;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::messages::address::RequestId;
 use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// How long a connection that downloads a backup may make no progress. This is the longest `-timeout` of a command,
 /// which waits that long for the program that reads its output.
@@ -44,8 +45,7 @@ impl BackupResponse {
     }
 
     fn request(&self, context: &mut Context<'_>, request: BackupRequest) -> Result<(), Failure> {
-        let coordinator = &mut context.coordinator;
-        coordinator.with_admin(|admin, core| admin.backups.start(core, self.request_id, request))
+        admin::backup::start(context.core, self.request_id, request)
     }
 
     /// Appends the part of the response that is ready to the out buffer. It must be called only for the first request

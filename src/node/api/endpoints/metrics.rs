@@ -12,13 +12,13 @@
 //! these names, and a test checks that they match.
 
 use crate::base::histogram::LatencyHistogram;
-use crate::node::admin::status::{MembersStatus, NodeStatus};
+use crate::node::messages::purge::PurgeWarning;
+use crate::node::messages::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
 use crate::node::shared::counters::cpu_usage::CoreUsage;
 use crate::node::shared::counters::{READS_PER_TIMED, Snapshot, WORK_CLASSES};
 use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
 use crate::node::shared::prefix_usage::PrefixUsage;
-use crate::node::shared::purge_status::PurgeWarning;
 use crate::node::shared::repair_status::RepairStatus;
 use crate::node::shared::request_kind::RequestKind;
 use crate::rt::linux::Backend;

@@ -14,9 +14,10 @@ use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::read::ReadOptions;
+use crate::node::core::Core;
+use crate::node::messages::address::RequestId;
 use crate::node::shared::counters::ReadKind;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The length of a value for which memory is reserved in advance.
 const VALUE_BYTES_GUESS: usize = 128;
@@ -110,20 +111,22 @@ impl MultiGet {
     pub(in crate::node::api) fn start_wave(
         &mut self,
         coordinator: &mut Coordinator,
+        core: &mut Core,
         options: ReadOptions,
         request_id: RequestId,
         waiting_max: usize,
     ) -> Result<(), Failure> {
-        let prefetches = coordinator.shards.is_worth_prefetching();
+        let prefetches = core.shards.is_worth_prefetching();
         let mut started = 0;
         while usize::from(self.waiting) < waiting_max
             && let Some(&at) = self.unread.last()
         {
             if prefetches && started % PREFETCH_KEYS_MAX == 0 {
-                coordinator.shards.prefetch(self.unread.iter().rev().map(|at| &self.keys[*at]));
+                core.shards.prefetch(self.unread.iter().rev().map(|at| &self.keys[*at]));
             }
             let request_id = RequestId { part: at as u32, ..request_id };
-            let read = coordinator.get(&self.keys[at], options, request_id, |entry| self.found.try_insert(at, entry));
+            let read =
+                coordinator.get(core, &self.keys[at], options, request_id, |entry| self.found.try_insert(at, entry));
             match read.transpose()? {
                 Some(true) => {}
                 Some(false) => self.fail(ApiError::TooManyValueBytes),
@@ -166,7 +169,7 @@ impl MultiGet {
         let encoder = context.encoder;
         self.encode(encoder, context.out, options, encoder.now_ms);
         if self.error.is_none() {
-            encoder.counters.add_read(ReadKind::MultiGet, context.coordinator.now().since(self.started_at));
+            encoder.counters.add_read(ReadKind::MultiGet, context.core.now().since(self.started_at));
         }
     }
 

@@ -14,11 +14,11 @@ use crate::node::api::request::op::{DataOp, PastRequest};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
-use crate::node::coordinator::outcome::{PastFailure, PastRows};
 use crate::node::coordinator::past::PastQuery;
 use crate::node::coordinator::readers::{Readers, SkipReason};
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::{PastFailure, PastRows};
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
 use crate::rt::net::Token;
 
 pub(crate) struct PastRead {
@@ -50,7 +50,7 @@ impl PastRead {
             }
             _ => unreachable!("only these reads take a time"),
         };
-        let needed = context.coordinator.admission().past_quorum(*level)?;
+        let needed = context.core.admission().past_quorum(*level)?;
         if let PastQuery::Keys(keys) = &query {
             context.encoder.counters.add(Metric::Reads, keys.len() as u64);
         }
@@ -60,7 +60,8 @@ impl PastRead {
         }
         let readers = if request.is_thorough { Readers::thorough(needed) } else { Readers::fewest(needed) };
         let next_window = next_window(context, &query);
-        let refusal = context.coordinator.read_past(request_id, request.tenant, query, request.time, needed).err();
+        let refusal =
+            context.coordinator.read_past(context.core, request_id, request.tenant, query, request.time, needed).err();
         Ok(PastRead {
             connection: request_id.token,
             request,
@@ -151,7 +152,7 @@ impl PastRead {
 
 /// Lists the replicas that a thorough scan has done without, if there are any.
 fn list_skipped(context: &Context<'_>, readers: &Readers) -> Option<String> {
-    let members = &context.coordinator.cluster.as_ref()?.members.peers.member_table;
+    let members = &context.core.cluster.as_ref()?.members.peers.member_table;
     let mut list = String::new();
     for (node, reason) in readers.skipped() {
         if !list.is_empty() {
@@ -178,7 +179,7 @@ fn next_window(context: &Context<'_>, query: &PastQuery) -> Option<String> {
     let PastQuery::Range([from, to]) = query else {
         return None;
     };
-    let windows = context.coordinator.shards.shared.history_windows();
+    let windows = context.core.shards.shared.history_windows();
     let (start, _) = windows.ms.of_range(from.as_deref(), to.as_deref()).nth(1)?;
     let mut encoded = String::new();
     put_query_value(&mut encoded, start);

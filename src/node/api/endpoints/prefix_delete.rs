@@ -22,15 +22,15 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::PrefixDeleteRequest;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::coordinator::outcome::{Denied, Outcome};
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::{RowWriter, ScanQuery};
+use crate::node::core::admission::{Admission, Denied};
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// Writes each key after its length, for [`deletions`].
 const KEY_WRITER: RowWriter = RowWriter {
@@ -78,7 +78,7 @@ impl PrefixDeletion {
         request_id: RequestId,
         mut request: PrefixDeleteRequest,
     ) -> Result<PrefixDeletion, ApiError> {
-        write_quorum(context.coordinator, request.level)?;
+        write_quorum(context.core.admission(), request.level)?;
         context.encoder.counters.count(Metric::Deletes);
         Ok(PrefixDeletion {
             next: Some(std::mem::take(&mut request.from)),
@@ -147,11 +147,10 @@ impl PrefixDeletion {
                     if !context.admit_scan(self.request_id.token, self.request.tenant) {
                         return Ok(StreamProgress::Waiting);
                     }
-                    Step::Listing(self.start_listing(context.coordinator)?)
+                    Step::Listing(self.start_listing(context)?)
                 }
                 Step::Listing(ticket) => {
-                    let (scans, mut core) = context.coordinator.scans();
-                    let listed = match scans.next_chunk(&mut core, ticket) {
+                    let listed = match context.coordinator.scans.next_chunk(context.core, ticket) {
                         ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
                         ScanChunk::Last { rows, .. } if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step => {
                             return Ok(StreamProgress::OutputFull);
@@ -163,8 +162,8 @@ impl PrefixDeletion {
                         ScanChunk::Failed(failure) => Err(failure),
                         ScanChunk::Part(_) => unreachable!("a scan with a limit has one chunk"),
                     };
-                    scans.end(&core, ticket);
-                    Step::Deleting(self.start_batch(context.coordinator, &listed?)?)
+                    context.coordinator.scans.end(context.core, ticket);
+                    Step::Deleting(self.start_batch(context, &listed?)?)
                 }
                 Step::Deleting(keys) => {
                     let Some(outcome) = self.outcome.take() else {
@@ -185,8 +184,8 @@ impl PrefixDeletion {
     }
 
     /// Starts the scan of a round. One key beyond the limit shows whether more remain.
-    fn start_listing(&self, coordinator: &mut Coordinator) -> Result<u64, ApiError> {
-        let round_keys = coordinator.shards.shared.tunables.prefix_delete_round_keys;
+    fn start_listing(&self, context: &mut Context<'_>) -> Result<u64, ApiError> {
+        let round_keys = context.core.shards.shared.tunables.prefix_delete_round_keys;
         let query = ScanQuery {
             from: self.next.as_deref().map(Box::from),
             to: Some(self.request.upper_bound().into()),
@@ -195,15 +194,14 @@ impl PrefixDeletion {
             writer: &KEY_WRITER,
             listing: None,
         };
-        let needed = match (write_quorum(coordinator, self.request.level)?, self.request.level) {
+        let needed = match (write_quorum(context.core.admission(), self.request.level)?, self.request.level) {
             (Required::LocalQuorum, _) => Required::LocalQuorum,
-            (_, ConsistencyLevel::All) => coordinator.admission().read_quorum(ConsistencyLevel::All)?,
-            _ => coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?,
+            (_, ConsistencyLevel::All) => context.core.admission().read_quorum(ConsistencyLevel::All)?,
+            _ => context.core.admission().read_quorum(ConsistencyLevel::Quorum)?,
         };
-        let (scans, mut core) = coordinator.scans();
         let isolation = Isolation::of_present(needed.is_majority());
-        Ok(scans.start(
-            &mut core,
+        Ok(context.coordinator.scans.start(
+            context.core,
             self.request_id.token,
             self.request.tenant,
             query,
@@ -213,14 +211,14 @@ impl PrefixDeletion {
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.
-    fn start_batch(&mut self, coordinator: &mut Coordinator, listed: &[u8]) -> Result<usize, ApiError> {
+    fn start_batch(&mut self, context: &mut Context<'_>, listed: &[u8]) -> Result<usize, ApiError> {
         let mut items = deletions(listed)?;
         if items.len() as u64 > self.keys_left() {
             self.is_at_limit = true;
             self.next = items.pop().map(|beyond| beyond.key.as_bytes().to_vec());
         }
-        let needed = write_quorum(coordinator, self.request.level)?;
-        coordinator.write_batch(&items, needed, self.request_id);
+        let needed = write_quorum(context.core.admission(), self.request.level)?;
+        context.coordinator.write_batch(context.core, &items, needed, self.request_id);
         Ok(items.len())
     }
 
@@ -239,11 +237,11 @@ impl PrefixDeletion {
 
 /// Returns W for the deletions, which is at least a majority by default. The listing needs a majority anyway, and only
 /// a write to a majority is certain to get a higher version than the listed row.
-fn write_quorum(coordinator: &Coordinator, level: ConsistencyLevel) -> Result<Required, Denied> {
-    match coordinator.admission().write_quorum(level)? {
+fn write_quorum(admission: Admission<'_>, level: ConsistencyLevel) -> Result<Required, Denied> {
+    match admission.write_quorum(level)? {
         Required::LocalQuorum => Ok(Required::LocalQuorum),
         needed if level != ConsistencyLevel::Default || needed.is_majority() => Ok(needed),
-        _ => coordinator.admission().write_quorum(ConsistencyLevel::Quorum),
+        _ => admission.write_quorum(ConsistencyLevel::Quorum),
     }
 }
 

@@ -18,13 +18,13 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
-use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
+use crate::node::messages::outcome::PastFailure;
 use crate::node::shared::counters::{Metric, ReadKind};
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::quota::Tenant;
 use crate::rt::net::Token;
 
@@ -90,8 +90,7 @@ impl ScanResponse {
     ) -> Result<ScanResponse, Failure> {
         context.encoder.counters.count(Metric::Scans);
         let direction = query.direction;
-        let (scans, mut core) = context.coordinator.scans();
-        let ticket = scans.start(&mut core, connection, tenant, query, readers, isolation)?;
+        let ticket = context.coordinator.scans.start(context.core, connection, tenant, query, readers, isolation)?;
         let started_at = Some(context.now);
         Ok(ScanResponse { at: isolation.at(), started_at, ..ScanResponse::new(ticket, format, direction) })
     }
@@ -106,13 +105,12 @@ impl ScanResponse {
     ) -> StreamProgress {
         let out = &mut *context.out;
         let date = &context.encoder.date;
-        let (scans, mut core) = context.coordinator.scans();
         let progress = loop {
-            let chunk = scans.next_chunk(&mut core, self.ticket);
+            let chunk = context.coordinator.scans.next_chunk(context.core, self.ticket);
             if matches!(chunk, ScanChunk::Part(_) | ScanChunk::Last { .. })
                 && let Some(started_at) = self.started_at.take()
             {
-                context.encoder.counters.add_read(ReadKind::Scan, core.shards.rt.now().since(started_at));
+                context.encoder.counters.add_read(ReadKind::Scan, context.core.now().since(started_at));
             }
             match chunk {
                 ScanChunk::Waiting => return StreamProgress::Waiting,
@@ -151,13 +149,13 @@ impl ScanResponse {
                     break StreamProgress::Aborted;
                 }
                 ScanChunk::Failed(failure) => {
-                    let key = scans.locked_key(self.ticket).unwrap_or_default();
+                    let key = context.coordinator.scans.locked_key(self.ticket).unwrap_or_default();
                     context.encoder.error(out, options, &ApiError::from(PastFailure::of_key(failure, key)));
                     break StreamProgress::Done;
                 }
             }
         };
-        scans.end(&core, self.ticket);
+        context.coordinator.scans.end(context.core, self.ticket);
         progress
     }
 }

@@ -12,11 +12,12 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::request::etags::NO_VERSION;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
+use crate::node::messages::address::{CoordinatorTicket, RequestId};
+use crate::node::messages::mesh::CasRequest;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::{Metric, WriteKind};
-use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CasRequest, Failure};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::prefix_usage::PrefixUsage;
 
 pub(crate) struct ShrinkingWrite {
@@ -37,8 +38,8 @@ impl ShrinkingWrite {
         proposal: Proposal,
         limit: PrefixUsage,
     ) -> Result<ShrinkingWrite, ApiError> {
-        let needed = context.coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?;
-        let found = context.coordinator.get(key, ReadOptions::any_version(needed), request_id, |entry| {
+        let needed = context.core.admission().read_quorum(ConsistencyLevel::Quorum)?;
+        let found = context.coordinator.get(context.core, key, ReadOptions::any_version(needed), request_id, |entry| {
             Outcome::Found(entry.map(|entry| entry.to_owned()))
         });
         let outcome = found.map(|found| found.unwrap_or_else(Outcome::Failed));
@@ -70,8 +71,8 @@ impl ShrinkingWrite {
             return StreamProgress::Done;
         };
         context.encoder.counters.count(Metric::Writes);
-        let client = ReplyTo::WritingClient { request_id: self.request_id, written: WriteKind::Put };
-        context.coordinator.start_cas_any_of(client, request, Vec::new());
+        let client = CoordinatorTicket::WritingClient { request_id: self.request_id, written: WriteKind::Put }.into();
+        context.coordinator.start_cas_any_of(context.core, client, request, Vec::new());
         StreamProgress::Waiting
     }
 }

@@ -24,10 +24,10 @@ use crate::node::api::request::write_options::WriteOptions;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::{Metric, WriteKind};
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::quota::Tenant;
 
 const DONE: Outcome = Outcome::Written(WriteKind::Transaction, None);

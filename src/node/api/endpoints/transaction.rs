@@ -11,10 +11,11 @@ use crate::node::api::request::op::{TransactionItem, TransactionRequest};
 use crate::node::api::request::write_options::check_expiry;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::mesh;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::{self, Failure};
+use crate::node::shared::failure::Failure;
 use crate::rt::stop::Stop;
 
 /// What a connection keeps of a transaction in progress.
@@ -34,13 +35,12 @@ impl PendingTransaction {
         request: TransactionRequest<'_>,
         lists_rejections: bool,
     ) -> Result<PendingTransaction, ApiError> {
-        let coordinator = &mut *context.coordinator;
         let now_ms = context.encoder.now_ms;
         for (at, item) in request.items.iter().enumerate() {
             check_expiry(item.options.expiry, now_ms).map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
         }
         let writes = request.writes();
-        let needed = coordinator.admission().majority_quorum(request.level, writes)?;
+        let needed = context.core.admission().majority_quorum(request.level, writes)?;
         // The size of the values to be read is not known, and after a commit it is too late to refuse them.
         if context.is_memory_full && request.items.iter().any(|item| item.write.is_none()) {
             return Err(Failure::Busy.into());
@@ -56,7 +56,7 @@ impl PendingTransaction {
             lists_rejections,
             cancellation: cancellation.clone(),
         };
-        coordinator.start_transaction(request_id, request.tenant, transaction);
+        context.coordinator.start_transaction(context.core, request_id, request.tenant, transaction);
         let writes_since = writes.then_some(context.now);
         Ok(PendingTransaction { keys, writes_since, outcome: None, cancellation })
     }

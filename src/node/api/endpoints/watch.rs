@@ -18,10 +18,10 @@ use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{put_deletion, put_line};
-use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::Outcome;
+use crate::node::shared::failure::Failure;
 use crate::node::watch::WatchOptions;
 use crate::node::watch::resume_token::{ResumeToken, WatchStart};
 use crate::node::watch::state_machine::WatchEvent;
@@ -68,10 +68,8 @@ impl WatchResponse {
             WatchMode::LongPoll(poll) => (poll.level, Some(context.now + poll.wait)),
             WatchMode::Lines | WatchMode::Events => (ConsistencyLevel::One, None),
         };
-        let needed = context.coordinator.admission().read_quorum(level)?;
-        let coordinator = &context.coordinator;
-        coordinator.replicas().check_zone_has(&request.keys.prefix, needed)?;
-        let (watches, mut core) = context.coordinator.watches();
+        let needed = context.core.admission().read_quorum(level)?;
+        context.core.replicas().check_zone_has(&request.keys.prefix, needed)?;
         let start = std::mem::replace(&mut request.start, WatchStart::Present);
         let options = WatchOptions {
             keys: request.keys.clone(),
@@ -82,7 +80,7 @@ impl WatchResponse {
             needs_quorum: deadline.is_none() || needed.count() > 1,
         };
         let tenant = tenant_of(request.authorization.as_deref());
-        let id = watches.start(&mut core, request_id.token, tenant, options, deadline);
+        let id = context.watches.start(context.core, request_id.token, tenant, options, deadline);
         Ok(WatchResponse {
             id: id.ok_or(ApiError::TooManyWatches)?,
             request,
@@ -133,13 +131,11 @@ impl WatchResponse {
 
     /// Removes the watch from the core, if it still exists.
     pub(in crate::node::api) fn end(&self, context: &mut Context<'_>) {
-        let (watches, mut core) = context.coordinator.watches();
-        watches.end(&mut core, self.id);
+        context.watches.end(context.core, self.id);
     }
 
     fn next_event(&self, context: &mut Context<'_>) -> Option<WatchEvent> {
-        let (watches, mut core) = context.coordinator.watches();
-        watches.next_event(&mut core, self.id)
+        context.watches.next_event(context.core, self.id)
     }
 
     /// Writes the response head if that has not happened yet, and returns the stream.
@@ -274,7 +270,7 @@ impl WatchResponse {
             if matches!(read, Read::Final(_)) {
                 self.end(context);
             }
-            let needed = context.coordinator.admission().read_quorum(poll.level)?;
+            let needed = context.core.admission().read_quorum(poll.level)?;
             let (needed, after) = match read {
                 // The read may go to a different replica than the watched one, so it demands the version that the watch
                 // has seen.
@@ -282,14 +278,15 @@ impl WatchResponse {
                 Read::Quorum if needed.is_majority() => (needed, poll.after),
                 // One zone may merely be behind another, so only a majority of all zones can confirm a restore.
                 Read::Quorum => {
-                    let needed = context.coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?;
+                    let needed = context.core.admission().read_quorum(ConsistencyLevel::Quorum)?;
                     (needed, poll.after)
                 }
             };
             let key = &self.request.keys.prefix;
             let required = ReadOptions { after, ..ReadOptions::any_version(needed) };
-            let found =
-                context.coordinator.get(key, required, self.request_id, |entry| entry.map(|entry| entry.to_owned()));
+            let found = context
+                .coordinator
+                .get(context.core, key, required, self.request_id, |entry| entry.map(|entry| entry.to_owned()));
             self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
         }
     }
@@ -344,6 +341,6 @@ fn ends_poll(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> 
 
 /// Returns the error for a failed watch. If the node has stopped serving, that reason is reported instead of `failure`.
 fn failure_to_error(context: &Context<'_>, failure: Failure) -> ApiError {
-    let denied = context.coordinator.admission().read_quorum(ConsistencyLevel::One).err();
+    let denied = context.core.admission().read_quorum(ConsistencyLevel::One).err();
     denied.map_or(failure.into(), ApiError::from)
 }

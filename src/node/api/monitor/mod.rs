@@ -21,8 +21,8 @@ use self::warnings::Warnings;
 use super::request::op::{DataOp, Op};
 use super::response::error::ApiError;
 use crate::base::time::{Instant, nanos};
+use crate::node::messages::waits::{Cause, Wait, Waits};
 use crate::node::shared::logging::Logger;
-use crate::node::shared::waits::{Cause, Wait, Waits};
 use crate::rt::log::rotating::RotatingLog;
 use crate::rt::log::throttle::Throttle;
 

@@ -9,7 +9,7 @@ use crate::base::history::read_time::show_ms;
 use crate::base::quote::quoted;
 use crate::base::time::Instant;
 use crate::base::units::show_duration;
-use crate::node::shared::waits::{Cause, Wait, Waits};
+use crate::node::messages::waits::{Cause, Wait, Waits};
 
 /// The most bytes of a key that the line of a slow request shows.
 const KEY_BYTES_SHOWN: usize = 256;

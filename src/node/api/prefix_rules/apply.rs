@@ -6,9 +6,9 @@ use super::{Interval, PrefixRules, Rule, RuleId};
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
 use crate::node::api::request::op::{DataOp, KeyWrite, TransactionRequest, WatchMode};
-use crate::node::coordinator::admission::DefaultLevels;
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
+use crate::node::core::admission::DefaultLevels;
 
 impl PrefixRules {
     /// Applies the rules to an operation, on a node with these defaults. Returns the rule that has chosen its level.

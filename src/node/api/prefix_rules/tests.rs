@@ -6,7 +6,7 @@ use crate::http::server::parser::{Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::request::decode;
 use crate::node::api::request::op::{DataOp, Op};
-use crate::node::coordinator::admission::DefaultLevels;
+use crate::node::core::admission::DefaultLevels;
 
 fn rules(levels: &[(&str, ConsistencyLevel)]) -> PrefixRules {
     let rule = |&(prefix, level): &(&str, _)| (prefix.to_owned(), Rule { ttl: None, level });

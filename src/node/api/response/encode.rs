@@ -13,17 +13,17 @@ use crate::http::server::range::ByteRange;
 use crate::http::server::request::{Method, Request};
 use crate::http::server::response::{ContentType, Frame, put_fields};
 use crate::http::server::status::Status;
-use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
 use crate::node::api::endpoints::{metrics, openapi};
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::prefix_rules::{PrefixRules, RuleId};
 use crate::node::api::request::{etags, routes};
 use crate::node::api::ui;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::messages::outcome::Outcome;
+use crate::node::messages::status::{NodeStatus, StatusPurpose};
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mesh::Failure;
 
 /// The name of the field that carries the version of a value.
 const VERSION_FIELD: &str = "X-KV-Version";

@@ -19,12 +19,12 @@ use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::routes::ENDPOINTS;
 use crate::node::api::response::past_errors;
-use crate::node::coordinator::outcome::PastFailure;
-use crate::node::coordinator::outcome::{Denied, PartialBatch};
+use crate::node::core::admission::Denied;
+use crate::node::messages::outcome::{PartialBatch, PastFailure};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
 use crate::node::shared::backup_files::BackupError;
 use crate::node::shared::connection_limit::ConnectionLimit;
-use crate::node::shared::mesh::{Failure, FreeSpace};
+use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::node::shared::prefix_usage::PrefixUsage;
 
 const FOREIGN_HOST: &str =

@@ -4,9 +4,9 @@ use super::encode::Encoder;
 use super::error::{ApiError, Problem};
 use crate::http::server::status::Status;
 use crate::node::api::prefix_rules::RuleId;
-use crate::node::coordinator::outcome::PartialBatch;
+use crate::node::messages::outcome::PartialBatch;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 impl Encoder {
     /// Returns the content of an error response. If `rule` has chosen the consistency level of the request, the message

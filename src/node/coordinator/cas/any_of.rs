@@ -9,9 +9,9 @@ use super::rounds::Step;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, Rejection};
 use crate::base::version::Version;
-use crate::node::coordinator::context::RequestContext;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
+use crate::node::messages::mesh::{CasRequest, Reply};
 
 /// The state needed for the next attempt.
 pub(super) struct AnyOf {
@@ -24,7 +24,7 @@ impl Cas {
     /// Like [`Cas::start`], but the write also succeeds if the key has one of `versions`.
     pub(super) fn start_any_of(
         &mut self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
         reply_to: ReplyTo,
         cas: CasRequest,
         versions: Vec<Version>,
@@ -33,13 +33,13 @@ impl Cas {
             return self.start(core, reply_to, cas);
         }
         let ticket = self.any_of.insert(AnyOf { reply_to, cas: cas.clone(), versions });
-        self.start(core, ReplyTo::AnyOf(ticket), cas)
+        self.start(core, CoordinatorTicket::AnyOf(ticket).into(), cas)
     }
 
     /// Handles the outcome of an attempt, and either tries again or passes the outcome on.
     pub(in crate::node::coordinator) fn on_any_of(
         &mut self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
         ticket: u64,
         reply: Reply,
     ) -> Option<Step> {

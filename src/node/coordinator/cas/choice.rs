@@ -6,10 +6,11 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::latency::proposer::{Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded};
 use crate::cluster::{PeerState, REPLICAS_MAX};
-use crate::node::coordinator::context::RequestContext;
+use crate::node::core::Core;
+use crate::node::messages::address::CoordinatorTag;
+use crate::node::messages::mesh::CasRequest;
 use crate::node::peer::link::peers::NotSent;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
-use crate::node::shared::mesh::CasRequest;
+use crate::node::peer::link::state::PeerResponse;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -25,12 +26,7 @@ pub(super) struct RemoteProposer {
 
 impl Cas {
     /// Chooses the proposer of a request among the replicas at or after position `from`. `None` stands for this node.
-    pub(super) fn find_proposer(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        cas: &CasRequest,
-        from: usize,
-    ) -> Option<RemoteProposer> {
+    pub(super) fn find_proposer(&mut self, core: &mut Core, cas: &CasRequest, from: usize) -> Option<RemoteProposer> {
         let members = &core.cluster.as_ref()?.members;
         let now = core.now();
         let peers = &members.peers;
@@ -93,25 +89,19 @@ impl Cas {
 }
 
 /// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
-/// read of the key, which only such a replica serves. The ticket of the question is the order of the replicas.
-fn search_successor(core: &mut RequestContext<'_>, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
+/// read of the key, which only such a replica serves.
+fn search_successor(core: &mut Core, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();
     let later = replicas.iter().skip_while(|replica| Some(replica.node) != me).skip(1);
     for peer in later.filter(|replica| replica.is_up) {
         // A peer that cannot be asked is no successor.
-        send_cas(core, peer.node, order.0, RequestKind::SuccessorSearch, &read).ok();
+        send_cas(core, peer.node, CoordinatorTag::SuccessorSearch(order), &read).ok();
     }
 }
 
 /// Sends a compare-and-set request to a peer, which is to propose it.
-pub(super) fn send_cas(
-    core: &mut RequestContext<'_>,
-    node: NodeId,
-    ticket: u64,
-    kind: RequestKind,
-    cas: &CasRequest,
-) -> Result<(), NotSent> {
+pub(super) fn send_cas(core: &mut Core, node: NodeId, tag: CoordinatorTag, cas: &CasRequest) -> Result<(), NotSent> {
     let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal: cas.proposal.as_borrowed() });
-    core.send(node, Some(core.shards.partitioner().hash(&cas.key)), kind.tag(ticket), &message)
+    core.send(None, node, Some(core.shards.partitioner().hash(&cas.key)), tag.into(), &message)
 }

@@ -23,10 +23,11 @@ use crate::base::condition::proposal::{Command, TransactionStep};
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::cluster::cas::blocked::shortened_wait;
-use crate::node::coordinator::context::{RequestContext, Timer};
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTag, ReplyTo, Timer};
+use crate::node::messages::mesh::{CasRequest, CoreRequest, Reply};
+use crate::node::peer::link::state::PeerResponse;
+use crate::node::shared::failure::Failure;
 use crate::wire::protocol::RefusalReason;
 
 /// The interval at which a forwarded request checks whether its proposer has become suspect.
@@ -43,7 +44,7 @@ pub(super) struct ForwardedCas {
 
 impl Cas {
     /// Starts a request, on any core.
-    pub(super) fn start(&mut self, core: &mut RequestContext<'_>, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
+    pub(super) fn start(&mut self, core: &mut Core, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
         let hash = core.shards.partitioner().hash(&cas.key);
         let shard = hash.shard(core.shards.owners.shards());
         let failure = if core.shards.owns(shard) {
@@ -69,7 +70,7 @@ impl Cas {
     /// that another member has forwarded is queued or refused, but never forwarded again.
     fn forward(
         &mut self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
         reply_to: ReplyTo,
         cas: CasRequest,
         from: usize,
@@ -83,7 +84,7 @@ impl Cas {
             return self.answer(reply_to, refusal);
         }
         let ticket = self.forwarded.reserve();
-        if send_cas(core, proposer.node, ticket, RequestKind::Cas, &cas).is_err() {
+        if send_cas(core, proposer.node, CoordinatorTag::Cas(ticket), &cas).is_err() {
             self.forwarded.free(ticket);
             return self.forward(core, reply_to, cas, proposer.position + 1, began);
         }
@@ -92,16 +93,12 @@ impl Cas {
         }
         let forwarded = ForwardedCas { reply_to, cas, proposer, began: began.unwrap_or_else(|| core.now()) };
         self.forwarded.put_back(ticket, forwarded);
-        core.set_deadline(Timer::ForwardedCas(ticket));
+        core.set_deadline(Timer::ForwardedCas(ticket), core.now());
         None
     }
 
     /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
-    pub(in crate::node::coordinator) fn check_proposer(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-    ) -> Option<Step> {
+    pub(in crate::node::coordinator) fn check_proposer(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let forwarded = self.forwarded.get(ticket)?;
         if core.replicas().members?.peers.state(forwarded.proposer.node) == PeerState::Up {
             schedule_check(core, ticket);
@@ -120,7 +117,7 @@ impl Cas {
     /// Handles the proposer's response to a forwarded request.
     pub(in crate::node::coordinator) fn on_forwarded_response(
         &mut self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
         ticket: u64,
         response: PeerResponse,
     ) -> Option<Step> {
@@ -162,9 +159,7 @@ impl Cas {
     }
 }
 
-fn schedule_check(core: &mut RequestContext<'_>, ticket: u64) {
+fn schedule_check(core: &mut Core, ticket: u64) {
     let due = core.now() + PROPOSER_CHECK_INTERVAL;
-    if let Some(cluster) = &mut core.cluster {
-        cluster.schedule_hedge(due, Timer::ForwardedCas(ticket));
-    }
+    core.timers.schedule_hedge(due, Timer::ForwardedCas(ticket));
 }

@@ -26,16 +26,17 @@ use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
 use self::sweep::Sweep;
-use super::Coordinator;
-use super::context::{Purpose, RequestContext};
 use super::write::WriteRequest;
+use super::{Coordinator, Purpose};
 use crate::base::condition::proposal::Command;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::Successors;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{CasRequest, CoreRequest, Reply};
+use crate::node::shared::failure::Failure;
 
 /// The compare-and-set requests of one core.
 pub(super) struct Cas {
@@ -92,70 +93,75 @@ impl Cas {
 impl Coordinator {
     /// Runs `work` on the compare-and-set requests, starts the step that it returns, and delivers its replies.
     #[inline(never)] // Keeps the callers small, which plain reads and writes pass through.
-    pub(super) fn with_cas(&mut self, work: impl FnOnce(&mut Cas, &mut RequestContext<'_>) -> Option<Step>) {
-        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
-        if let Some(step) = work(&mut self.cas, &mut core) {
-            self.start_cas_step(step);
+    pub(super) fn with_cas(&mut self, core: &mut Core, work: impl FnOnce(&mut Cas, &mut Core) -> Option<Step>) {
+        if let Some(step) = work(&mut self.cas, core) {
+            self.start_cas_step(core, step);
         }
         if let Some((key, id)) = self.cas.overdue_intent.take() {
             self.transactions.resolve_intent(key, id);
         }
         while let Some((reply_to, reply)) = self.cas.replies.pop_front() {
-            self.reply(reply_to, reply);
+            self.reply(core, reply_to, reply);
         }
     }
 
-    fn start_cas_step(&mut self, Step { round, request }: Step) {
+    fn start_cas_step(&mut self, core: &mut Core, Step { round, request }: Step) {
         let reply_to = round.address();
         match request {
-            ReplicaRequest::Read => self.read_majority(reply_to, &round.key, round.hash, Purpose::Paxos),
+            ReplicaRequest::Read => self.read_majority(core, reply_to, &round.key, round.hash, Purpose::Paxos),
             ReplicaRequest::Prepare { ballot, only_adds_data } => {
-                self.send_prepare(reply_to, &round.key, ballot, only_adds_data)
+                self.send_prepare(core, reply_to, &round.key, ballot, only_adds_data)
             }
             ReplicaRequest::Accept { write, ballot } => {
-                self.start_replication(write, ballot, Purpose::Paxos, round.client_nodes(self.replicas().me()))
+                self.start_replication(core, write, ballot, Purpose::Paxos, round.client_nodes(core.replicas().me()))
             }
         }
-        self.cas.suspend(&mut self.shards, round);
+        self.cas.suspend(&mut core.shards, round);
     }
 
     /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
-    pub(crate) fn start_cas(&mut self, reply_to: ReplyTo, request: CasRequest) {
-        self.watch_locks(&request);
-        self.with_cas(|cas, core| cas.start(core, reply_to, request));
+    pub(crate) fn start_cas(&mut self, core: &mut Core, reply_to: ReplyTo, request: CasRequest) {
+        self.watch_locks(core, &request);
+        self.with_cas(core, |cas, core| cas.start(core, reply_to, request));
     }
 
     /// Like [`Coordinator::start_cas`] for a read or a peek, but this node asks a majority itself, which saves the
     /// round trip to the proposer. The request goes there only if it meets an open promise, or must wait for an intent.
-    pub(super) fn read_directly(&mut self, reply_to: ReplyTo, request: CasRequest) {
+    pub(crate) fn read_directly(&mut self, core: &mut Core, reply_to: ReplyTo, request: CasRequest) {
         debug_assert!(matches!(request.proposal.command, Command::Read | Command::Peek));
-        if !self.replicas().has_others() {
+        if !core.replicas().has_others() {
             // The only replica is the proposer.
-            return self.start_cas(reply_to, request);
+            return self.start_cas(core, reply_to, request);
         }
-        let hash = self.shards.partitioner().hash(&request.key);
-        let shard = hash.shard(self.shards.owners.shards());
-        if self.shards.owns(shard) {
+        let hash = core.shards.partitioner().hash(&request.key);
+        let shard = hash.shard(core.shards.owners.shards());
+        if core.shards.owns(shard) {
             let purpose = if request.proposal.command == Command::Peek { Purpose::Peek } else { Purpose::Plain };
-            return self.read_majority(reply_to, &request.key, hash, purpose);
+            return self.read_majority(core, reply_to, &request.key, hash, purpose);
         }
-        match self.shards.remote_owner(shard) {
-            Ok(owner) => self.shards.send_request(owner, reply_to, CoreRequest::DirectRead(Box::new(request))),
-            Err(failure) => self.reply(reply_to, Reply::Got(Err(failure))),
+        match core.shards.remote_owner(shard) {
+            Ok(owner) => core.shards.send_request(owner, reply_to, CoreRequest::DirectRead(Box::new(request))),
+            Err(failure) => self.reply(core, reply_to, Reply::Got(Err(failure))),
         }
     }
 
     /// Like [`Coordinator::start_cas`], but the write also succeeds if the key has one of `versions`.
-    pub(crate) fn start_cas_any_of(&mut self, reply_to: ReplyTo, request: CasRequest, versions: Vec<Version>) {
-        self.with_cas(|cas, core| cas.start_any_of(core, reply_to, request, versions));
+    pub(crate) fn start_cas_any_of(
+        &mut self,
+        core: &mut Core,
+        reply_to: ReplyTo,
+        request: CasRequest,
+        versions: Vec<Version>,
+    ) {
+        self.with_cas(core, |cas, core| cas.start_any_of(core, reply_to, request, versions));
     }
 
     /// Resolves a preempted plain write through the proposers of its keys.
-    pub(super) fn resolve_preempted_write(&mut self, request: WriteRequest) {
+    pub(super) fn resolve_preempted_write(&mut self, core: &mut Core, request: WriteRequest) {
         let concurrent = request.rows.len().min(CONCURRENT_RESOLUTIONS_MAX);
         let ticket = self.cas.preempted.insert(PreemptedWrite::new(request));
         for _ in 0..concurrent {
-            self.with_cas(|cas, core| cas.resolve_next_row(core, ticket));
+            self.with_cas(core, |cas, core| cas.resolve_next_row(core, ticket));
         }
     }
 }

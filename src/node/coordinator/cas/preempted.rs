@@ -6,10 +6,11 @@ use super::rounds::Step;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Proposal, Verdict};
 use crate::base::record::OwnedRow;
-use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::write::WriteRequest;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::core::Core;
+use crate::node::messages::address::CoordinatorTicket;
+use crate::node::messages::mesh::{CasRequest, Reply};
+use crate::node::shared::failure::Failure;
 
 /// The maximum number of rows of one preempted write that are resolved at a time.
 pub(super) const CONCURRENT_RESOLUTIONS_MAX: usize = 64;
@@ -28,18 +29,18 @@ impl PreemptedWrite {
 }
 
 impl Cas {
-    pub(super) fn resolve_next_row(&mut self, core: &mut RequestContext<'_>, ticket: u64) -> Option<Step> {
+    pub(super) fn resolve_next_row(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let write = &mut self.preempted.get_mut(ticket)?.request;
         let OwnedRow { key, entry } = write.rows.pop()?;
         let condition = Condition::Skipped(entry.version);
         let proposal = Proposal::replace(condition, write.needed.count(), entry);
         let cas = CasRequest::new(key, proposal);
-        self.start(core, ReplyTo::PreemptedWrite(ticket), cas)
+        self.start(core, CoordinatorTicket::PreemptedWrite(ticket).into(), cas)
     }
 
     pub(in crate::node::coordinator) fn on_row_resolved(
         &mut self,
-        core: &mut RequestContext<'_>,
+        core: &mut Core,
         ticket: u64,
         reply: &Reply,
     ) -> Option<Step> {

@@ -6,9 +6,9 @@ use crate::base::condition::record::record_key;
 use crate::base::row_meta::TransactionId;
 use crate::cluster::quorum::{Required, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
-use crate::node::coordinator::context::RequestContext;
+use crate::node::core::Core;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 #[derive(Default)]
 pub(in crate::node::coordinator) struct ReachableRecords {
@@ -20,7 +20,7 @@ impl ReachableRecords {
     /// Fails if the record of `id` has no majority. Once an answer `is_overdue`, suspected members count as down.
     pub(in crate::node::coordinator) fn check(
         &mut self,
-        core: &RequestContext<'_>,
+        core: &Core,
         id: TransactionId,
         is_overdue: bool,
     ) -> Result<(), Failure> {

@@ -18,11 +18,12 @@ use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
 use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
 use crate::cluster::cas::queue::CasResult;
-use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::write::WriteRequest;
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
+use crate::node::messages::mesh::{CasRequest, PromiseCheck, Reply};
 use crate::node::shards::{OnCommit, Shards};
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Failure, PromiseCheck, Reply};
+use crate::node::shared::failure::Failure;
 
 /// A key with its proposer.
 pub(super) struct Round {
@@ -59,14 +60,14 @@ pub(super) enum ReplicaRequest {
 impl Round {
     /// The recipient of the results of the round's actions.
     pub(super) fn address(&self) -> ReplyTo {
-        ReplyTo::Cas(self.ticket)
+        CoordinatorTicket::Cas(self.ticket).into()
     }
 
     /// See [`Proposer::skip_read`].
-    fn skip_read(&self, core: &RequestContext<'_>, now: Now) -> Option<Event<Failure>> {
+    fn skip_read(&self, core: &Core, now: Now) -> Option<Event<Failure>> {
         let replicas = core.replicas();
         // Just after a start, the others may refuse as incomplete. A read waits for them, but a prepare would fail.
-        let is_ready = || !replicas.has_just_started() && replicas.is_complete_replica(core.shards, self.hash);
+        let is_ready = || !replicas.has_just_started() && replicas.is_complete_replica(&core.shards, self.hash);
         if !self.proposer.may_skip_read() || !is_ready() {
             return None;
         }
@@ -83,12 +84,7 @@ impl Round {
 
 impl Cas {
     /// Queues a request with this node as the proposer. The key must belong to a shard of this core.
-    pub(super) fn enqueue(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        reply_to: ReplyTo,
-        cas: CasRequest,
-    ) -> Option<Step> {
+    pub(super) fn enqueue(&mut self, core: &mut Core, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
         if cas.proposal.command == Command::Measure {
             core.shards.measure(cas.key, reply_to);
             return None;
@@ -128,26 +124,17 @@ impl Cas {
     }
 
     /// Handles the result of a round's action.
-    pub(in crate::node::coordinator) fn on_step(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-        reply: Reply,
-    ) -> Option<Step> {
+    pub(in crate::node::coordinator) fn on_step(&mut self, core: &mut Core, ticket: u64, reply: Reply) -> Option<Step> {
         let Some(round) = self.rounds.take(ticket) else {
             // The step finished while it was still being started, so its reply is delivered later.
-            core.shards.reply_soon(ReplyTo::Cas(ticket), reply);
+            core.shards.reply_soon(CoordinatorTicket::Cas(ticket).into(), reply);
             return None;
         };
         self.resume(core, round, event_of(reply))
     }
 
     /// Checks the requests of a round that wait for an intent.
-    pub(in crate::node::coordinator) fn check_blocked(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-    ) -> Option<Step> {
+    pub(in crate::node::coordinator) fn check_blocked(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let mut round = self.rounds.take(ticket)?;
         round.has_timer = false;
         if let Some((id, is_overdue)) = round.proposer.blocking_intent()
@@ -161,25 +148,20 @@ impl Cas {
         if round.proposer.is_idle() {
             return self.resume(core, round, Event::Done);
         }
-        self.suspend(core.shards, round);
+        self.suspend(&mut core.shards, round);
         None
     }
 
-    fn resume(&mut self, core: &mut RequestContext<'_>, mut round: Box<Round>, event: Event<Failure>) -> Option<Step> {
+    fn resume(&mut self, core: &mut Core, mut round: Box<Round>, event: Event<Failure>) -> Option<Step> {
         let Some(request) = self.run_actions(core, &mut round, event) else {
-            self.suspend(core.shards, round);
+            self.suspend(&mut core.shards, round);
             return None;
         };
         Some(Step { round, request })
     }
 
     /// Executes the proposer's actions until one has to wait or needs the replicas.
-    fn run_actions(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        round: &mut Round,
-        mut event: Event<Failure>,
-    ) -> Option<ReplicaRequest> {
+    fn run_actions(&mut self, core: &mut Core, round: &mut Round, mut event: Event<Failure>) -> Option<ReplicaRequest> {
         let reply_to = round.address();
         let key = &round.key[..];
         let hash = round.hash;
@@ -187,7 +169,7 @@ impl Cas {
         let is_standalone = core.cluster.is_none();
         let now = Now { instant: core.now(), wall_ms: core.shards.now_ms(), epoch: core.replicas().epoch() };
         loop {
-            let shards = &mut *core.shards;
+            let shards = &mut core.shards;
             event = match round.proposer.on(event, now) {
                 Action::Finished => return None,
                 Action::Backoff { max } => {
@@ -248,12 +230,14 @@ impl Cas {
             let reply = reply_of(result, waiter.is_read);
             match reply_to {
                 // These recipients start another request, so a direct reply would recurse for each of their requests.
-                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) | ReplyTo::Sweep => shards.reply_soon(reply_to, reply),
+                ReplyTo::Coordinator(
+                    CoordinatorTicket::PreemptedWrite(_) | CoordinatorTicket::AnyOf(_) | CoordinatorTicket::Sweep,
+                ) => shards.reply_soon(reply_to, reply),
                 _ => self.replies.push_back((reply_to, reply)),
             }
         }
         if round.proposer.has_blocked() && !std::mem::replace(&mut round.has_timer, true) {
-            shards.wake_after(BLOCKED_CHECK_INTERVAL, ReplyTo::BlockedCas(round.ticket));
+            shards.wake_after(BLOCKED_CHECK_INTERVAL, CoordinatorTicket::BlockedCas(round.ticket).into());
         }
         if round.proposer.is_idle() && !round.proposer.has_blocked() {
             self.by_key.remove(&round.key);
@@ -292,7 +276,7 @@ impl Cas {
 }
 
 /// True if the clocks of other members show that a ballot lies in the future. Reads of the past need to know that.
-fn is_ahead(core: &RequestContext<'_>, ballot: Version) -> bool {
+fn is_ahead(core: &Core, ballot: Version) -> bool {
     let shards = &core.shards;
     ballot.wall_ms() > shards.now_ms() + CLOCK_SPREAD_MS
         && core.cluster.is_some()

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
+use crate::node::messages::address::CoordinatorTicket;
+use crate::node::messages::mesh::{CasRequest, Reply};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Reply};
 
 /// The interval between checks. A promise is abandoned if no row has fulfilled it after one or two intervals.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,24 +56,24 @@ impl Sweep {
 
 impl Coordinator {
     /// Starts the rounds that are due.
-    pub(crate) fn sweep_promises(&mut self) {
-        while let Some(cluster) = &self.cluster
-            && !self.shards.rt.stop().is_raised()
+    pub(crate) fn sweep_promises(&mut self, core: &mut Core) {
+        while let Some(cluster) = &core.cluster
+            && !core.shards.rt.stop().is_raised()
             && cluster.members.may_propose()
         {
-            self.cas.sweep.check(&self.shards, &cluster.members);
-            let Some(request) = self.cas.sweep.next_request(&self.shards, &cluster.members) else {
+            self.cas.sweep.check(&core.shards, &cluster.members);
+            let Some(request) = self.cas.sweep.next_request(&core.shards, &cluster.members) else {
                 return;
             };
-            self.start_cas(ReplyTo::Sweep, request);
+            self.start_cas(core, CoordinatorTicket::Sweep.into(), request);
         }
     }
 
     /// Starts the next round. After a failure, which it would probably share, that is left to the event loop.
-    pub(in crate::node::coordinator) fn on_promise_swept(&mut self, reply: &Reply) {
+    pub(in crate::node::coordinator) fn on_promise_swept(&mut self, core: &mut Core, reply: &Reply) {
         self.cas.sweep.closing -= 1;
         if matches!(reply, Reply::Got(Ok(_))) {
-            self.sweep_promises();
+            self.sweep_promises(core);
         }
     }
 }

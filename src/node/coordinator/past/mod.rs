@@ -17,15 +17,16 @@ mod upkeep;
 use self::read::PastReader;
 use self::upkeep::Upkeep;
 use super::Coordinator;
-use super::outcome::{Outcome, PastFailure, PastRows};
 use super::transaction::registers::Registers;
 use crate::base::history::read_time::ReadTime;
 use crate::base::history::windows::Windows;
 use crate::base::limits::{PAST_READS_PER_CORE_MAX, RESERVED_PAST_READS_PER_CORE, RESERVED_PAST_READS_PER_TOKEN};
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::readers::Readers;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
+use crate::node::core::Core;
+use crate::node::messages::address::RequestId;
+use crate::node::messages::outcome::{Outcome, PastFailure, PastRows};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 
 /// What a client wants to know of the past.
@@ -62,22 +63,23 @@ impl Coordinator {
     /// Starts a read of the past, whose outcome is delivered later.
     pub(crate) fn read_past(
         &mut self,
+        core: &mut Core,
         request_id: RequestId,
         tenant: Tenant,
         query: PastQuery,
         time: ReadTime,
         needed: Required,
     ) -> Result<(), PastFailure> {
-        let now_ms = self.shards.now_ms();
+        let now_ms = core.shards.now_ms();
         let fixed = time.fixed(now_ms);
-        let (limiting_key, window_ms) = query.shortest_window(&self.shards.shared.history_windows())?;
+        let (limiting_key, window_ms) = query.shortest_window(&core.shards.shared.history_windows())?;
         let since_ms = now_ms.saturating_sub(window_ms);
         let lists_changes = matches!(query, PastQuery::Changes { .. });
         if !self.past.quota.admits(tenant) {
             return Err(Failure::Busy.into());
         }
         self.past.quota.acquire(tenant);
-        let clocks = time::Clocks { now_ms, is_standalone: self.cluster.is_none() };
+        let clocks = time::Clocks { now_ms, is_standalone: core.cluster.is_none() };
         let read = async move |registers: &Registers| {
             let at = clocks.choose(registers, fixed).await?;
             let reader = PastReader { registers, readers: Readers::fewest(needed) };
@@ -99,9 +101,9 @@ impl Coordinator {
                 PastQuery::Changes { key, entries_max } => reader.changes(&key, at, entries_max, fixed.is_none()).await,
             }
         };
-        self.transactions.spawn(read, move |coordinator, result| {
+        self.transactions.registers.spawn(read, move |coordinator, core, result| {
             coordinator.past.quota.release(tenant);
-            coordinator.outcomes.push((request_id, Outcome::Past(Box::new(result))));
+            core.outbox.outcomes.push((request_id, Outcome::Past(Box::new(result))));
         });
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::task::Poll;
 
+use super::requests::request_rows;
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::record::{Record, RecordState, record_key};
 use crate::base::history::{NEVER, PastView, Selection};
@@ -14,11 +15,11 @@ use crate::base::row_meta::TransactionId;
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
-use crate::node::coordinator::outcome::{PastFailure, PastRows};
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::timers::STARTUP_RETRY_DELAY;
 use crate::node::coordinator::transaction::registers::{RETRY_PAUSE, Registers};
-use crate::node::shared::mesh::Failure;
+use crate::node::messages::outcome::{PastFailure, PastRows};
+use crate::node::shared::failure::Failure;
 
 /// The number of keys of one request that are read at a time.
 const WAVE_KEYS: usize = 16;
@@ -225,8 +226,7 @@ impl PastReader<'_> {
                 ScanRange { from: Some(key.into()), to: Some(key.into()), past: Some(view), ..ScanRange::default() };
             let readers = self.readers.clone();
             let failed_before = excluded.clone();
-            let asked =
-                self.registers.call(move |coordinator| coordinator.request_rows(&range, &readers, &failed_before));
+            let asked = self.registers.call(move |_, core| request_rows(core, &range, &readers, &failed_before));
             let responses = match asked.await {
                 Ok(responses) => responses,
                 // A replica may only be waiting to hear from this node, so the client is spared the failure.
@@ -260,7 +260,7 @@ impl PastReader<'_> {
     }
 
     async fn has_just_started(&self) -> bool {
-        self.registers.call(|coordinator| coordinator.replicas().has_just_started()).await
+        self.registers.call(|_, core| core.replicas().has_just_started()).await
     }
 
     /// Explains why too few replicas are left. History counts as missing only if it would not help that the others

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use super::requests::request_clocks;
 use crate::base::bugs::{self, Bug};
 use crate::base::limits::{CLOCK_SPREAD_MS, READ_AHEAD_MS_MAX};
 use crate::base::version::Version;
-use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::transaction::registers::Registers;
-use crate::node::shared::mesh::Failure;
+use crate::node::messages::outcome::PastFailure;
+use crate::node::shared::failure::Failure;
 
 /// The clocks that may write, at the arrival of a read.
 #[derive(Clone, Copy)]
@@ -58,12 +59,12 @@ impl Clocks {
                 return Err(Failure::Busy);
             }
             registers.rt.sleep(Duration::from_millis(time_ms - now_ms)).await;
-            now_ms = registers.call(|coordinator| coordinator.shards.now_ms()).await;
+            now_ms = registers.call(|_, core| core.shards.now_ms()).await;
         }
         Ok(())
     }
 }
 
 async fn advance_clocks(registers: &Registers, past: Version) -> Result<Version, Failure> {
-    registers.call(move |coordinator| coordinator.request_clocks(past)).await.version().await
+    registers.call(move |_, core| request_clocks(core, past)).await.version().await
 }

@@ -8,8 +8,8 @@ use super::read::PastReader;
 use crate::base::history::{NEVER, Selection};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
-use crate::node::coordinator::outcome::{PastFailure, PastRows};
-use crate::node::shared::mesh::Failure;
+use crate::node::messages::outcome::{PastFailure, PastRows};
+use crate::node::shared::failure::Failure;
 
 /// The beginning of history moves on while it is being read, so a read may have to follow it.
 const ATTEMPTS_MAX: usize = 4;

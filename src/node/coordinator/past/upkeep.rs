@@ -6,6 +6,7 @@ use crate::base::history::windows::Windows;
 use crate::base::limits::{CLOCK_SPREAD_MS, HISTORY_START_DELAY_MAX};
 use crate::base::time::{Instant, millis};
 use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::store::Store;
@@ -69,21 +70,28 @@ impl Facts {
 
 impl Coordinator {
     /// Sets the windows of history.
-    pub(crate) fn keep_history(&mut self, windows: Windows) {
-        self.past.upkeep.due = windows.is_on().then(|| self.now());
-        self.shards.shared.keep_history(windows);
+    pub(crate) fn keep_history(&mut self, core: &Core, windows: Windows) {
+        self.past.upkeep.due = windows.is_on().then(|| core.now());
+        core.shards.shared.keep_history(windows);
     }
 
-    /// Runs in each iteration of the event loop while a shard has history, and once more after that.
+    /// Maintains the history for as long as a shard has any, and once more after that.
+    #[inline]
+    pub(crate) fn poll_history(&mut self, core: &Core, now: Instant) {
+        if self.past.upkeep.due.is_some() || core.shards.shared.has_history() {
+            self.maintain_history(core, now);
+        }
+    }
+
     #[inline(never)]
-    pub(in crate::node::coordinator) fn maintain_history(&mut self, now: Instant) {
-        let facts = self.cluster.as_ref().map(|cluster| Facts::of(&cluster.members)).unwrap_or_default();
+    fn maintain_history(&mut self, core: &Core, now: Instant) {
+        let facts = core.cluster.as_ref().map(|cluster| Facts::of(&cluster.members)).unwrap_or_default();
         let upkeep = &mut self.past.upkeep;
         if facts == upkeep.facts && upkeep.due > Some(now) {
             return;
         }
         upkeep.facts = facts;
-        upkeep.due = self.shards.shared.has_history().then(|| now + INTERVAL);
-        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards));
+        upkeep.due = core.shards.shared.has_history().then(|| now + INTERVAL);
+        core.shards.open().for_each(|(_, store)| facts.apply_to(store, &core.shards));
     }
 }

@@ -25,7 +25,7 @@ use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
-use crate::node::sources::{ScanSource, standalone_sources};
+use crate::node::core::sources::{ScanSource, standalone_sources};
 
 /// The encoder for the rows of a response.
 pub(crate) struct RowWriter {

@@ -13,11 +13,12 @@ pub(crate) mod merge;
 mod pending;
 mod replicas;
 
+use std::rc::Rc;
+
 use self::merge::{ScanMerge, ScanQuery};
 use self::pending::PendingScan;
 use self::replicas::ScanReplicas;
-use super::ClusterState;
-use super::transaction::Transactions;
+use super::transaction::registers::Registers;
 use crate::base::limits::{
     RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX,
     SCANS_WITH_JOINED_PAGES_MAX,
@@ -27,39 +28,16 @@ use crate::base::scan::Page;
 use crate::base::slab::Slab;
 use crate::cluster::live_merge::Isolation;
 use crate::node::coordinator::readers::Readers;
+use crate::node::core::Core;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::shards::Shards;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
-use crate::node::sources::planner::SourcePlanner;
 use crate::rt::net::Token;
-
-/// The parts of a core that its scans use.
-pub(crate) struct ScanContext<'a> {
-    pub shards: &'a mut Shards,
-    /// `None` on a standalone node.
-    pub cluster: Option<&'a mut ClusterState>,
-    pub planner: &'a mut SourcePlanner,
-    pub(super) transactions: &'a mut Transactions,
-    /// The connections that have output to send.
-    pub writable: &'a mut Vec<Token>,
-}
-
-impl ScanContext<'_> {
-    fn epoch(&self) -> u64 {
-        let cluster = self.cluster.as_ref();
-        cluster.map_or(0, |cluster| cluster.members.placement.number)
-    }
-
-    fn has_just_started(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.members.peers.has_just_started())
-    }
-}
 
 /// The next output of a scan for its client.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ScanChunk<'a> {
-    /// Pages have been requested. The connection is added to [`ScanContext::writable`] when they arrive.
+    /// Pages have been requested. The connection is added to `Outbox::writable` when they arrive.
     Waiting,
     /// Rows, with more to follow.
     Part(&'a [u8]),
@@ -73,11 +51,14 @@ pub(crate) enum ScanChunk<'a> {
 pub(crate) struct Scans {
     open: Slab<Box<PendingScan>>,
     quota: Quota,
+    /// For the reads of keys that have an intent.
+    registers: Rc<Registers>,
 }
 
 impl Scans {
-    pub(super) fn new() -> Scans {
+    pub(super) fn new(registers: Rc<Registers>) -> Scans {
         Scans {
+            registers,
             open: Slab::new(),
             quota: Quota::new(QuotaLimits {
                 shared: SCANS_PER_CORE_MAX,
@@ -98,7 +79,7 @@ impl Scans {
     /// Returns how many scans need not wait. While pages wait for their turn on this core, the limit of concurrent
     /// scans only delays further ones. Otherwise the running scans depend on their clients, the disk or other nodes,
     /// so no scan waits for them, and [`Scans::start`] refuses those above the limit.
-    pub(crate) fn places(&self, core: &ScanContext<'_>) -> usize {
+    pub(crate) fn places(&self, core: &Core) -> usize {
         if core.shards.has_queued_pages() { SCANS_PER_CORE_MAX.saturating_sub(self.open.len()) } else { usize::MAX }
     }
 
@@ -110,7 +91,7 @@ impl Scans {
     /// Starts a scan, and returns the ticket with which [`Scans::next_chunk`] fetches the response.
     pub(crate) fn start(
         &mut self,
-        core: &mut ScanContext<'_>,
+        core: &mut Core,
         connection: Token,
         tenant: Tenant,
         query: ScanQuery,
@@ -122,14 +103,15 @@ impl Scans {
         }
         let partitioner = core.shards.partitioner();
         let group = query.group(partitioner);
-        let replicas = ScanReplicas::new(readers, group, core.epoch(), query.direction);
+        let replicas = ScanReplicas::new(readers, group, core.replicas().epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
         let time_ms = isolation.at().map_or(core.shards.now_ms(), |at| at.wall_ms());
         let mut merge = ScanMerge::new(partitioner, query, sources, time_ms);
         merge.set_isolation(isolation);
         let may_join_pages = self.open.len() < SCANS_WITH_JOINED_PAGES_MAX;
         let ticket = self.open.reserve();
-        let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));
+        let mut scan =
+            Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas, Rc::clone(&self.registers)));
         scan.may_join_pages = may_join_pages;
         scan.advance(core, SCAN_BUFFER_BYTES);
         self.open.put_back(ticket, scan);
@@ -139,7 +121,7 @@ impl Scans {
 
     /// Returns the part of the response that is ready. Call this only for a connection's first unanswered request.
     /// After the last chunk or a failure, the caller must end the scan.
-    pub(crate) fn next_chunk(&mut self, core: &mut ScanContext<'_>, ticket: u64) -> ScanChunk<'_> {
+    pub(crate) fn next_chunk(&mut self, core: &mut Core, ticket: u64) -> ScanChunk<'_> {
         match self.open.get_mut(ticket) {
             Some(scan) => scan.next_chunk(core),
             None => ScanChunk::Failed(Failure::Lost),
@@ -152,7 +134,7 @@ impl Scans {
     }
 
     /// Lets a scan fail as overloaded, and drops the requests for its pages that are queued on this core.
-    pub(crate) fn cancel(&mut self, core: &mut ScanContext<'_>, ticket: u64) {
+    pub(crate) fn cancel(&mut self, core: &mut Core, ticket: u64) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.failure.get_or_insert(Failure::Busy);
             core.shards.drop_queued_pages(ticket);
@@ -160,7 +142,7 @@ impl Scans {
     }
 
     /// Frees a scan that has finished or lost its connection.
-    pub(crate) fn end(&mut self, core: &ScanContext<'_>, ticket: u64) {
+    pub(crate) fn end(&mut self, core: &Core, ticket: u64) {
         if let Some(scan) = self.open.remove(ticket) {
             self.quota.release(scan.tenant);
             let bytes = &core.shards.memory.scans;
@@ -168,48 +150,31 @@ impl Scans {
         }
     }
 
-    pub(super) fn on_local_page(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        ticket: u64,
-        source: usize,
-        page: Result<Page, Failure>,
-    ) {
+    pub(super) fn on_local_page(&mut self, core: &mut Core, ticket: u64, source: usize, page: Result<Page, Failure>) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_local_page(core, source, page);
         }
     }
 
-    pub(super) fn on_peer_page(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        ticket: u64,
-        source: usize,
-        response: PeerResponse,
-    ) {
+    pub(super) fn on_peer_page(&mut self, core: &mut Core, ticket: u64, source: usize, response: PeerResponse) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_peer_page(core, source, response);
         }
     }
 
-    pub(super) fn on_unlocked(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        ticket: u64,
-        row: Result<Option<OwnedEntry>, Failure>,
-    ) {
+    pub(super) fn on_unlocked(&mut self, core: &mut Core, ticket: u64, row: Result<Option<OwnedEntry>, Failure>) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_unlocked(core, row);
         }
     }
 
-    pub(super) fn on_retry(&mut self, core: &mut ScanContext<'_>, ticket: u64) {
+    pub(super) fn on_retry(&mut self, core: &mut Core, ticket: u64) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_retry(core);
         }
     }
 
-    pub(super) fn on_deadline(&mut self, core: &mut ScanContext<'_>, ticket: u64) {
+    pub(super) fn on_deadline(&mut self, core: &mut Core, ticket: u64) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_deadline(core);
         }

@@ -1,26 +1,28 @@
 //! One scan in progress: requests its pages, encodes its rows, and replaces the replicas that fail.
 
 use std::cell::Cell;
+use std::rc::Rc;
 
+use super::ScanChunk;
 use super::merge::{PageRequest, ScanMerge, ScanProgress};
 use super::replicas::ScanReplicas;
-use super::{ScanChunk, ScanContext};
 use crate::base::history::Selection;
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
-use crate::node::coordinator::context::Timer;
 use crate::node::coordinator::past::read::PastReader;
 use crate::node::coordinator::timers::STARTUP_RETRY_DELAY;
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::coordinator::transaction::registers::Registers;
+use crate::node::core::Core;
+use crate::node::core::sources::page_request;
+use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, Timer};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::memory::MemoryUsage;
-use crate::node::shared::mesh::Failure;
 use crate::node::shared::quota::Tenant;
-use crate::node::sources::page_request;
 use crate::rt::net::Token;
 use crate::wire::protocol::RefusalReason;
 
@@ -29,6 +31,7 @@ const JOINED_PAGES_DIVISOR: usize = 16;
 
 /// A scan in progress for one client.
 pub(super) struct PendingScan {
+    registers: Rc<Registers>,
     ticket: u64,
     connection: Token,
     pub tenant: Tenant,
@@ -57,8 +60,10 @@ impl PendingScan {
         tenant: Tenant,
         merge: ScanMerge,
         replicas: ScanReplicas,
+        registers: Rc<Registers>,
     ) -> PendingScan {
         PendingScan {
+            registers,
             ticket,
             connection,
             tenant,
@@ -77,8 +82,8 @@ impl PendingScan {
 
     /// Encodes rows while the body has space, and requests the pages that are needed next. A scan that would push the
     /// memory of all scans over the limit fails before it encodes anything.
-    pub(super) fn advance(&mut self, core: &mut ScanContext<'_>, bytes_max: usize) {
-        if self.replicas.epoch != core.epoch() {
+    pub(super) fn advance(&mut self, core: &mut Core, bytes_max: usize) {
+        if self.replicas.epoch != core.replicas().epoch() {
             self.replan(core);
         }
         if std::mem::take(&mut self.taken) {
@@ -116,10 +121,12 @@ impl PendingScan {
             let key = key.to_vec();
             let at = self.merge.at();
             let readers = self.replicas.readers.clone();
-            core.transactions.read_for_scan(self.ticket, async move |registers| match at {
+            let read = async move |registers: &Registers| match at {
                 Some(at) => PastReader { registers, readers }.state(&key, at, Selection::State).await,
                 None => registers.retry(async || registers.read(&key).await).await,
-            });
+            };
+            let ticket = self.ticket;
+            self.registers.spawn(read, move |coordinator, core, row| coordinator.scans.on_unlocked(core, ticket, row));
         }
         self.merge.wanted_bytes = self.wanted_bytes(&core.shards.memory);
         // A page request that fails replaces its source, which can make further pages necessary.
@@ -143,10 +150,10 @@ impl PendingScan {
         }
     }
 
-    fn request_page(&mut self, core: &mut ScanContext<'_>, request: PageRequest) {
+    fn request_page(&mut self, core: &mut Core, request: PageRequest) {
         let PageRequest { id, source, range, rows_max } = request;
         let (Some(node), Some(cluster)) = (source.node, &mut core.cluster) else {
-            let reply_to = ReplyTo::ScanPage { scan: self.ticket, source: id };
+            let reply_to = CoordinatorTicket::ScanPage { scan: self.ticket, source: id }.into();
             return core.shards.scan(source.shard, range, rows_max, reply_to);
         };
         let peers = &mut cluster.members.peers;
@@ -156,24 +163,24 @@ impl PendingScan {
         }
         let deadline = core.shards.rt.now() + cluster.members.config.timeout;
         let message = page_request(source.shard, &range, rows_max);
-        let tag = RequestKind::Page(id).tag(self.ticket);
+        let tag = CoordinatorTag::ScanPage { scan: self.ticket, source: id }.into();
         let sent = peers.send(node, self.replicas.group, tag, &message);
         if sent.is_err() {
             return self.replace_replica(core, node, Failure::Lost);
         }
         let timer = Timer::Scan(self.ticket);
-        cluster.deadlines.push_back((deadline, timer));
+        core.timers.deadlines.push_back((deadline, timer));
         self.replicas.on_requested(id, node, deadline);
     }
 
     /// Handles a peer's response to a page request. If the peer has no page to give, other replicas take its place.
-    pub(super) fn on_peer_page(&mut self, core: &mut ScanContext<'_>, source: usize, response: PeerResponse) {
+    pub(super) fn on_peer_page(&mut self, core: &mut Core, source: usize, response: PeerResponse) {
         let Some(node) = self.replicas.on_response(source) else {
             return;
         };
         // The replica may only be waiting to hear from this node, so the client is spared the failure.
         if matches!(response, PeerResponse::Refused(RefusalReason::Partial))
-            && core.has_just_started()
+            && core.replicas().has_just_started()
             && !self.replicas.can_do_without(core, node)
         {
             return self.schedule_retry(core);
@@ -194,17 +201,15 @@ impl PendingScan {
         self.resume(core);
     }
 
-    fn schedule_retry(&mut self, core: &mut ScanContext<'_>) {
-        if let Some(cluster) = &mut core.cluster
-            && !self.is_retry_scheduled
-        {
+    fn schedule_retry(&mut self, core: &mut Core) {
+        if !self.is_retry_scheduled {
             self.is_retry_scheduled = true;
-            cluster.schedule_hedge(core.shards.rt.now() + STARTUP_RETRY_DELAY, Timer::Scan(self.ticket));
+            core.timers.schedule_hedge(core.shards.rt.now() + STARTUP_RETRY_DELAY, Timer::Scan(self.ticket));
         }
     }
 
     /// Chooses all replicas again, after one that the scan needs has refused because this node has just started.
-    pub(super) fn on_retry(&mut self, core: &mut ScanContext<'_>) {
+    pub(super) fn on_retry(&mut self, core: &mut Core) {
         self.is_retry_scheduled = false;
         self.replicas.forget_failures();
         self.replan(core);
@@ -212,7 +217,7 @@ impl PendingScan {
     }
 
     /// Replaces the peers that have not sent their pages in time.
-    pub(super) fn on_deadline(&mut self, core: &mut ScanContext<'_>) {
+    pub(super) fn on_deadline(&mut self, core: &mut Core) {
         let now = core.shards.rt.now();
         while let Some(node) = self.replicas.overdue(now) {
             self.replace_replica(core, node, Failure::Lost);
@@ -221,7 +226,7 @@ impl PendingScan {
     }
 
     /// Handles a page from a local shard. If the shard is corrupt, other replicas take its place.
-    pub(super) fn on_local_page(&mut self, core: &mut ScanContext<'_>, source: usize, page: Result<Page, Failure>) {
+    pub(super) fn on_local_page(&mut self, core: &mut Core, source: usize, page: Result<Page, Failure>) {
         if self.merge.has_ended(source) {
             return;
         }
@@ -245,13 +250,13 @@ impl PendingScan {
     }
 
     /// Handles the read of a key that had an intent.
-    pub(super) fn on_unlocked(&mut self, core: &mut ScanContext<'_>, row: Result<Option<OwnedEntry>, Failure>) {
+    pub(super) fn on_unlocked(&mut self, core: &mut Core, row: Result<Option<OwnedEntry>, Failure>) {
         let added = row.map(|row| self.merge.add_unlocked(row.as_ref().map(OwnedEntry::as_entry)));
         self.fail_on_error(core, added);
         self.resume(core);
     }
 
-    pub(super) fn next_chunk(&mut self, core: &mut ScanContext<'_>) -> ScanChunk<'_> {
+    pub(super) fn next_chunk(&mut self, core: &mut Core) -> ScanChunk<'_> {
         if self.taken {
             self.advance(core, SCAN_PAGE_BYTES);
         }
@@ -271,29 +276,29 @@ impl PendingScan {
     }
 
     /// Encodes the rows that are available, and wakes the connection if there is output for it.
-    fn resume(&mut self, core: &mut ScanContext<'_>) {
+    fn resume(&mut self, core: &mut Core) {
         if self.failure.is_none() {
             self.advance(core, SCAN_BUFFER_BYTES);
         }
         if self.has_output() {
-            core.writable.push(self.connection);
+            core.outbox.writable.push(self.connection);
         }
     }
 
-    fn replan(&mut self, core: &mut ScanContext<'_>) {
+    fn replan(&mut self, core: &mut Core) {
         let planned = self.replicas.replan(core, &mut self.merge, None);
         self.fail_on_error(core, planned);
     }
 
-    fn replace_replica(&mut self, core: &mut ScanContext<'_>, node: NodeId, failure: Failure) {
+    fn replace_replica(&mut self, core: &mut Core, node: NodeId, failure: Failure) {
         let replaced = self.replicas.replace(core, &mut self.merge, node, failure);
         self.fail_on_error(core, replaced);
     }
 
-    fn fail_on_error(&mut self, core: &mut ScanContext<'_>, result: Result<(), Failure>) {
+    fn fail_on_error(&mut self, core: &mut Core, result: Result<(), Failure>) {
         if let Err(failure) = result {
             self.failure.get_or_insert(failure);
-            core.writable.push(self.connection);
+            core.outbox.writable.push(self.connection);
         }
     }
 

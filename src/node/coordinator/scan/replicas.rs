@@ -11,7 +11,6 @@
 //! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, when
 //! one fails during a joint epoch, and after a dispute about a key.
 
-use super::ScanContext;
 use super::merge::{ScanMerge, ScanSources};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
@@ -20,10 +19,11 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::readers::Readers;
+use crate::node::core::Core;
+use crate::node::core::sources::planner::{SourcePlanner, plan_slice_scan};
+use crate::node::core::sources::sources_of_plan;
 use crate::node::peer::membership::Membership;
-use crate::node::shared::mesh::Failure;
-use crate::node::sources::planner::{SourcePlanner, plan_slice_scan};
-use crate::node::sources::sources_of_plan;
+use crate::node::shared::failure::Failure;
 
 /// The peers that take part in one scan.
 pub(super) struct ScanReplicas {
@@ -114,22 +114,23 @@ impl ScanReplicas {
     }
 
     /// Chooses which nodes read which slices, so that each key is read from as many replicas as needed.
-    pub(super) fn choose(
-        &self,
-        core: &mut ScanContext<'_>,
-        is_excluded: impl Fn(NodeId) -> bool,
-    ) -> Result<ScanSources, Failure> {
+    pub(super) fn choose(&self, core: &mut Core, is_excluded: impl Fn(NodeId) -> bool) -> Result<ScanSources, Failure> {
         let local_shards = core.shards.owners.shards();
         match &core.cluster {
-            Some(cluster) => {
-                choose_sources(&cluster.members, core.planner, local_shards, &self.readers, self.group, is_excluded)
-            }
+            Some(cluster) => choose_sources(
+                &cluster.members,
+                &mut core.planner,
+                local_shards,
+                &self.readers,
+                self.group,
+                is_excluded,
+            ),
             None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
     }
 
     /// True if enough replicas remain without `node` and those that have failed.
-    pub(super) fn can_do_without(&self, core: &mut ScanContext<'_>, node: NodeId) -> bool {
+    pub(super) fn can_do_without(&self, core: &mut Core, node: NodeId) -> bool {
         let is_excluded = |other| other == node || self.failed.iter().any(|(lost, _)| *lost == other);
         self.choose(core, is_excluded).is_ok()
     }
@@ -143,11 +144,11 @@ impl ScanReplicas {
     /// that failed earlier in the same epoch.
     pub(super) fn replan(
         &mut self,
-        core: &mut ScanContext<'_>,
+        core: &mut Core,
         merge: &mut ScanMerge,
         lost: Option<NodeId>,
     ) -> Result<(), Failure> {
-        let epoch = core.epoch();
+        let epoch = core.replicas().epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.failed.clear();
         } else {
@@ -161,7 +162,7 @@ impl ScanReplicas {
 
     /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones. The second
     /// pass of a listing begins in the same way, also on a standalone node.
-    pub(super) fn resolve_dispute(&mut self, core: &mut ScanContext<'_>, merge: &mut ScanMerge) -> Result<(), Failure> {
+    pub(super) fn resolve_dispute(&mut self, core: &mut Core, merge: &mut ScanMerge) -> Result<(), Failure> {
         self.on_dispute();
         let has_failed = |node| self.failed_before_dispute.contains(&node);
         let sources = self.choose(core, has_failed).or_else(|_| self.choose(core, |_| false))?;
@@ -173,7 +174,7 @@ impl ScanReplicas {
     /// remain.
     pub(super) fn replace(
         &mut self,
-        core: &mut ScanContext<'_>,
+        core: &mut Core,
         merge: &mut ScanMerge,
         node: NodeId,
         failure: Failure,
@@ -181,7 +182,10 @@ impl ScanReplicas {
         let cluster = core.cluster.as_ref().ok_or(failure)?;
         self.readers.skip(node, failure);
         // A thorough scan has no replica in reserve. A new plan tells whether enough are left.
-        if self.readers.is_thorough() || cluster.members.placement.next.is_some() || core.epoch() != self.epoch {
+        if self.readers.is_thorough()
+            || cluster.members.placement.next.is_some()
+            || core.replicas().epoch() != self.epoch
+        {
             return self.replan(core, merge, Some(node)).map_err(|_| failure);
         }
         let me = cluster.members.config.me;

@@ -26,7 +26,7 @@ use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
 use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::rt::memory_pool::Grant;
 
 /// The number of attempts in which a record key whose replicas fail is replaced by another.

@@ -8,7 +8,7 @@ use crate::base::condition::proposal::{Command, Needed, Output, TransactionStep}
 use crate::base::condition::record::Lock;
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_UNMEASURED_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::base::row_meta::TransactionId;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The lengths of the large values under the keys that a transaction locks.
 #[derive(Default)]

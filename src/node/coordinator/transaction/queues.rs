@@ -16,8 +16,10 @@ use crate::base::limits::TRANSACTION_HOLD_WAIT_MAX;
 use crate::base::time::Instant;
 use crate::cluster::transaction::group::pack;
 use crate::node::coordinator::Coordinator;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{Failure, Reply, TransactionReply, TransactionRequest};
+use crate::node::core::Core;
+use crate::node::messages::address::ReplyTo;
+use crate::node::messages::mesh::{Reply, TransactionReply, TransactionRequest};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::task::Oneshot;
 
 /// After a group, its queue waits for the next transactions of the clients that it has answered. They would otherwise
@@ -66,13 +68,14 @@ enum Next {
 
 impl Coordinator {
     /// Queues a transaction on the core that owns the first of its `popular` keys. The result is delivered as a reply.
-    pub(in crate::node::coordinator) fn queue_transaction(
+    pub(crate) fn queue_transaction(
         &mut self,
+        core: &mut Core,
         reply_to: ReplyTo,
         request: TransactionRequest,
         popular: Vec<u64>,
     ) {
-        let transaction = Transaction::new(self, request);
+        let transaction = Transaction::new(core, request);
         let id = QueueId {
             keys: popular,
             needed: transaction.needed,
@@ -82,14 +85,17 @@ impl Coordinator {
         let member = Member { transaction, reply_to };
         let Some(queue) = self.transactions.queues.get_mut(&id) else {
             self.transactions.queues.entry(id.clone()).or_default().waiting.push_back(member);
-            return self.transactions.spawn(async move |registers| serve(registers, &id).await, |_, ()| {});
+            return self
+                .transactions
+                .registers
+                .spawn(async move |registers| serve(registers, &id).await, |_, _, ()| {});
         };
         queue.waiting.push_back(member);
         if let Some((_, signal)) = queue.awaited.take_if(|(length, _)| queue.waiting.len() >= *length) {
             signal.set(());
         }
         for key in id.keys {
-            self.announce_popular_key(key);
+            self.announce_popular_key(core, key);
         }
     }
 
@@ -98,9 +104,9 @@ impl Coordinator {
     }
 
     /// Takes the first transactions that fit into a group. Removes the queue if it is empty.
-    fn take_group(&mut self, id: &QueueId) -> Next {
-        let is_held = self.transactions.is_held() && !self.shards.rt.stop().is_raised();
-        self.fail_overdue(id, is_held);
+    fn take_group(&mut self, core: &mut Core, id: &QueueId) -> Next {
+        let is_held = self.transactions.is_held() && !core.shards.rt.stop().is_raised();
+        self.fail_overdue(core, id, is_held);
         let waiting = &mut self.queue(id).waiting;
         if waiting.is_empty() {
             self.transactions.queues.remove(id);
@@ -111,17 +117,17 @@ impl Coordinator {
         }
         let (count, items) = pack(waiting.iter().map(|member| &member.transaction.items[..]));
         let mut members: Vec<Member> = waiting.drain(..count).collect();
-        let now = self.now();
+        let now = core.now();
         let advanced_at = std::mem::replace(&mut self.queue(id).advanced_at, now);
         let transactions = members.iter_mut().map(|member| &mut member.transaction);
-        let merged = Transaction::merge(self, items, transactions, advanced_at);
+        let merged = Transaction::merge(core, &mut self.transactions.records, items, transactions, advanced_at);
         Next::Attempt(Box::new(merged), members)
     }
 
     /// Ends the waiting transactions whose client has left, or whose time is up. The wait for a backup has a limit of
     /// its own.
-    fn fail_overdue(&mut self, id: &QueueId, is_held: bool) {
-        let now = self.now();
+    fn fail_overdue(&mut self, core: &mut Core, id: &QueueId, is_held: bool) {
+        let now = core.now();
         let queue = self.queue(id);
         let why = queue.failure.unwrap_or(Failure::Contended);
         let mut waiting = std::mem::take(&mut queue.waiting);
@@ -137,33 +143,39 @@ impl Coordinator {
             } else {
                 return true;
             };
-            self.reply_from_queue(*reply_to, Err(failure), None);
+            self.reply_from_queue(core, *reply_to, Err(failure), None);
             false
         });
         self.queue(id).waiting = waiting;
     }
 
     /// Acts on the fates of a group's members. Returns a signal if it is worth waiting for further transactions.
-    fn end_group(&mut self, id: &QueueId, members: Vec<Member>, fates: Vec<Fate>) -> Option<Oneshot<()>> {
+    fn end_group(
+        &mut self,
+        core: &mut Core,
+        id: &QueueId,
+        members: Vec<Member>,
+        fates: Vec<Fate>,
+    ) -> Option<Oneshot<()>> {
         let mut again = Vec::new();
         let mut answered = 0;
         let failure = shared_failure(&fates);
-        let group_wait = self.transactions.queues[id].times.group_wait(self.replicas().base_round_trips());
+        let group_wait = self.transactions.queues[id].times.group_wait(core.replicas().base_round_trips());
         for (mut member, fate) in members.into_iter().zip(fates) {
             match fate {
                 Fate::Answered(result) => {
                     answered += 1;
-                    self.answer_member(member, result, group_wait);
+                    self.answer_member(core, member, result, group_wait);
                 }
                 Fate::Again(why) => {
                     member.transaction.count_failure(why);
                     if member.transaction.may_join_group(&self.transactions.registers) {
                         again.push(member);
                     } else {
-                        self.release_member(member, why);
+                        self.release_member(core, member, why);
                     }
                 }
-                Fate::Alone(why) => self.release_member(member, why),
+                Fate::Alone(why) => self.release_member(core, member, why),
             }
         }
         let queue = self.queue(id);
@@ -178,6 +190,7 @@ impl Coordinator {
 
     fn answer_member(
         &mut self,
+        core: &mut Core,
         member: Member,
         mut result: Result<TransactionResult, Failure>,
         group_wait: Option<Duration>,
@@ -187,25 +200,28 @@ impl Coordinator {
         {
             all.clear();
         }
-        self.reply_from_queue(member.reply_to, result, group_wait);
+        self.reply_from_queue(core, member.reply_to, result, group_wait);
     }
 
     fn reply_from_queue(
         &mut self,
+        core: &mut Core,
         to: ReplyTo,
         result: Result<TransactionResult, Failure>,
         group_wait: Option<Duration>,
     ) {
-        self.reply(to, Reply::Transaction(Box::new(TransactionReply { result, group_wait })));
+        self.reply(core, to, Reply::Transaction(Box::new(TransactionReply { result, group_wait })));
     }
 
     /// Lets a transaction go on alone, or fail with `why` if its time is up.
-    fn release_member(&mut self, member: Member, why: Failure) {
-        if !self.transactions.registers.may_retry(Failure::Contended, self.now().since(member.transaction.began)) {
-            return self.reply_from_queue(member.reply_to, Err(why), None);
+    fn release_member(&mut self, core: &mut Core, member: Member, why: Failure) {
+        if !self.transactions.registers.may_retry(Failure::Contended, core.now().since(member.transaction.began)) {
+            return self.reply_from_queue(core, member.reply_to, Err(why), None);
         }
         let Member { transaction, reply_to } = member;
-        self.run_alone(transaction, move |coordinator, result| coordinator.reply_from_queue(reply_to, result, None));
+        self.run_alone(core, transaction, move |coordinator, core, result| {
+            coordinator.reply_from_queue(core, reply_to, result, None)
+        });
     }
 }
 
@@ -213,7 +229,7 @@ impl Coordinator {
 async fn serve(registers: &Registers, id: &QueueId) {
     loop {
         let queue = id.clone();
-        match registers.call(move |coordinator| coordinator.take_group(&queue)).await {
+        match registers.call(move |coordinator, core| coordinator.take_group(core, &queue)).await {
             Next::Attempt(merged, members) => run_group(registers, id, *merged, members).await,
             Next::AwaitBackup => registers.rt.sleep(RETRY_PAUSE).await,
             Next::End => return,
@@ -229,12 +245,12 @@ async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction,
     let failure = shared_failure(&fates);
     let queue = id.clone();
     let time = commit.map(|commit| GroupTime { attempt: rt.now().since(began), commit });
-    let end = move |coordinator: &mut Coordinator| {
+    let end = move |coordinator: &mut Coordinator, core: &mut Core| {
         if let Some(time) = time {
             coordinator.queue(&queue).times.add(time);
         }
         coordinator.transactions.records.put_back(record);
-        coordinator.end_group(&queue, members, fates)
+        coordinator.end_group(core, &queue, members, fates)
     };
     let signal = registers.call(end).await;
     if let Some(why) = failure {
@@ -257,7 +273,7 @@ async fn attempt(
     let validated = attempt.prepare_group().await;
     if bugs::is_active(Bug::GroupAdmitsLatecomers) {
         let queue = id.clone();
-        members.extend(registers.call(move |coordinator| coordinator.queue(&queue).waiting.split_off(0)).await);
+        members.extend(registers.call(move |coordinator, _| coordinator.queue(&queue).waiting.split_off(0)).await);
     }
     let items: Vec<&[Item]> = members.iter().map(|member| &member.transaction.items[..]).collect();
     let fates = attempt.decide_group(validated, &items).await;

@@ -10,7 +10,7 @@ use crate::base::hash::partitioner::PlacementHash;
 use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
-use crate::node::coordinator::context::RequestContext;
+use crate::node::core::Core;
 
 /// The number of random record keys among which a core looks for one that it proposes itself.
 const LOCAL_CANDIDATES_MAX: usize = 1024;
@@ -48,12 +48,7 @@ impl RecordSlot {
 impl RecordPool {
     /// Takes the key that was used last, or else a new one. It has the replicas of `group`, if there is one. After a
     /// failure, the caller no longer `prefers_local` keys, because the neighbours of this member may be down.
-    pub(super) fn take(
-        &mut self,
-        core: &RequestContext<'_>,
-        group: Option<PlacementHash>,
-        prefers_local: bool,
-    ) -> RecordSlot {
+    pub(super) fn take(&mut self, core: &Core, group: Option<PlacementHash>, prefers_local: bool) -> RecordSlot {
         let epoch = core.replicas().epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.free.clear();
@@ -75,7 +70,7 @@ impl RecordPool {
 
 /// Returns a random record number with these replicas. If possible, its writes need not be forwarded to another core,
 /// nor its commits to another member.
-fn choose_number(core: &RequestContext<'_>, replicas: ReplicaSet, prefers_local: bool) -> u64 {
+fn choose_number(core: &Core, replicas: ReplicaSet, prefers_local: bool) -> u64 {
     let is_on_this_core = |hash: PlacementHash| core.shards.owns(hash.shard(core.shards.owners.shards()));
     let is_proposed_here = |hash: PlacementHash| {
         let members = core.replicas().members;

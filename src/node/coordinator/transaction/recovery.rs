@@ -18,11 +18,10 @@ use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
-use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::context::RequestContext;
+use crate::node::core::Core;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The interval at which a core lists the records in its shards.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +64,7 @@ impl Finisher {
 impl Transactions {
     /// Looks for idle records, if that is due.
     #[inline]
-    pub(in crate::node::coordinator) fn poll(&mut self, core: &RequestContext<'_>, now: Instant) {
+    pub(in crate::node::coordinator) fn poll(&mut self, core: &Core, now: Instant) {
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
             self.sweep_records(core);
@@ -73,8 +72,8 @@ impl Transactions {
     }
 
     /// Lists the local records, and finishes the idle ones.
-    fn sweep_records(&mut self, core: &RequestContext<'_>) {
-        if self.wake_at(core.shards).is_none()
+    fn sweep_records(&mut self, core: &Core) {
+        if self.wake_at(&core.shards).is_none()
             || self.finisher.is_sweeping
             || core.shards.rt.stop().is_raised()
             || !core.replicas().may_propose()
@@ -82,18 +81,17 @@ impl Transactions {
             return;
         }
         self.finisher.is_sweeping = true;
-        let listing = local_records(core.shards);
+        let listing = local_records(&core.shards);
         // The other replicas finish the records of a shard that cannot be read.
-        self.spawn(
+        self.registers.spawn(
             async move |_| listing.await.0,
-            |coordinator, records| {
-                let core = RequestContext::new(&mut coordinator.shards, &mut coordinator.cluster);
-                coordinator.transactions.finish_idle_records(&core, records);
+            |coordinator, core, records| {
+                coordinator.transactions.finish_idle_records(core, records);
             },
         );
     }
 
-    fn finish_idle_records(&mut self, core: &RequestContext<'_>, mut records: LocalRecords) {
+    fn finish_idle_records(&mut self, core: &Core, mut records: LocalRecords) {
         if let Some(members) = core.replicas().members {
             // A former replica keeps its rows after a restore or a change of `-peers`, and no release reaches it.
             let partitioner = core.shards.partitioner();
@@ -109,7 +107,7 @@ impl Transactions {
                 finish(registers, &key, version).await.ok();
                 key
             };
-            self.spawn(work, |coordinator, key| {
+            self.registers.spawn(work, |coordinator, _, key| {
                 coordinator.transactions.finisher.finishing.remove(&key);
             });
         }
@@ -117,10 +115,10 @@ impl Transactions {
 
     /// Aborts every pending transaction of whose record this core has a row, so that a commit which is under way
     /// cannot take effect during a backup.
-    pub(in crate::node::coordinator) fn abort_pending(
+    pub(crate) fn abort_pending(
         &mut self,
         shards: &Shards,
-        done: impl FnOnce(&mut Coordinator, Result<(), Failure>) + 'static,
+        done: impl FnOnce(&mut Core, Result<(), Failure>) + 'static,
     ) {
         let listing = local_records(shards);
         let work = async move |registers: &Registers| {
@@ -128,7 +126,7 @@ impl Transactions {
             is_complete?;
             registers.retry(async || abort_pending(registers, &records).await).await
         };
-        self.spawn(work, done);
+        self.registers.spawn(work, |_, core, aborted| done(core, aborted));
     }
 }
 

@@ -20,12 +20,13 @@ use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::context::{Purpose, RequestContext};
+use crate::node::coordinator::{Coordinator, Purpose};
+use crate::node::core::Core;
+use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
+use crate::node::messages::mesh::{CasRequest, CoreRequest, Reply, TransactionReply, TransactionRequest};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply, TransactionReply, TransactionRequest};
+use crate::node::shared::failure::Failure;
 use crate::node::shared::task::{Calls, Oneshot, TaskOwner};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
@@ -34,7 +35,7 @@ use crate::rt::memory_pool::Grant;
 pub(in crate::node::coordinator) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl TaskOwner for Coordinator {
-    type Parts<'a> = Coordinator;
+    type Parts<'a> = (&'a mut Coordinator, &'a mut Core);
 }
 
 /// The row that an operation returns, if any.
@@ -50,6 +51,8 @@ pub(in crate::node::coordinator) struct Registers {
     /// The end of a backup's hold.
     pub held_until: Cell<Option<Instant>>,
     pub calls: Calls<Coordinator>,
+    /// The number of running tasks, of clients, of recovery and of history.
+    pub tasks: Cell<usize>,
     operations: RefCell<Slab<Slot>>,
 }
 
@@ -78,8 +81,26 @@ impl Registers {
             tunables: shards.shared.tunables,
             held_until: Cell::new(None),
             calls: Calls::new(),
+            tasks: Cell::new(0),
             operations: RefCell::new(Slab::new()),
         }
+    }
+
+    /// Runs `work` in a task, and then `done` in the event loop.
+    pub(in crate::node::coordinator) fn spawn<T: 'static>(
+        self: &Rc<Self>,
+        work: impl AsyncFnOnce(&Registers) -> T + 'static,
+        done: impl FnOnce(&mut Coordinator, &mut Core, T) + 'static,
+    ) {
+        self.tasks.update(|tasks| tasks + 1);
+        let registers = Rc::clone(self);
+        self.rt.spawn(async move {
+            let result = work(&registers).await;
+            registers.calls.push(move |(coordinator, core)| {
+                coordinator.transactions.registers.tasks.update(|tasks| tasks - 1);
+                done(coordinator, core, result);
+            });
+        });
     }
 
     /// True while no commit may be sent and no record may be released.
@@ -100,15 +121,15 @@ impl Registers {
     /// Like [`Registers::read`] or [`Registers::peek`], as `command` says, but quicker if no round is under way.
     pub(super) fn read_directly(&self, key: &[u8], command: Command) -> Operation<'_> {
         let request = CasRequest::new(key.into(), Proposal { command, needed: Needed::Majority });
-        self.start(true, |coordinator, reply_to| coordinator.read_directly(reply_to, request))
+        self.start(true, |coordinator, core, reply_to| coordinator.read_directly(core, reply_to, request))
     }
 
     /// Reads one of this core's keys from a majority that includes the local replica, for the sake of the read repair.
     pub(super) fn repair(&self, key: &[u8]) -> Operation<'_> {
         let key = key.to_vec();
-        self.start(true, move |coordinator, reply_to| {
-            let hash = coordinator.shards.partitioner().hash(&key);
-            coordinator.read_majority(reply_to, &key, hash, Purpose::Plain);
+        self.start(true, move |coordinator, core, reply_to| {
+            let hash = core.shards.partitioner().hash(&key);
+            coordinator.read_majority(core, reply_to, &key, hash, Purpose::Plain);
         })
     }
 
@@ -118,12 +139,11 @@ impl Registers {
         let id = record.id;
         let key = record_key(id.record);
         let row = if only_deletes { record.to_row_for_full_disk() } else { record.to_row() };
-        self.start(false, move |coordinator, reply_to| {
-            let core = RequestContext::new(&mut coordinator.shards, &mut coordinator.cluster);
-            let is_reachable = coordinator.cas.records.check(&core, id, false);
+        self.start(false, move |coordinator, core, reply_to| {
+            let is_reachable = coordinator.cas.records.check(core, id, false);
             let row = Row { key: &key, entry: row.as_entry() };
-            if let Err(failure) = is_reachable.and_then(|()| coordinator.write_own_key(row, newest, reply_to)) {
-                coordinator.reply(reply_to, Reply::Written(Err(failure)));
+            if let Err(failure) = is_reachable.and_then(|()| coordinator.write_own_key(core, row, newest, reply_to)) {
+                coordinator.reply(core, reply_to, Reply::Written(Err(failure)));
             }
         })
     }
@@ -152,20 +172,20 @@ impl Registers {
     /// Assigns `count` consecutive versions above `started_ms`, and above those of `seen` that a correct clock can have
     /// given. Returns the highest.
     pub(super) async fn commit_versions(&self, started_ms: u64, seen: Vec<Version>, count: u64) -> Version {
-        let assign = move |coordinator: &mut Coordinator| {
+        let assign = move |_: &mut Coordinator, core: &mut Core| {
             if bugs::is_active(Bug::CommitVersionFromClock) {
-                let origin = coordinator.shards.clock.current().origin;
-                return Version { origin, ..Version::at_ms(coordinator.shards.wall_ms) }.with_meta(true);
+                let origin = core.shards.clock.current().origin;
+                return Version { origin, ..Version::at_ms(core.shards.wall_ms) }.with_meta(true);
             }
-            if coordinator.cluster.is_none() {
+            if core.cluster.is_none() {
                 // All versions come from this node's own cores, so none is too far ahead to be followed.
-                coordinator.shards.clock.observe(seen.iter().copied().fold(Version::ZERO, Version::max));
+                core.shards.clock.observe(seen.iter().copied().fold(Version::ZERO, Version::max));
             }
-            let fastest_clock = Version::end_of_ms(coordinator.shards.now_ms() + CLOCK_SPREAD_MS);
-            let horizon = coordinator.shards.horizon().max(fastest_clock);
+            let fastest_clock = Version::end_of_ms(core.shards.now_ms() + CLOCK_SPREAD_MS);
+            let horizon = core.shards.horizon().max(fastest_clock);
             let within_horizon = seen.into_iter().filter(|version| *version <= horizon);
             let highest = within_horizon.fold(Version::at_ms(started_ms), Version::max);
-            coordinator.shards.reserve_versions_above(highest, count).with_meta(true)
+            core.shards.reserve_versions_above(highest, count).with_meta(true)
         };
         self.call(assign).await
     }
@@ -173,9 +193,9 @@ impl Registers {
     /// Has the event loop run `work`, and returns its result.
     pub(in crate::node::coordinator) async fn call<T: 'static>(
         &self,
-        work: impl FnOnce(&mut Coordinator) -> T + 'static,
+        work: impl FnOnce(&mut Coordinator, &mut Core) -> T + 'static,
     ) -> T {
-        self.calls.call(work).await
+        self.calls.call(|(coordinator, core)| work(coordinator, core)).await
     }
 
     /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict
@@ -203,7 +223,7 @@ impl Registers {
         }
     }
 
-    pub(super) fn on_reply(&self, ticket: u64, mut reply: Reply) {
+    pub(in crate::node::coordinator) fn on_reply(&self, ticket: u64, mut reply: Reply) {
         let mut operations = self.operations.borrow_mut();
         let Some(slot) = operations.get_mut(ticket) else {
             return;
@@ -230,28 +250,29 @@ impl Registers {
     pub(super) fn propose(&self, key: &[u8], command: Command, needed: Needed) -> Operation<'_> {
         let is_read = command.is_read();
         let request = CasRequest::new(key.into(), Proposal { command, needed });
-        self.start(is_read, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
+        self.start(is_read, |coordinator, core, reply_to| coordinator.start_cas(core, reply_to, request))
     }
 
     /// Passes a transaction to the queue for its `popular` keys, which is on the core `owner`.
     pub(super) fn queue(&self, owner: usize, request: TransactionRequest, popular: Vec<u64>) -> Operation<'_> {
-        self.start(false, move |coordinator, reply_to| {
-            if owner == coordinator.shards.rt.core() {
-                coordinator.queue_transaction(reply_to, request, popular);
+        self.start(false, move |coordinator, core, reply_to| {
+            if owner == core.shards.rt.core() {
+                coordinator.queue_transaction(core, reply_to, request, popular);
             } else {
-                coordinator.shards.send_request(
-                    owner,
-                    reply_to,
-                    CoreRequest::Transaction(Box::new(request), popular.into()),
-                );
+                core.shards.send_request(owner, reply_to, CoreRequest::Transaction(Box::new(request), popular.into()));
             }
         })
     }
 
-    fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
+    fn start(
+        &self,
+        is_read: bool,
+        start: impl FnOnce(&mut Coordinator, &mut Core, ReplyTo) + 'static,
+    ) -> Operation<'_> {
         let reply = Oneshot::new();
         let ticket = self.operations.borrow_mut().insert(Slot { is_read, reply: reply.clone(), memory: None });
-        self.calls.push(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
+        self.calls
+            .push(move |(coordinator, core)| start(coordinator, core, CoordinatorTicket::Transaction(ticket).into()));
         Operation { registers: self, ticket, reply }
     }
 

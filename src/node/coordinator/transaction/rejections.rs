@@ -6,7 +6,7 @@ use crate::base::condition::transaction::{Item, ItemResult, RejectedItem};
 use crate::base::limits::TRANSACTION_REJECTION_BYTES_MAX;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::items::{describe_rejected, read_result};
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// Returns the item `cause` with what the transaction has `found` there, and those of the others that one read shows to
 /// be rejected too.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::attempts::{Attempt, Stop};
 use super::intents::Sizes;
-use super::record_pool::RecordSlot;
+use super::record_pool::{RecordPool, RecordSlot};
 use super::registers::{RETRY_PAUSE, Registers};
 use super::rejections;
 use crate::base::condition::proposal::{Command, Needed};
@@ -17,9 +17,10 @@ use crate::base::time::{Instant, millis};
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::RecentExpiry;
 use crate::cluster::transaction::items::Evaluated;
-use crate::node::coordinator::Coordinator;
+use crate::node::core::Core;
+use crate::node::messages::mesh::TransactionRequest;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::{Failure, TransactionRequest};
+use crate::node::shared::failure::Failure;
 use crate::rt::stop;
 
 /// The upper bound of the random pause after a conflict grows by this much with each.
@@ -64,12 +65,12 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    pub(super) fn new(coordinator: &Coordinator, request: TransactionRequest) -> Transaction {
+    pub(super) fn new(core: &Core, request: TransactionRequest) -> Transaction {
         let TransactionRequest { items, needed, lists_rejections, cancellation } = request;
-        let mut hashes = items.iter().map(|item| coordinator.shards.partitioner().hash(&item.key));
+        let mut hashes = items.iter().map(|item| core.shards.partitioner().hash(&item.key));
         let key_group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
-        let is_standalone = coordinator.cluster.is_none();
-        let now = coordinator.now();
+        let is_standalone = core.cluster.is_none();
+        let now = core.now();
         Transaction {
             // The rows of a standalone node do not show whether a conditional write has made them.
             is_worth_locking: vec![is_standalone; items.len()],
@@ -81,14 +82,14 @@ impl Transaction {
             record: None,
             sizes: Sizes::default(),
             read_once: None,
-            may_lock_reads: coordinator.replicas().may_propose(),
+            may_lock_reads: core.replicas().may_propose(),
             is_standalone,
             failed_attempts: 0,
             conflicts: 0,
             arrived: now,
             began: now,
             first_attempt_ms: None,
-            skew_ms: coordinator.shards.skew_ms.unwrap_or(0),
+            skew_ms: core.shards.skew_ms.unwrap_or(0),
         }
     }
 
@@ -98,20 +99,21 @@ impl Transaction {
     /// Of the time in the queue, only that since `advanced_at` counts, which a member has spent behind the last group.
     /// With all of it, groups would abort each other whenever their queues are long.
     pub(super) fn merge<'a>(
-        coordinator: &mut Coordinator,
+        core: &Core,
+        records: &mut RecordPool,
         items: Vec<Item>,
         members: impl Iterator<Item = &'a mut Transaction>,
         advanced_at: Instant,
     ) -> Transaction {
-        let now = coordinator.now();
-        let now_ms = coordinator.shards.now_ms();
+        let now = core.now();
+        let now_ms = core.shards.now_ms();
         let request = TransactionRequest {
             items,
             needed: Needed::Majority,
             lists_rejections: false,
             cancellation: stop::Stop::default(),
         };
-        let mut merged = Transaction::new(coordinator, request);
+        let mut merged = Transaction::new(core, request);
         let mut oldest_ms = now_ms;
         for member in members {
             let waited_ms = millis(now.since(member.began.max(advanced_at)));
@@ -121,13 +123,13 @@ impl Transaction {
             merged.conflicts = merged.conflicts.max(member.conflicts);
         }
         merged.first_attempt_ms = Some(oldest_ms);
-        merged.take_record(coordinator);
+        merged.take_record(core, records);
         merged
     }
 
     /// Takes the record key for the next attempt.
-    pub(super) fn take_record(&mut self, coordinator: &mut Coordinator) {
-        self.record = Some(coordinator.take_record(self.key_group, self.failed_attempts == self.conflicts));
+    pub(super) fn take_record(&mut self, core: &Core, records: &mut RecordPool) {
+        self.record = Some(records.take(core, self.key_group, self.failed_attempts == self.conflicts));
     }
 
     /// Returns the answer for the client, and the record key if it may be reused.
@@ -203,7 +205,11 @@ impl Transaction {
         let key_group = self.key_group;
         let record = match self.record.take() {
             Some(record) => record,
-            None => registers.call(move |coordinator| coordinator.take_record(key_group, false)).await,
+            None => {
+                registers
+                    .call(move |coordinator, core| coordinator.transactions.records.take(core, key_group, false))
+                    .await
+            }
         };
         let now_ms = self.now_ms(registers);
         let first_ms = *self.first_attempt_ms.get_or_insert(now_ms);

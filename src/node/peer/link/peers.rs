@@ -28,7 +28,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::LocalIdentity;
-use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind, RequestTag};
+use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, measured_by};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_REQUESTS_MAX};
@@ -40,6 +40,7 @@ use crate::cluster::clock::SkewDetector;
 use crate::cluster::failure_detector;
 use crate::cluster::failure_detector::{DOWN_AFTER, FailureDetector, PING_INTERVAL};
 use crate::cluster::latency::{Latencies, Measured};
+use crate::node::messages::address::{CoordinatorTag, RequestTag};
 use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::log_messages;
 use crate::node::peer::log_messages::LogLine;
@@ -91,7 +92,7 @@ pub(crate) struct Peers {
     pub(super) by_token: Map<Token, LinkId>,
     /// The outstanding requests of all links, indexed by frame id.
     requests: Slab<OutstandingRequest>,
-    /// The requests of the kind [`RequestKind::Task`].
+    /// The requests with the tag [`RequestTag::Task`].
     pub(crate) task_requests: Requests<PeerResponse>,
     /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     in_flight_bytes_max: usize,
@@ -119,23 +120,20 @@ pub(crate) struct Peers {
 /// An outstanding request: it has been queued or sent, and has no response yet.
 #[derive(Clone, Copy)]
 struct OutstandingRequest {
-    /// The caller's ticket.
-    ticket: u64,
+    tag: RequestTag,
     /// When the request was queued.
     sent: Instant,
     measures: Option<Measured>,
     /// The socket on which the request was sent. A link id would not do, because a link can move to another position.
     token: Token,
-    kind: RequestKind,
     /// The bytes that this request counts towards the limit of its peer.
     bytes: usize,
 }
 
-/// A peer's response, with the ticket and the kind of its request.
+/// A peer's response, with the tag of its request.
 pub(crate) struct ReceivedResponse {
-    pub ticket: u64,
+    pub tag: RequestTag,
     pub node: NodeId,
-    pub kind: RequestKind,
     pub response: PeerResponse,
 }
 
@@ -217,7 +215,7 @@ impl Peers {
         message: &Message<'_>,
     ) -> Oneshot<PeerResponse> {
         let (ticket, response) = self.task_requests.begin();
-        if self.send(node, hash, RequestKind::Task.tag(ticket), message).is_err() {
+        if self.send(node, hash, RequestTag::Task(ticket), message).is_err() {
             self.task_requests.finish(ticket, PeerResponse::Lost);
         }
         response
@@ -228,7 +226,7 @@ impl Peers {
         let (ticket, response) = self.task_requests.begin();
         let core = self.peers[node.index()].core_for_shard(Some(request.shard.shard)).ok_or(NotSent::Down);
         let message = Message::Move(Box::new(request));
-        let tag = RequestKind::Task.tag(ticket);
+        let tag = RequestTag::Task(ticket);
         match core.and_then(|core| self.send_on(self.rt.now(), LinkId { node, core: core as u16 }, tag, &message)) {
             Ok(()) => {}
             Err(NotSent::Busy) => self.task_requests.finish(ticket, PeerResponse::Refused(RefusalReason::Busy)),
@@ -262,7 +260,7 @@ impl Peers {
         &mut self,
         sent: Instant,
         link_id: LinkId,
-        RequestTag { ticket, kind }: RequestTag,
+        tag: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[link_id.node.index()];
@@ -278,15 +276,16 @@ impl Peers {
             *last_received = sent;
         }
         let id = self.requests.reserve();
-        link.requests += usize::from(kind != RequestKind::Watch);
+        let counts = !matches!(tag, RequestTag::Watch(_));
+        link.requests += usize::from(counts);
         if link.out.is_empty() {
             self.to_flush.push(token);
         }
         let before = link.out.len();
         frame::put(link.out.tail(), id, message);
-        let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
+        let bytes = (link.out.len() - before) * usize::from(counts);
         peer.in_flight_bytes += bytes;
-        let request = OutstandingRequest { ticket, sent, measures: kind.measures(message), token, kind, bytes };
+        let request = OutstandingRequest { tag, sent, measures: measured_by(tag, message), token, bytes };
         self.requests.put_back(id, request);
         Ok(())
     }
@@ -298,9 +297,9 @@ impl Peers {
 
     /// Returns the requests that have no response yet, each with its peer and the time at which it was queued.
     pub(crate) fn outstanding(&self) -> impl Iterator<Item = (NodeId, RequestTag, Instant)> {
-        self.requests.values().filter_map(|request| {
-            Some((self.by_token.get(&request.token)?.node, request.kind.tag(request.ticket), request.sent))
-        })
+        self.requests
+            .values()
+            .filter_map(|request| Some((self.by_token.get(&request.token)?.node, request.tag, request.sent)))
     }
 
     /// Removes and returns one of the responses that have arrived.
@@ -491,7 +490,7 @@ impl Peers {
         let now = self.rt.now();
         self.latencies.on_ping(now, link_id.node);
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(now, link_id, RequestKind::Ping.tag(0), &Message::Ping).ok();
+        self.send_on(now, link_id, RequestTag::Ping, &Message::Ping).ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -577,7 +576,7 @@ impl Peers {
             return;
         };
         self.requests.discard(id);
-        link.requests -= usize::from(request.kind != RequestKind::Watch);
+        link.requests -= usize::from(!matches!(request.tag, RequestTag::Watch(_)));
         peer.in_flight_bytes -= request.bytes;
         // A refusal comes at once, and would make an overloaded peer look fast.
         if let Some(kind) = request.measures
@@ -585,12 +584,11 @@ impl Peers {
         {
             self.latencies.on_response(now, node, kind, now.since(request.sent));
         }
-        if request.kind != RequestKind::Ping {
+        if !matches!(request.tag, RequestTag::Ping) {
             self.detector.on(now, node, failure_detector::Event::Heard);
             return self.responses.push(ReceivedResponse {
-                ticket: request.ticket,
+                tag: request.tag,
                 node,
-                kind: request.kind,
                 response: PeerResponse::take_from(message),
             });
         }
@@ -631,13 +629,14 @@ impl Peers {
         self.requests.retain(|request| {
             let stays = request.token != token;
             *in_flight_bytes -= if stays { 0 } else { request.bytes };
-            if !stays && request.kind != RequestKind::Ping {
+            if !stays && !matches!(request.tag, RequestTag::Ping) {
                 responses.push(ReceivedResponse {
-                    ticket: request.ticket,
+                    tag: request.tag,
                     node,
-                    kind: request.kind,
-                    response: match request.kind {
-                        RequestKind::Cas if received_goaway => PeerResponse::Refused(RefusalReason::Closed),
+                    response: match request.tag {
+                        RequestTag::Coordinator(CoordinatorTag::Cas(_)) if received_goaway => {
+                            PeerResponse::Refused(RefusalReason::Closed)
+                        }
                         _ => PeerResponse::Lost,
                     },
                 });

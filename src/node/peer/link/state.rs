@@ -1,4 +1,4 @@
-//! Pure. The state that one core keeps for one peer and its links, and the kinds of requests and responses on a link.
+//! Pure. The state that one core keeps for one peer and its links, and the responses on a link.
 //!
 //! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
 //! is idle again.
@@ -17,6 +17,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::latency::Measured;
 use crate::cluster::read::Digest;
+use crate::node::messages::address::{CoordinatorTag, ReadStep, RequestTag};
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
@@ -144,41 +145,6 @@ pub(in crate::node::peer) struct Handshake {
     pub proofs: Option<Box<LinkProofs>>,
 }
 
-/// The kind of a request to a peer. It is returned with the response, so that the response can be dispatched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    Ping,
-    Write,
-    /// A read of the full row.
-    FullRow,
-    /// A read of the row's digest.
-    Digest,
-    /// A write for read repair.
-    ReadRepair,
-    /// A page for the scan source with this index.
-    Page(usize),
-    /// A batch of hints, or a page of dirty slices, from the shard with this index on this core.
-    Handoff(usize),
-    /// A request whose response a background task awaits.
-    Task,
-    /// The peer's status.
-    NodeStatus,
-    /// The peer's busiest keys and clients.
-    Top,
-    /// The sizes of the prefixes that have a limit.
-    Sizes,
-    /// The peer's status, for the purge report that it contains. The ticket is the time at which the request was sent.
-    PurgeReport,
-    /// A page or changes for a watch. Such requests may wait for a long time, and count towards no limit of the link.
-    Watch,
-    /// A quorum query: for the peer's newest version, or for a Paxos promise.
-    QuorumQuery,
-    /// A compare-and-set request that the peer is to execute as proposer.
-    Cas,
-    /// A forwarded read that asks whether the peer has taken over from this node as the proposer of a key.
-    SuccessorSearch,
-}
-
 /// A peer's response, in owned form.
 #[derive(Debug)]
 pub(crate) enum PeerResponse {
@@ -219,27 +185,16 @@ pub(crate) enum PeerResponse {
     Lost,
 }
 
-/// What the sender of a request gets back with the response, to find what waits for it.
-#[derive(Clone, Copy)]
-pub(crate) struct RequestTag {
-    pub ticket: u64,
-    pub kind: RequestKind,
-}
-
-impl RequestKind {
-    pub(crate) fn tag(self, ticket: u64) -> RequestTag {
-        RequestTag { ticket, kind: self }
-    }
-
-    /// Returns what the response time of this request measures. Other requests do too variable an amount of work.
-    pub(super) fn measures(self, message: &Message<'_>) -> Option<Measured> {
-        match (self, message) {
-            (RequestKind::Ping, _) => Some(Measured::Ping),
-            (RequestKind::FullRow | RequestKind::Digest, _) => Some(Measured::Read),
-            (RequestKind::Write, _) => Some(Measured::Write),
-            (_, Message::Paxos(PaxosMessage::VersionQuery { .. })) => Some(Measured::Query),
-            _ => None,
+/// Returns what the response time of a request measures. Other requests do too variable an amount of work.
+pub(super) fn measured_by(tag: RequestTag, message: &Message<'_>) -> Option<Measured> {
+    match (tag, message) {
+        (RequestTag::Ping, _) => Some(Measured::Ping),
+        (RequestTag::Coordinator(CoordinatorTag::Read(_, ReadStep::FullRow | ReadStep::Digest)), _) => {
+            Some(Measured::Read)
         }
+        (RequestTag::Coordinator(CoordinatorTag::Write(_)), _) => Some(Measured::Write),
+        (_, Message::Paxos(PaxosMessage::VersionQuery { .. })) => Some(Measured::Query),
+        _ => None,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::quorum::{ChosenQuorums, Required, RequiredAcks, TWO_REPLICAS_ADVICE, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, majority};
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// The slices that lack a quorum under the current placement. They are cached, because finding them examines all.
 #[derive(Default)]

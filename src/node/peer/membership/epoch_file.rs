@@ -19,9 +19,9 @@ use crate::base::{bugs, checksummed};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
+use crate::node::messages::epoch::StreamProgress;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
-use crate::node::shared::epoch_msg::StreamProgress;
 use crate::rt::Rt;
 
 /// Name of the file in the data directory.

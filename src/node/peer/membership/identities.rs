@@ -29,8 +29,8 @@ use super::members_file::FILE;
 use crate::cluster::change::START_EMPTY;
 use crate::cluster::epoch::format_node_id;
 use crate::cluster::ring::Topology;
+use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
 use crate::node::peer::link::peers::Peers;
-use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::rt::mesh::Port;
 
 /// The placeholder identity of a member that was removed from the member list in the settings.

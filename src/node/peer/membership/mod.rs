@@ -50,8 +50,8 @@ use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::mesh::Failure;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 

@@ -29,10 +29,10 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::cluster::bootstrap::{Bootstrap, PendingRows};
 use crate::cluster::failure_detector::{DOWN_AFTER, SUSPECT_AFTER};
+use crate::node::messages::epoch::DrainStep;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::epoch_msg::DrainStep;
 use crate::rt::net::Net;
 
 /// Whether this node may serve clients, as one core sees it.

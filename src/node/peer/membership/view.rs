@@ -10,8 +10,8 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 use crate::cluster::placement::ZoneCoverage;
+use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
-use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::rt::mesh::Port;
 
 impl Membership {

@@ -7,9 +7,9 @@ use super::EpochState;
 use crate::base::checksummed::node_format::set_separator;
 use crate::base::hash::partitioner::Partitioner;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest};
+use crate::node::messages::epoch::EpochMsg;
 use crate::node::peer::membership::epoch_file::update_node_files;
 use crate::node::peer::membership::member_table::Role;
-use crate::node::shared::epoch_msg::EpochMsg;
 
 impl EpochState {
     /// Checks whether to answer a node with the partitioner `theirs`, and adopts that if this node waits to join.

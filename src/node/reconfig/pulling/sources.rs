@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use super::{Interruption, Pulling};
 use crate::base::bugs::{self, Bug};
+use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
@@ -17,7 +18,6 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::reconfig::transfer::{Delay, PAGE_BYTES};
-use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shared::task::Oneshot;
 use crate::wire::protocol::RefusalReason;
 use crate::wire::protocol::moving::{MoveRequest, Pull, ShardOf};

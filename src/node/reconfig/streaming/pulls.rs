@@ -7,14 +7,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Streaming;
+use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::member::NodeId;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::time::{DutyCycle, Instant};
 use crate::cluster::placement::SliceTransfer;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::reconfig::transfer::{PAGE_BYTES, PAGE_ROWS};
-use crate::node::repair::anti_entropy::overlapping_shards;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::task::TRANSFER_DUTY_CYCLE;
 use crate::rt::semaphore::Semaphore;
 use crate::wire::protocol::RefusalReason;

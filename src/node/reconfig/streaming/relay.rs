@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Streaming;
+use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER, PageEnd};
 use crate::base::member::NodeId;
@@ -22,7 +23,6 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::reconfig::transfer::{Delay, PAGE_ROWS};
-use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::shards::Shards;
 use crate::node::shared::task::Oneshot;
 use crate::store::history::transfer::END_POSITION;

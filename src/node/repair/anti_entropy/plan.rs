@@ -1,5 +1,6 @@
 //! Pairs this core's shards with those of the other replicas.
 
+use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 use crate::cluster::anti_entropy::Job;
@@ -41,38 +42,4 @@ pub(super) fn epoch_id(members: &Membership) -> EpochId {
 pub(super) fn peer_shard(members: &Membership, job: Job) -> PeerShard {
     let member = members.peers.member_table.name(job.node).to_owned();
     PeerShard { member, shard: job.shard, shards: members.peers.shards(job.node) }
-}
-
-/// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count`
-/// shards, and the other member has `theirs`. Both divide the same range of hashes evenly.
-pub(crate) fn overlapping_shards(ours: u16, shard_count: u16, theirs: u16) -> std::ops::Range<u16> {
-    let ours = u32::from(ours);
-    let shard_count = u32::from(shard_count);
-    let theirs = u32::from(theirs);
-    let first = ours * theirs / shard_count;
-    let end = ((ours + 1) * theirs).div_ceil(shard_count);
-    first as u16..end as u16
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::hash::partitioner::Partitioner;
-
-    #[test]
-    fn every_key_is_in_one_pair_of_overlapping_shards() {
-        let mut rng = fastrand::Rng::with_seed(4);
-        for _ in 0..2_000 {
-            let shard_count = rng.u16(1..20);
-            let theirs = rng.u16(1..20);
-            let hash = Partitioner::UNGROUPED.hash(&rng.u64(..).to_le_bytes());
-            let pairs = (0..shard_count)
-                .flat_map(|ours| overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard)));
-            let pair = (hash.shard(shard_count), hash.shard(theirs));
-            let holding = pairs.filter(|found| *found == pair).count();
-            assert_eq!(holding, 1, "{shard_count} {theirs} {pair:?}");
-        }
-        assert_eq!(overlapping_shards(1, 4, 4), 1..2);
-        assert_eq!(overlapping_shards(0, 2, 3), 0..2);
-    }
 }

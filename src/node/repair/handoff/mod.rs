@@ -31,15 +31,15 @@ use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
+use crate::node::messages::address::{HandoffTicket, ReplyTo, RequestTag};
+use crate::node::messages::mesh::{PromiseCheck, Reply};
 
 use crate::base::scan::{Page, ScanRange};
 use crate::cluster::hints::{Event, Handoff, HintDecision, Step, WINDOW_BYTES_MAX};
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::PromiseCheck;
 use crate::rt::Rt;
 use crate::wire::protocol::Message;
 
@@ -441,30 +441,21 @@ impl ReplicaRepair {
     ) -> bool {
         let target = self.target_mut((shard_index, node));
         target.sent += 1;
-        let sent = target.sent;
+        let ticket = HandoffTicket { shard_index, sent: target.sent };
         if node == members.config.me {
             let shard = shards.first() + shard_index as u16;
             let rows = rows.iter().map(|row| (shard, *row)).collect();
-            let reply_to = ReplyTo::LocalHints { at: shard_index, sent };
-            return shards.apply_all(rows, PromiseCheck::Ignore, reply_to).is_ok();
+            return shards.apply_all(rows, PromiseCheck::Ignore, ReplyTo::Repair(ticket)).is_ok();
         }
         let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
         let message = Message::Write { rows: rows.into() };
-        let request = RequestKind::Handoff(shard_index).tag(sent);
-        let sent = members.peers.send(node, hash, request, &message);
-        sent.is_ok()
+        members.peers.send(node, hash, RequestTag::Repair(ticket), &message).is_ok()
     }
 
-    /// Handles the result of applying the batch with the number `sent` to the local store.
-    pub(crate) fn on_local_hints_applied(
-        &mut self,
-        shards: &Shards,
-        members: &Membership,
-        (shard_index, sent): (usize, u64),
-        done: bool,
-    ) {
-        let response = if done { PeerResponse::Written } else { PeerResponse::Lost };
-        self.on_handoff_response(shards, (shard_index, members.config.me), sent, &response);
+    /// Handles the result of applying a batch of hints to the local store.
+    pub(crate) fn on_reply(&mut self, shards: &Shards, members: &Membership, ticket: HandoffTicket, reply: &Reply) {
+        let response = if matches!(reply, Reply::Applied(Ok(()))) { PeerResponse::Written } else { PeerResponse::Lost };
+        self.on_peer_response(shards, ticket, members.config.me, &response);
     }
 
     pub(super) fn target_mut(&mut self, (shard_index, node): (usize, NodeId)) -> &mut TargetHandoff {
@@ -489,16 +480,17 @@ impl ReplicaRepair {
         self.drive_handoff(shards, pair, event);
     }
 
-    /// Handles a member's response to the batch or page with the number `sent`.
-    pub(crate) fn on_handoff_response(
+    /// Handles a member's response to a batch or a page.
+    pub(crate) fn on_peer_response(
         &mut self,
         shards: &Shards,
-        pair: (usize, NodeId),
-        sent: u64,
+        ticket: HandoffTicket,
+        node: NodeId,
         response: &PeerResponse,
     ) {
+        let pair = (ticket.shard_index, node);
         let target = self.target_mut(pair);
-        if sent != target.sent || !target.in_flight.awaits_response() {
+        if ticket.sent != target.sent || !target.in_flight.awaits_response() {
             // This response is late, and says nothing about what is in flight now.
             return;
         }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::*;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
+use crate::node::messages::purge::{PurgeReport, Reason};
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::cpu_usage::CpuSamples;
 use crate::node::shared::counters::{Counters, Metric, WorkClass, WriteKind};
-use crate::node::shared::purge_status::{PurgeReport, Reason};
 use crate::rt::usage::CoreTime;
 
 fn status() -> NodeStatus {

@@ -16,7 +16,7 @@ use crate::cluster::transaction::expiry::Moment;
 use crate::cluster::transaction::group::{Group, is_small};
 use crate::cluster::transaction::items::Expected;
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mesh::Failure;
+use crate::node::shared::failure::Failure;
 
 /// What the attempt of a group means for one of its members.
 pub(in crate::node::coordinator::transaction) enum Fate {

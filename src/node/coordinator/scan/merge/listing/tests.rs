@@ -13,7 +13,7 @@ use crate::base::scan::Page;
 use crate::base::scan::Projection;
 use crate::base::version::Version;
 use crate::node::api::response::row_format::RowFormat;
-use crate::node::sources::ScanSource;
+use crate::node::core::sources::ScanSource;
 
 /// The version of each key, and whether the key has a value.
 type Replica = BTreeMap<Vec<u8>, (u64, bool)>;

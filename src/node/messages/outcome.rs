@@ -1,15 +1,14 @@
-//! Pure. The outcomes of client requests, and the reasons for rejecting one before it starts. `node::api` encodes them
-//! as HTTP responses.
+//! Pure. The outcomes of client requests. `node::api` encodes them as HTTP responses.
 
+use super::mesh::{ChangeResult, Reply};
+use super::status::{NodeStatus, StatusPurpose};
 use crate::base::condition::proposal::Verdict;
 use crate::base::condition::transaction::{Declined, TransactionResult};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
-use crate::node::admin::status::{NodeStatus, StatusPurpose};
-use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::backup_files::BackupResult;
 use crate::node::shared::counters::WriteKind;
-use crate::node::shared::mesh::{ChangeResult, Failure};
+use crate::node::shared::failure::Failure;
 
 /// The outcome of a request that had to wait.
 #[derive(Debug)]
@@ -81,22 +80,19 @@ pub(crate) struct PartialBatch {
     pub failure: Failure,
 }
 
-/// The reason for rejecting a request before it starts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Denied {
-    /// The consistency level cannot be met with this replication factor.
-    Level { replication_factor: u16 },
-    /// A conditional write asked for fewer replicas than `least`, which is a majority.
-    Minority { least: u16 },
-    /// A conditional write asked for `local_quorum`.
-    LocalCondition,
-    /// The request asked for `local_quorum`, and this node has no zone.
-    NoZone,
-    /// This node may not serve requests at present. `write` is true if the request was a write.
-    NotServing { why: NotServing, write: bool },
-}
-
 impl Outcome {
+    /// Converts the reply to an operator's request. Returns `None` for a reply of any other kind.
+    pub(crate) fn for_operator(reply: Reply) -> Option<Outcome> {
+        match reply {
+            Reply::Json(json) => Some(Outcome::Json(json)),
+            Reply::Top(top) => Some(top.map_or_else(Outcome::Failed, |top| Outcome::Json(top.to_json()))),
+            Reply::Compaction(status) => Some(Outcome::Json(format!("{}\n", serde_json::json!(status)))),
+            Reply::Backup(report) => Some(Outcome::Backup(report)),
+            Reply::Changed(changed) => Some(Outcome::Changed(changed)),
+            _ => None,
+        }
+    }
+
     /// The length of the values in this outcome.
     pub(crate) fn value_bytes(&self) -> usize {
         match self {

@@ -1,16 +1,31 @@
 //! Decides whether this node takes a request, and how many replicas its consistency level requires.
 
-use super::outcome::Denied;
 use super::replicas::Replicas;
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::majority;
 use crate::cluster::quorum::{Required, RequiredAcks};
 use crate::node::peer::membership::Membership;
+use crate::node::peer::membership::serving_state::NotServing;
 
 /// The checks that a request passes before it starts.
 #[derive(Clone, Copy)]
 pub(crate) struct Admission<'a> {
-    pub(super) replicas: Replicas<'a>,
+    pub(crate) replicas: Replicas<'a>,
+}
+
+/// The reason for rejecting a request before it starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Denied {
+    /// The consistency level cannot be met with this replication factor.
+    Level { replication_factor: u16 },
+    /// A conditional write asked for fewer replicas than `least`, which is a majority.
+    Minority { least: u16 },
+    /// A conditional write asked for `local_quorum`.
+    LocalCondition,
+    /// The request asked for `local_quorum`, and this node has no zone.
+    NoZone,
+    /// This node may not serve requests at present. `write` is true if the request was a write.
+    NotServing { why: NotServing, write: bool },
 }
 
 /// The strictest named levels that reads and plain writes meet if they ask for none.

@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-use super::mailbox::RequestId;
-use super::spares::Reusable;
+use super::address::RequestId;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, MESH_BATCH_KEYS_MAX, REUSED_VALUE_BYTES_MAX,
@@ -15,6 +14,7 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::rows::Rows;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
+use crate::node::shared::spares::Reusable;
 use crate::rt::net::Token;
 
 /// Fills the place of an entry in [`Rows`] where there is none.
@@ -39,14 +39,14 @@ pub(crate) struct Requests {
 
 /// One request of a batch.
 pub(crate) struct Request {
-    pub kind: RequestKind,
+    pub kind: Batched,
     /// The indexes of its rows in [`Requests::rows`].
     rows: Range<usize>,
 }
 
 /// What the receiver of a [`Request`] is to coordinate.
 #[derive(Clone, Copy)]
-pub(crate) enum RequestKind {
+pub(crate) enum Batched {
     /// The read of one key. Its answer names the client, so the sender keeps no record of it.
     Read { client: RequestId, hash: PlacementHash, needed: Required, after: Version, is_memory_only: bool },
     /// A plain write, like `CoreRequest::Write`. Its reply carries the sender's ticket.
@@ -71,7 +71,7 @@ impl RequestBatch {
         if self.waiters.last() == Some(&read.token) {
             return false;
         }
-        let Some(Request { kind: RequestKind::Read { client, .. }, .. }) = self.requests.list.last() else {
+        let Some(Request { kind: Batched::Read { client, .. }, .. }) = self.requests.list.last() else {
             return false;
         };
         let is_last = client.token == read.token && client.seq == read.seq;
@@ -90,7 +90,7 @@ impl Requests {
     }
 
     #[inline(always)] // Saves a copy of the request.
-    pub(crate) fn push_read(&mut self, kind: RequestKind, key: &[u8]) {
+    pub(crate) fn push_read(&mut self, kind: Batched, key: &[u8]) {
         let first = self.rows.len();
         self.rows.push(Row { key, entry: NO_ENTRY });
         self.list.push(Request { kind, rows: first..first + 1 });
@@ -104,7 +104,7 @@ impl Requests {
     }
 
     #[inline]
-    pub(crate) fn push_write(&mut self, kind: RequestKind, rows: &[Row<'_>]) {
+    pub(crate) fn push_write(&mut self, kind: Batched, rows: &[Row<'_>]) {
         let first = self.rows.len();
         for row in rows {
             self.rows.push(*row);
@@ -140,7 +140,7 @@ impl Requests {
 
 impl Request {
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.kind, RequestKind::Read { .. })
+        matches!(self.kind, Batched::Read { .. })
     }
 }
 

@@ -10,16 +10,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::backup_files::{BackupRequest, BackupResult};
-use super::cluster_view::{ClusterView, Connectivity, RollbackState};
-use super::counters::Snapshot;
-use super::epoch_msg::EpochMsg;
-use super::mailbox::RequestId;
+use super::address::RequestId;
+use super::epoch::EpochMsg;
 use super::opened_shards::OpenedShards;
-use super::prefix_usage::SizeMessage;
-use super::purge_status::PurgeMessage;
+use super::purge::PurgeMessage;
 use super::request_batch::RequestBatch;
-use super::send_buffer::SendBuffer;
 use super::top::Top;
 use super::waits::Waits;
 use crate::base::bugs;
@@ -39,14 +34,20 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
+use crate::node::shared::backup_files::{BackupRequest, BackupResult};
+use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
+use crate::node::shared::counters::Snapshot;
+use crate::node::shared::failure::Failure;
+use crate::node::shared::prefix_usage::PrefixUsage;
+use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
 use crate::rt::stop::Stop;
+use crate::store::Store;
 use crate::store::compaction::manual::CompactionStatus;
-use crate::store::completions::WriteFailure;
-use crate::store::{Store, WriteRejected};
+use crate::store::sizes::SliceSizes;
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
 use crate::wire::hello::Purpose;
 use crate::wire::protocol::moving::{MoveRequest, PullStatus};
@@ -95,8 +96,7 @@ pub(crate) enum MsgKind {
     Sizes(SizeMessage),
     /// Several transactions are writing the key with this fingerprint.
     PopularKey(u64),
-    /// An operator has requested a full anti-entropy pass.
-    BeginFullPass,
+
     /// The sender's current view of the cluster.
     ViewChanged(ClusterView),
     /// A message about a change of epoch.
@@ -141,6 +141,8 @@ pub(crate) enum CoreRequest {
     CheckEpoch(u64),
     /// Serve a request of a member that sends or pulls rows.
     Move(Box<MoveRequest>),
+    /// Begin a full anti-entropy pass.
+    BeginFullPass,
     /// Execute a backup operation.
     Backup(Box<BackupRequest>),
 }
@@ -285,116 +287,28 @@ pub(crate) enum Reply {
     Displaced(Result<Box<DisplacedPage>, Failure>),
     PullStatus(Result<PullStatus, Failure>),
     Snapshot(Box<Snapshot>),
-    Top(Box<Top>),
+    Top(Result<Box<Top>, Failure>),
     /// The status of this node for a peer, or of the cluster for a client.
     Json(String),
     /// The response to a membership RPC, or `None` if the request is to be refused.
     EpochRpc(Option<Vec<u8>>),
     Changed(Box<ChangeResult>),
     Backup(Box<BackupResult>),
+    /// Whether a core holds its transactions for a backup, and has aborted the pending ones if it was asked to.
+    TransactionsHeld(Result<(), Failure>),
     Compaction(Box<CompactionStatus>),
+    /// Whether all nodes are still in the epoch of [`CoreRequest::CheckEpoch`].
+    EpochChecked {
+        is_current: bool,
+    },
+    /// What the recipient has waited for is over: a delay, or the earlier writes to a log.
+    Woken,
     /// The memory for a large request, or `None` if none became free in time.
     Memory(Option<Grant>),
 }
 
 /// The result of a request for a membership change: whether a new epoch was decided, and the plan as JSON.
 pub(crate) type ChangeResult = Result<(bool, String), change::ChangeError>;
-
-/// Why a request for data failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// A queue is full; nothing happened. The client may try again soon.
-    Busy,
-    /// The disk is full or failing, so there is no space for the write; nothing happened. Reads continue.
-    Full(FreeSpace),
-    /// The store is closing or its log has failed; nothing happened.
-    Closed,
-    /// The log failed during the write, which may or may not be present after a restart.
-    Unknown,
-    /// The log failed before a transaction could commit, so it has no effect. The shard may recover.
-    LogFailed,
-    /// Too few replicas are alive; the write was not even sent.
-    NotApplied { alive: u16, needed: u16 },
-    /// Too few replicas have confirmed the write in time; it may still appear.
-    Uncertain { acks: u16, needed: u16 },
-    /// Too few replicas can be read or, if `alive` is sufficient, too few of them can store the newest value.
-    Unavailable { alive: u16, needed: u16 },
-    /// Too few replicas answered the read in time.
-    TimedOut { answered: u16, needed: u16 },
-    /// The request needs a majority in this node's zone, which has no replica of the key. Nothing happened.
-    NoLocalReplica,
-    /// Like `NoLocalReplica`, while a membership change is bringing replicas into the zone.
-    ZoneFilling,
-    /// No readable replica has a version as new as the one that the client has seen.
-    Stale,
-    /// The history of too many replicas is complete only since this later time, which may be `NEVER`.
-    NoHistory { since_ms: u64 },
-    /// A read of the past has met a key whose version is beyond the clock's horizon.
-    FutureVersion,
-    /// A peer was lost in the middle of a scan.
-    Lost,
-    /// Data is corrupt or unreadable. This must never be reported as "not found".
-    Unreadable,
-    /// The shard is closed because the file named in the text is corrupt. Nothing happened.
-    Damaged(&'static str),
-    /// The request needs the record of a transaction, and too few of the members in this list are alive. Nothing
-    /// happened.
-    RecordUnreachable(&'static str),
-    /// This member has not answered a step of a transaction, which may or may not take effect.
-    Unanswered(&'static str),
-    /// A transaction was aborted for that reason; nothing happened.
-    MemberSilent(&'static str),
-    /// Too many conditional writes compete for this key; nothing happened.
-    Contended,
-    /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
-    Undecided,
-    /// The replica has promised this ballot, so the row that it holds or has just stored does not count. Never reported
-    /// to clients.
-    Preempted(Version),
-}
-
-/// The free space of a disk that rejects puts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FreeSpace {
-    Bytes(u64),
-    /// Not even deletions have room.
-    Exhausted,
-    /// There are free bytes, but no file can be created.
-    NoInodes,
-    /// The file system takes no writes, however much of it is free.
-    ReadOnly,
-    /// The free space is not known, for example because the disk is another member's.
-    Unknown,
-}
-
-impl Failure {
-    /// Whether a write that failed in this way may have been applied nevertheless.
-    pub(crate) fn may_have_applied(self) -> bool {
-        matches!(
-            self,
-            Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Unanswered(_) | Failure::Lost
-        )
-    }
-}
-
-impl From<WriteRejected> for Failure {
-    fn from(refused: WriteRejected) -> Failure {
-        match refused {
-            WriteRejected::Busy => Failure::Busy,
-            WriteRejected::Full => Failure::Full(FreeSpace::Unknown),
-            WriteRejected::Closed => Failure::Closed,
-        }
-    }
-}
-
-impl From<WriteFailure> for Failure {
-    fn from(failed: WriteFailure) -> Failure {
-        match failed {
-            WriteFailure::Unknown => Failure::Unknown,
-            WriteFailure::Full => Failure::Full(FreeSpace::Unknown),
-        }
-    }
-}
 
 /// A peer's anti-entropy request for one key range, as the core that owns the shard receives it.
 #[derive(Clone, Debug)]
@@ -471,4 +385,12 @@ pub(crate) fn broadcast(rt: &Rt, port: &mut Port<Msg>, kind: impl Fn() -> MsgKin
         port.send(core, Msg(kind()));
     }
     port.ship();
+}
+
+/// What the cores tell each other about the prefixes that have a size limit.
+pub(crate) enum SizeMessage {
+    /// To core 0: the sizes that have changed in the sender's shards.
+    Changed(Vec<(String, SliceSizes)>),
+    /// From core 0: the prefixes that are beyond their limits.
+    Exceeded(Vec<PrefixUsage>),
 }

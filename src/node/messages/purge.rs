@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::repair_status::PassProblem;
 use crate::base::limits::PURGE_MEMBERS_NAMED_MAX;
 use crate::base::time::show_time;
 use crate::cluster::purge::{Pass, Watermarks};
+use crate::node::shared::repair_status::PassProblem;
 
 /// The purge state that core 0 has decided. Other cores have the default, which allows no purging, until they receive
 /// it.

@@ -1,15 +1,15 @@
 //! The sources from which scans and watches read pages of rows. A source is one shard of one node.
 
-pub(super) mod planner;
+pub(crate) mod planner;
 
 use std::ops::Range;
 
-use super::peer::membership::Membership;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::cluster::scan_plan;
+use crate::node::peer::membership::Membership;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::scan::{Scan, ScanOptions};
 
@@ -31,13 +31,13 @@ fn shards_to_read(shards: u16, only: Option<PlacementHash>) -> Range<u16> {
 }
 
 /// The sources of a standalone node: all of its shards, or that of `only`.
-pub(super) fn standalone_sources(shards: u16, only: Option<PlacementHash>) -> Vec<ScanSource> {
+pub(crate) fn standalone_sources(shards: u16, only: Option<PlacementHash>) -> Vec<ScanSource> {
     let source = |shard| ScanSource { node: None, shard, shards, slices: None };
     shards_to_read(shards, only).map(source).collect()
 }
 
 /// Expands a scan plan into one source for each shard of each node, or for the shard of `only`.
-pub(super) fn sources_of_plan(
+pub(crate) fn sources_of_plan(
     members: &Membership,
     local_shards: u16,
     plan: &[scan_plan::NodeSlices],
@@ -54,7 +54,7 @@ pub(super) fn sources_of_plan(
 }
 
 /// The message that asks a peer for one page of its shard.
-pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
+pub(crate) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
     Message::Scan(Scan {
         shard,
         rows_max: rows_max as u32,

@@ -12,10 +12,11 @@ use crate::base::record::Row;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::messages::mesh::PromiseCheck;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::mesh::{Failure, FreeSpace, PromiseCheck};
+use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::store::Store;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::paxos::PaxosMessage;
@@ -25,12 +26,12 @@ use crate::wire::small_list::SmallList;
 #[derive(Clone, Copy)]
 pub(crate) struct Replicas<'a> {
     /// `None` on a standalone node.
-    pub(super) members: Option<&'a Membership>,
+    pub(crate) members: Option<&'a Membership>,
 }
 
 impl Replicas<'_> {
     /// The replication factor N.
-    pub(super) fn replication_factor(self) -> u16 {
+    pub(crate) fn replication_factor(self) -> u16 {
         self.members.map_or(1, Membership::replication_factor)
     }
 
@@ -63,26 +64,26 @@ impl Replicas<'_> {
     }
 
     /// Returns the round trip to each other member, without any queue.
-    pub(super) fn base_round_trips(self) -> impl Iterator<Item = Duration> {
+    pub(crate) fn base_round_trips(self) -> impl Iterator<Item = Duration> {
         self.members.into_iter().flat_map(|members| members.peers.base_round_trips())
     }
 
     /// True if this node may write rows of its own accord.
-    pub(super) fn may_propose(self) -> bool {
+    pub(crate) fn may_propose(self) -> bool {
         self.members.is_none_or(Membership::may_propose)
     }
 
-    pub(super) fn me(self) -> Option<NodeId> {
+    pub(crate) fn me(self) -> Option<NodeId> {
         Some(self.members?.config.me)
     }
 
-    pub(super) fn is_me(self, node: NodeId) -> bool {
+    pub(crate) fn is_me(self, node: NodeId) -> bool {
         self.me() == Some(node)
     }
 
     /// True if this node is a replica of one of this core's keys, and is not waiting for rows that may include it.
     #[inline]
-    pub(super) fn is_complete_replica(self, shards: &Shards, hash: PlacementHash) -> bool {
+    pub(crate) fn is_complete_replica(self, shards: &Shards, hash: PlacementHash) -> bool {
         let Some(members) = self.members else {
             return true;
         };
@@ -92,31 +93,31 @@ impl Replicas<'_> {
             && shards.has_rows(hash.shard(shards.owners.shards()))
     }
 
-    pub(super) fn epoch(self) -> u64 {
+    pub(crate) fn epoch(self) -> u64 {
         self.members.map_or(0, |members| members.placement.number)
     }
 
     /// The current replica placement, or `None` on a standalone node. While a request holds the returned reference, the
     /// epoch watermark of this core's links does not advance past that epoch.
-    pub(super) fn placement(self) -> Option<Rc<Placement>> {
+    pub(crate) fn placement(self) -> Option<Rc<Placement>> {
         Some(Rc::clone(&self.members?.placement))
     }
 
     /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
     /// heard from this node yet.
-    pub(super) fn has_just_started(self) -> bool {
+    pub(crate) fn has_just_started(self) -> bool {
         self.members.is_some_and(|members| members.peers.has_just_started())
     }
 
     /// The replicas of a key with their current states, this node first. Empty on a standalone node.
-    pub(super) fn targets(self, hash: PlacementHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
+    pub(crate) fn targets(self, hash: PlacementHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
         let slice = hash.slice();
         let count = self.members.map_or(0, |members| members.targets(slice, out));
         &out[..count]
     }
 
     /// The replicas of a key as a sort key.
-    pub(super) fn signature(self, hash: PlacementHash) -> [u32; REPLICAS_MAX] {
+    pub(crate) fn signature(self, hash: PlacementHash) -> [u32; REPLICAS_MAX] {
         let slice = hash.slice();
         let signature = self.members.map(|members| members.placement.replica_signature(slice));
         signature.unwrap_or_default()
@@ -134,7 +135,7 @@ impl Replicas<'_> {
     }
 
     /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
-    pub(super) fn promise_check_for(self, needed: Required) -> PromiseCheck {
+    pub(crate) fn promise_check_for(self, needed: Required) -> PromiseCheck {
         if self.members.is_some() && needed.is_majority() { PromiseCheck::Enforce } else { PromiseCheck::Ignore }
     }
 
@@ -149,12 +150,12 @@ impl Replicas<'_> {
     }
 
     /// The failure of a request that finds no replica in this node's zone.
-    pub(super) fn missing_local_replica(self) -> Failure {
+    pub(crate) fn missing_local_replica(self) -> Failure {
         self.members.map_or(Failure::Closed, Membership::missing_local_replica)
     }
 
     /// The quorum of a Paxos round.
-    pub(super) fn paxos_quorum(self, needed: Needed) -> Required {
+    pub(crate) fn paxos_quorum(self, needed: Needed) -> Required {
         let majority = RequiredAcks::majority(self.replication_factor());
         Required::Global(match needed {
             Needed::Majority => majority,
@@ -163,7 +164,7 @@ impl Replicas<'_> {
     }
 
     /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
-    pub(super) fn check_quorum_alive(self, hash: PlacementHash, needed: Required) -> Result<(), Failure> {
+    pub(crate) fn check_quorum_alive(self, hash: PlacementHash, needed: Required) -> Result<(), Failure> {
         let Some(members) = self.members else {
             return Ok(());
         };
@@ -181,7 +182,7 @@ impl Replicas<'_> {
     /// room. `added` yields the hashes of the keys that get new values, and `store` is their local shard. A replica
     /// counts as having room unless it is known to have none.
     #[inline]
-    pub(super) fn check_room(
+    pub(crate) fn check_room(
         self,
         store: Option<&Rc<Store>>,
         quorum: Quorum,
@@ -217,7 +218,7 @@ impl Replicas<'_> {
 
 /// Builds the write message for a replica.
 #[inline]
-pub(super) fn write_message(rows: SmallList<Row<'_>>, promise_check: PromiseCheck) -> Message<'_> {
+pub(crate) fn write_message(rows: SmallList<Row<'_>>, promise_check: PromiseCheck) -> Message<'_> {
     if promise_check == PromiseCheck::Ignore {
         Message::Write { rows }
     } else {
@@ -227,7 +228,7 @@ pub(super) fn write_message(rows: SmallList<Row<'_>>, promise_check: PromiseChec
 
 /// Fails with `Failure::NotApplied` if too few of the targets are reachable for their quorum.
 #[inline]
-pub(super) fn check_alive(quorum: Quorum, targets: &[Target]) -> Result<(), Failure> {
+pub(crate) fn check_alive(quorum: Quorum, targets: &[Target]) -> Result<(), Failure> {
     match quorum.progress(mask_of(targets, |target| target.state != PeerState::Down)) {
         (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
         _ => Ok(()),

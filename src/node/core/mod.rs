@@ -1,0 +1,179 @@
+//! What every part of a core needs: the shards, the members, the timers and the outbox.
+//!
+//! `node::router` owns one [`Core`], and lends it to a part for each call. A part can thus reach its own state and the
+//! `Core`, and nothing else. What it needs from another part, it leaves in the [`Outbox`].
+//!
+//! - `replicas` describes the replicas of keys, and `admission` says how many of them a request needs.
+//! - `sources` chooses the shards and replicas from which scans and watches read.
+
+pub(super) mod admission;
+pub(super) mod outbox;
+pub(super) mod replicas;
+pub(super) mod sources;
+pub(super) mod timers;
+
+use self::admission::Admission;
+use self::outbox::{Handover, Outbox};
+use self::replicas::Replicas;
+use self::sources::planner::SourcePlanner;
+use self::timers::Timers;
+use super::messages::address::{ReplyTo, RequestTag, Timer};
+use super::messages::epoch::DrainStep;
+use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply};
+use super::messages::outcome::Outcome;
+use super::peer::clock_bound::ClockWriter;
+use super::peer::link::peers::NotSent;
+use super::peer::membership::Membership;
+use super::reconfig::Reconfig;
+use super::repair::ReplicaRepair;
+use super::shards::Shards;
+use super::shared::counters::Metric;
+use crate::base::hash::partitioner::PlacementHash;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+use crate::wire::protocol::Message;
+
+/// The state of one core that all its parts use.
+pub(crate) struct Core {
+    pub shards: Shards,
+    /// `None` on a standalone node.
+    pub cluster: Option<Box<ClusterState>>,
+    pub planner: SourcePlanner,
+    pub timers: Timers,
+    pub outbox: Outbox,
+}
+
+/// What a core knows of the members of its cluster.
+pub(crate) struct ClusterState {
+    pub members: Membership,
+    pub clock_writer: ClockWriter,
+    pub repair: ReplicaRepair,
+    pub reconfig: Reconfig,
+}
+
+impl Core {
+    pub(crate) fn new(shards: Shards, cluster: Option<Box<ClusterState>>) -> Core {
+        Core {
+            shards,
+            cluster,
+            planner: SourcePlanner::default(),
+            timers: Timers::default(),
+            outbox: Outbox::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn now(&self) -> Instant {
+        self.shards.rt.now()
+    }
+
+    /// Returns `None` on a standalone node.
+    #[inline]
+    pub(crate) fn members(&self) -> Option<&Membership> {
+        self.cluster.as_ref().map(|cluster| &cluster.members)
+    }
+
+    #[inline]
+    pub(crate) fn replicas(&self) -> Replicas<'_> {
+        Replicas { members: self.members() }
+    }
+
+    #[inline]
+    pub(crate) fn admission(&self) -> Admission<'_> {
+        Admission { replicas: self.replicas() }
+    }
+
+    /// Returns the current step if this node is being drained in order to leave the cluster.
+    #[inline]
+    pub(crate) fn drain_step(&self) -> Option<DrainStep> {
+        self.members()?.serving.drain_step
+    }
+
+    /// Queues a request for another member. A caller that has just read the clock passes `now`, to save a reading.
+    #[inline]
+    pub(crate) fn send(
+        &mut self,
+        now: Option<Instant>,
+        node: NodeId,
+        hash: Option<PlacementHash>,
+        tag: RequestTag,
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        let now = now.unwrap_or_else(|| self.now());
+        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.members.peers;
+        peers.send_at(now, node, hash, tag, message)
+    }
+
+    /// Passes a request to the part that serves it on core number `to`, which may be this core.
+    pub(crate) fn request(&mut self, to: usize, reply_to: ReplyTo, request: CoreRequest) {
+        if to == self.shards.rt.core() {
+            self.outbox.handovers.push_back(Handover::Request(reply_to, request));
+        } else {
+            self.shards.send_request(to, reply_to, request);
+        }
+    }
+
+    /// Sends a reply to a connection, another core or a member. One for a part of this core is queued for the router.
+    pub(crate) fn reply(&mut self, reply_to: ReplyTo, reply: Reply) {
+        self.outbox.has_replied = true;
+        match (reply_to, reply) {
+            (ReplyTo::Core { core, ticket }, reply) => self.shards.send_reply(core, ticket, reply),
+            (ReplyTo::CoreClient { core, client }, reply) => {
+                self.shards.port.send(core, Msg(MsgKind::ReadReply { client, reply }));
+            }
+            (ReplyTo::Peer(request), reply) => self.outbox.peer_replies.push((request, false, reply)),
+            (ReplyTo::PeerDigest(request), reply) => self.outbox.peer_replies.push((request, true, reply)),
+            (ReplyTo::Task(ticket), reply) => self.shards.task_requests.finish(ticket, reply),
+            (ReplyTo::Discard, _) => {}
+            (ReplyTo::Body(token), Reply::Memory(grant)) => self.outbox.admitted.push((token, grant)),
+            (ReplyTo::Body(_), _) => self.on_mismatched_reply(reply_to),
+            (ReplyTo::Operator(request_id), reply) => match Outcome::for_operator(reply) {
+                Some(outcome) => self.outbox.outcomes.push((request_id, outcome)),
+                None => self.on_mismatched_reply(reply_to),
+            },
+            (
+                ReplyTo::Coordinator(_)
+                | ReplyTo::Admin(_)
+                | ReplyTo::Watch(_)
+                | ReplyTo::Repair(_)
+                | ReplyTo::Gather(_),
+                reply,
+            ) => self.shards.reply_soon(reply_to, reply),
+        }
+    }
+
+    /// Handles a reply of a kind that its recipient never asks for. That is a bug, which leaves a request unanswered.
+    #[cold]
+    pub(crate) fn on_mismatched_reply(&self, reply_to: ReplyTo) {
+        let line = format!("internal error: {reply_to:?} got a reply of the wrong kind; please report this");
+        self.shards.logger.warn_once_a_minute("reply of the wrong kind", &line);
+        debug_assert!(false, "{line}");
+    }
+
+    /// Sets the deadline of a request to `NETWORK_TIMEOUT` after `now`.
+    #[inline]
+    pub(crate) fn set_deadline(&mut self, timer: Timer, now: Instant) {
+        if let Some(cluster) = &self.cluster {
+            self.timers.deadlines.push_back((now + cluster.members.config.timeout, timer));
+        }
+    }
+
+    /// Like [`Core::set_deadline`], and also schedules a hedged request for when the replicas `asked` are late.
+    pub(crate) fn set_hedged_deadline(&mut self, timer: Timer, now: Instant, asked: impl Iterator<Item = NodeId>) {
+        let Some(cluster) = &mut self.cluster else {
+            return;
+        };
+        let members = &mut cluster.members;
+        self.timers.deadlines.push_back((now + members.config.timeout, timer));
+        let delay = members.peers.latencies.start_request(asked);
+        self.timers.schedule_hedge(now + delay.min(members.config.hedge_delay_max()), timer);
+    }
+
+    /// Counts a hedged request that has been sent.
+    pub(crate) fn count_hedge(&mut self) {
+        self.shards.counters.count(Metric::Hedges);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.members.peers.latencies.on_hedge();
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Connects the parts of a core, which do not know each other.
+//!
+//! The [`Router`] owns them and the [`Core`] that it lends to them. It is the only place that matches on the owner of a
+//! request, a reply or a response. Each owner then matches on its own tickets.
+
+use std::task::{Context, Poll};
+
+use super::admin::Admin;
+use super::coordinator::Coordinator;
+use super::coordinator::write::WriteRequest;
+use super::core::outbox::Handover;
+use super::core::{ClusterState, Core};
+use super::messages::address::{ReplyTo, RequestTag};
+use super::messages::mesh::{CoreRequest, Reply};
+use super::peer::link::peers::ReceivedResponse;
+use super::repair::RepairParts;
+use super::watch::Watches;
+use crate::base::limits::LOOP_ITERATION_BUDGET;
+use crate::base::slices::Slices;
+use crate::base::time::Instant;
+
+/// The parts of one core.
+pub(crate) struct Router {
+    pub core: Core,
+    pub coordinator: Coordinator,
+    pub admin: Admin,
+    pub watches: Watches,
+}
+
+impl Router {
+    /// Passes a request to the part that serves it.
+    pub(crate) fn on_request(&mut self, reply_to: ReplyTo, request: CoreRequest) {
+        let Router { core, coordinator, admin, .. } = self;
+        match request {
+            CoreRequest::Write { shard, rows, needed, epoch } => {
+                let write = WriteRequest::new(core.shards.partitioner(), reply_to, shard, rows, needed, epoch);
+                coordinator.coordinate_write(core, write);
+            }
+            CoreRequest::Cas(cas) => coordinator.start_cas(core, reply_to, *cas),
+            CoreRequest::DirectRead(read) => coordinator.read_directly(core, reply_to, *read),
+            CoreRequest::Transaction(request, popular) => {
+                coordinator.queue_transaction(core, reply_to, *request, popular.into());
+            }
+            CoreRequest::Local(request) => core.shards.serve(reply_to, request),
+            CoreRequest::Backup(request) => {
+                let unsent = core
+                    .cluster
+                    .as_ref()
+                    .map_or(Slices::NONE, |cluster| cluster.repair.unsent_slices(&cluster.members));
+                admin.backups.execute(core, reply_to, *request, unsent);
+            }
+            CoreRequest::ClusterStatus => admin.query_cluster_status(core, reply_to),
+            CoreRequest::Top => admin.top.answer_core(core, reply_to),
+            CoreRequest::Sizes(slices) => admin.sizes.answer(core, reply_to, slices),
+            CoreRequest::Snapshot => {
+                core.reply(reply_to, Reply::Snapshot(Box::new(super::admin::node_status::snapshot(core))))
+            }
+            CoreRequest::Change(change) => {
+                let cluster = core.cluster.as_ref().expect("only a member is asked for a change");
+                cluster.reconfig.request_change(&core.shards, reply_to, change.map(|change| *change));
+            }
+            CoreRequest::BeginFullPass => {
+                core.cluster.as_mut().expect("only a member has anti-entropy").repair.begin_full_pass(&core.shards);
+                core.reply(reply_to, Reply::Woken);
+            }
+            CoreRequest::CheckEpoch(number) => Coordinator::check_epoch(core, reply_to, number),
+            CoreRequest::Move(request) => {
+                let cluster = core.cluster.as_ref().expect("only a member gets requests from peers");
+                cluster.reconfig.serve_move(&mut core.shards, reply_to, request);
+            }
+        }
+    }
+
+    /// Passes a reply from a log, a task or another core to its owner.
+    pub(crate) fn on_reply(&mut self, reply_to: ReplyTo, reply: Reply) {
+        let core = &mut self.core;
+        core.outbox.has_replied = true;
+        match reply_to {
+            ReplyTo::Coordinator(ticket) => self.coordinator.on_reply(core, ticket, reply),
+            ReplyTo::Admin(ticket) => self.admin.on_reply(core, ticket, reply),
+            ReplyTo::Watch(ticket) => self.watches.on_reply(core, ticket, reply),
+            ReplyTo::Repair(ticket) => {
+                if let Some(cluster) = &mut core.cluster {
+                    cluster.repair.on_reply(&core.shards, &cluster.members, ticket, &reply);
+                }
+            }
+            ReplyTo::Gather(ticket) => {
+                if let Some((reply_to, reply)) = core.shards.on_gather_reply(ticket, reply) {
+                    self.on_reply(reply_to, reply);
+                }
+            }
+            _ => core.reply(reply_to, reply),
+        }
+    }
+
+    /// Handles the reply of core number `from` to the request with this ticket.
+    pub(crate) fn on_core_reply(&mut self, from: usize, ticket: u64, reply: Reply) {
+        if let Some((reply_to, reply)) = self.core.shards.on_reply(from, ticket, reply) {
+            self.on_reply(reply_to, reply);
+        }
+    }
+
+    /// Passes the responses of other members to their owners. Returns true if there were any.
+    pub(crate) fn deliver_peer_responses(&mut self) -> bool {
+        let core = &mut self.core;
+        let mut worked = false;
+        while let Some(cluster) = &mut core.cluster
+            && let Some(ReceivedResponse { tag, node, response }) = cluster.members.peers.next_response()
+        {
+            worked = true;
+            match tag {
+                RequestTag::Coordinator(tag) => self.coordinator.on_peer_response(core, tag, node, response),
+                RequestTag::Admin(tag) => self.admin.on_peer_response(core, tag, node, response),
+                RequestTag::Watch(ticket) => self.watches.on_peer_response(core, ticket, response),
+                RequestTag::Repair(ticket) => cluster.repair.on_peer_response(&core.shards, ticket, node, &response),
+                RequestTag::Task(ticket) => cluster.members.peers.task_requests.finish(ticket, response),
+                RequestTag::PurgeReport(asked_at) => {
+                    if let Some(controller) = &mut cluster.repair.purging.controller {
+                        controller.on_report(node, asked_at, &response);
+                    }
+                }
+                RequestTag::Ping => {}
+            }
+        }
+        worked
+    }
+
+    /// Passes on what the parts have left for each other.
+    #[inline]
+    pub(crate) fn deliver_handovers(&mut self) {
+        while let Some(handover) = self.core.outbox.handovers.pop_front() {
+            self.deliver(handover);
+        }
+    }
+
+    #[inline(never)]
+    fn deliver(&mut self, handover: Handover) {
+        match handover {
+            Handover::Request(reply_to, request) => self.on_request(reply_to, request),
+            Handover::HoldTransactions { until, aborts, ticket } => {
+                let transactions = &mut self.coordinator.transactions;
+                transactions.hold_until(until);
+                let reply = move |core: &mut Core, result| core.reply(ticket.into(), Reply::TransactionsHeld(result));
+                if aborts {
+                    transactions.abort_pending(&self.core.shards, reply);
+                } else {
+                    reply(&mut self.core, Ok(()));
+                }
+            }
+        }
+    }
+
+    /// Runs the calls of transactions and repair, delivers the replies of tasks, and returns the number of all these.
+    /// Each may be a page with a row of 8 MiB, so after `LOOP_ITERATION_BUDGET` the rest is left for the next loop
+    /// iteration.
+    pub(crate) fn deliver_task_results(&mut self) -> usize {
+        self.deliver_handovers();
+        let calls = self.coordinator.run_transaction_calls(&mut self.core);
+        // Results that arrive during this call wait too, so that the call always ends.
+        let replies = self.core.shards.task_reply_count();
+        let repair_calls = self.core.cluster.as_ref().map_or(0, |cluster| cluster.repair.calls.queue.len());
+        if replies + repair_calls == 0 {
+            return calls;
+        }
+        let deadline = self.core.now() + LOOP_ITERATION_BUDGET;
+        let mut taken = 0;
+        while taken < replies + repair_calls {
+            if taken < replies
+                && let Some((reply_to, reply)) = self.core.shards.next_task_reply()
+            {
+                self.on_reply(reply_to, reply);
+            } else if let Some(cluster) = &mut self.core.cluster
+                && let Some(call) = cluster.repair.calls.queue.pop()
+            {
+                let ClusterState { members, repair, .. } = &mut **cluster;
+                call(&mut RepairParts { repair, shards: &mut self.core.shards, members });
+            }
+            taken += 1;
+            if self.core.now() >= deadline {
+                break;
+            }
+        }
+        calls + taken
+    }
+
+    /// Reads the wall clock, and passes the current clock skew and purge limit to the shards. Called once per iteration
+    /// of the event loop.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        let shards = &mut self.core.shards;
+        shards.wall_ms = shards.rt.wall_ms();
+        if let Some(cluster) = &mut self.core.cluster {
+            let peers = &mut cluster.members.peers;
+            peers.check_for_clock_step(now, shards.wall_ms);
+            shards.skew_ms = peers.clocks.excessive_skew_ms();
+            shards.shared.trust_clock(peers.clocks.is_confirmed());
+            shards.shared.limit_purging(cluster.repair.purging.state().limit_ms);
+        }
+        self.coordinator.poll_history(&self.core, now);
+    }
+
+    /// Handles the timers of requests and watches that are due.
+    pub(crate) fn poll_timers(&mut self) {
+        let core = &mut self.core;
+        let now = core.now();
+        if self.admin.wake_at().is_some_and(|at| at <= now) {
+            self.admin.poll_timers(core, now);
+        }
+        self.watches.poll(core, now);
+        core.shards.poll_subscribers(now);
+        self.coordinator.poll_timers(core, now);
+    }
+
+    /// The next time at which a timer of any part is due.
+    pub(crate) fn wake_at(&mut self) -> Option<Instant> {
+        let times = [
+            self.coordinator.wake_at(&mut self.core),
+            self.admin.wake_at(),
+            self.watches.tick_at,
+            self.core.shards.subscribers_due_at(),
+            self.core.members().map(|members| members.peers.wake_at()),
+            self.core.cluster.as_ref().and_then(|cluster| cluster.reconfig.wake_at()),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Ready when a write-ahead log, a task or another core has a result for this core.
+    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        // All must be polled, so that each registers the waker.
+        let mut is_ready = self.core.shards.poll_any(cx).is_ready();
+        if let Some(cluster) = &self.core.cluster {
+            is_ready |= cluster.repair.calls.queue.poll_any(cx).is_ready();
+            is_ready |= cluster.reconfig.calls.queue.poll_any(cx).is_ready();
+        }
+        is_ready |= self.coordinator.transactions.poll_any(cx).is_ready();
+        if is_ready { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// True if a local connection or another core still waits for a reply.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.coordinator.is_busy()
+            || self.admin.is_busy()
+            || self.core.shards.is_busy()
+            || !self.core.outbox.handovers.is_empty()
+    }
+}
