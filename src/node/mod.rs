@@ -1,25 +1,29 @@
 //! The server. Each core runs one event loop, which connects client and peer connections to the shards.
 //!
-//! Read the submodules in the order of this table. A submodule may use only those in its "may name" column.
-//! `tests/tidy` checks the code against this table, as it does for the one in `src/lib.rs`.
+//! Read the submodules in the order of this table. A submodule may use only those in its "may name" column, so those
+//! in one row do not know each other. `tests/tidy` checks the code against it, as against the table in `src/lib.rs`.
 //!
 //! ```text
-//! | module      | may name                                   | pure | what it is
-//! | shared      |                                            |      | types that all modules use; messages between cores
-//! | shards      | shared                                     |      | the node's own data, on whichever core owns it
-//! | peer        | shared                                     |      | links to other members, their identities and clocks
-//! | repair      | shared shards peer                         |      | hinted handoff, anti-entropy, repair of corruption
-//! | reconfig    | shared shards peer repair                  |      | membership changes: epochs, votes and streaming
-//! | replica     | shared shards peer                         |      | serves the requests of other members
-//! | admin       | shared shards peer repair reconfig         |      | backups, and the status of the node and the cluster
-//! | sources     | shared peer                                |      | the shards and replicas that scans and watches read
-//! | watch       | shared shards peer sources                 |      | watches of keys and prefixes
-//! | coordinator | shared shards peer repair reconfig admin sources watch | | runs client requests over shards and replicas
-//! | api         | shared peer admin watch coordinator        |      | the HTTP API
-//! | event_loop  | shared shards peer repair reconfig replica admin watch coordinator api | | startup, the loop of one core, shutdown
+//! | modules     | may name                              | pure | what they are
+//! | shared      |                                       |      | counters, failures, the log, memory and tasks
+//! | messages    | shared                                |      | what parts and cores send each other, and addresses
+//! | shards peer | shared messages                       |      | the node's own data; the links to other members
+//! | core        | shared messages shards peer           |      | what is lent to each part
+//! | coordinator replica watch admin repair reconfig | shared messages shards peer core | | the parts
+//! | router      | shared messages peer core coordinator watch admin repair reconfig | | connects the parts
+//! | api         | shared messages peer core coordinator watch admin | | the HTTP API
+//! | event_loop  | shared messages shards peer core coordinator replica watch admin repair reconfig router api | | the loop
 //! ```
 //!
-//! Every core has its own sockets, HTTP server, coordinator and shards. Requests and rows pass between cores only as
+//! The parts are:
+//!
+//! - `coordinator` runs the requests of clients over shards and replicas, and `replica` serves those of other members.
+//! - `watch` follows keys and prefixes.
+//! - `admin` makes backups, and reports the status of the node and the cluster.
+//! - `repair` does hinted handoff and anti-entropy, and repairs corruption.
+//! - `reconfig` changes the membership.
+//!
+//! Every core has its own sockets, HTTP server, parts and shards. Requests and rows pass between cores only as
 //! messages, through the mesh. What must hold for the whole node is shared through types of `rt`, behind an atomic or a
 //! lock: for example the rates of tokens, the memory budget of requests, and the content of reloaded files.
 //!
@@ -99,6 +103,7 @@ use self::peer::clock_bound::ClockWriter;
 use self::peer::config::ClusterSettings;
 use self::peer::link::accept::LocalIdentity;
 use self::peer::membership::Membership;
+use self::peer::purging::Purging;
 use self::peer::small_file::BadFile;
 use self::reconfig::Reconfig;
 use self::repair::ReplicaRepair;
@@ -209,18 +214,14 @@ pub(crate) async fn run_core(
         let settings = (&cluster, config.default_level);
         let mut members = Membership::new(&rt, settings, identity, &dir, shards.logger.clone());
         members.peers.requests_max = config.tunables.peer_requests_max;
-        Box::new(ClusterState {
-            clock_writer: ClockWriter::new(&members.dir),
-            repair: ReplicaRepair::start(&shards, &members, config.repair_full_interval),
-            reconfig: Reconfig::new(),
-            members,
-        })
+        Box::new(ClusterState { clock_writer: ClockWriter::new(&members.dir), purging: Purging::default(), members })
     });
     let core = Core::new(shards, cluster);
+    let repair = ReplicaRepair::start(&core, config.repair_full_interval);
     let mut coordinator = Coordinator::new(&core, config.controls_overload);
     coordinator.keep_history(&core, config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
     let admin = Admin::new(rt.now(), config.settings.clone());
-    let mut router = Router { core, coordinator, admin, watches: Watches::new() };
+    let mut router = Router { core, coordinator, admin, watches: Watches::new(), repair, reconfig: Reconfig::new() };
     let served = serve(&rt, &mut router, config, announce).await;
     if served.is_err() {
         rt.stop().raise();
@@ -235,7 +236,7 @@ pub(crate) async fn run_core(
             let reached = router.core.shards.clock.current();
             cluster.clock_writer.lower(&cluster.members, wall_ms, reached).await;
         }
-        for hints in &cluster.repair.hints {
+        for hints in &router.repair.hints {
             hints.log().close().await;
         }
     }
@@ -260,8 +261,8 @@ fn shared_config(config: &NodeConfig) -> SharedConfig {
 }
 
 async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Announce) -> Result<(), error::NodeError> {
-    let clock_floor = load_cluster_state(rt, &mut router.core, &config.store.dir).await?;
-    let mut found = open_shards(rt, &mut router.core, &config.store, clock_floor).await?;
+    let clock_floor = load_cluster_state(rt, &mut router.core, &mut router.reconfig, &config.store.dir).await?;
+    let mut found = open_shards(rt, &mut router.core, &mut router.repair, &config.store, clock_floor).await?;
     if rt.core() == 0 {
         update_backup_gauges(rt, &config.store.dir, &router.core.shards.counters).await;
     }
@@ -273,7 +274,7 @@ async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Annou
         return Err(event_loop::start::no_open_shard_error(&router.core.shards));
     }
     if rt.core() == 0 {
-        event_loop::start::persist_startup_state(&mut router.core, &found).await?;
+        event_loop::start::persist_startup_state(&mut router.core, &router.reconfig, &found).await?;
         event_loop::start::load_purge_state(rt, &mut router.core, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         let has_rows = found.may_have_rows(config.shards);

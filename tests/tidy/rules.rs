@@ -8,7 +8,7 @@ use crate::source::{Source, functions, names_below};
 pub(crate) const FILE_LINES_MAX: usize = 600;
 pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 
-/// One row of the table in `src/lib.rs` or `src/node/mod.rs`.
+/// One module in a row of the table in `src/lib.rs` or `src/node/mod.rs`.
 pub(crate) struct Layer {
     pub(crate) name: String,
     pub(crate) may_name: Vec<String>,
@@ -19,14 +19,16 @@ pub(crate) fn layer_table(lib: &str) -> Vec<Layer> {
     lib.lines()
         .filter_map(|line| line.strip_prefix("//! | "))
         .skip(1)
-        .map(|row| {
+        .flat_map(|row| {
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
             assert!(cells.len() >= 4, "a row of the layer table has four cells: {row}");
-            Layer {
-                name: cells[0].to_string(),
-                may_name: cells[1].split_whitespace().map(str::to_string).collect(),
-                pure: cells[2] == "yes",
-            }
+            let may_name: Vec<String> = cells[1].split_whitespace().map(str::to_string).collect();
+            let pure = cells[2] == "yes";
+            cells[0].split_whitespace().map(move |name| Layer {
+                name: name.to_string(),
+                may_name: may_name.clone(),
+                pure,
+            })
         })
         .collect()
 }

@@ -341,7 +341,7 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
         plan.is_whole_store = cluster.members.peers.member_table.epoch.members().count() == 1;
         plan.replication = Some(RecordedReplication { in_force: Replication { n, w, r }, chosen: Some(chosen) });
         plan.metadata_files.push((members_file::FILE, members));
-        let watermarks = cluster.repair.purging.state().stored.for_backup();
+        let watermarks = cluster.purging.state().stored.for_backup();
         let file = watermarks.map(|watermarks| (purge_file::FILE, purge_file::encode(watermarks)));
         plan.metadata_files.extend(file);
     }

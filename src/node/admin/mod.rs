@@ -5,7 +5,7 @@ mod cluster_status;
 mod downloads;
 pub(super) mod holds;
 mod mixed_restore;
-pub(super) mod node_status;
+mod node_status;
 mod settings;
 mod sizes;
 pub(super) mod status;
@@ -79,7 +79,7 @@ impl Admin {
         if !purpose.is_health() {
             check_other_cores(&core.shards)?;
         }
-        self.collect_status(core, StatusRecipient::Client(request_id, purpose));
+        self.node_status.start(core, StatusRecipient::Client(request_id, purpose));
         Ok(())
     }
 
@@ -91,12 +91,12 @@ impl Admin {
 
     /// Answers another member's request for the status of this node.
     pub(super) fn send_status_to_peer(&mut self, core: &mut Core, peer_request: PeerRequestId) {
-        self.collect_status(core, StatusRecipient::Member(peer_request));
+        self.node_status.start(core, StatusRecipient::Member(peer_request));
     }
 
     /// On core 0, queries the status of the cluster.
     pub(super) fn query_cluster_status(&mut self, core: &mut Core, reply_to: ReplyTo) {
-        self.collect_status(core, StatusRecipient::ClusterStatus(reply_to));
+        self.node_status.start(core, StatusRecipient::ClusterStatus(reply_to));
     }
 
     /// Handles a reply from a task or another core.
@@ -110,11 +110,11 @@ impl Admin {
                 self.backups.on_transactions_held(core, ticket, result);
             }
             (AdminTicket::NodeStatus(ticket), Reply::Snapshot(snapshot)) => {
-                if let Some(collected) = self.node_status.on_snapshot(core, ticket, &snapshot) {
+                if let Some(collected) = self.node_status.on_snapshot(core, ticket, snapshot) {
                     self.deliver_status(core, collected);
                 }
             }
-            (AdminTicket::ClusterStatus, Reply::Woken) => self.cluster_status.finish(core),
+            (AdminTicket::ClusterStatus, Reply::Done) => self.cluster_status.finish(core),
             (AdminTicket::Top(ticket), reply) => self.top.on_reply(core, ticket, reply),
             _ => core.on_mismatched_reply(ticket.into()),
         }
@@ -126,12 +126,6 @@ impl Admin {
             AdminTag::NodeStatus => self.cluster_status.on_member_status(core, node, response),
             AdminTag::Top(ticket) => self.top.on_member_response(core, ticket, node, &response),
             AdminTag::Sizes { generation } => self.sizes.on_member_response(node, generation, &response),
-        }
-    }
-
-    fn collect_status(&mut self, core: &mut Core, recipient: StatusRecipient) {
-        if let Some(collected) = self.node_status.start(core, recipient) {
-            self.deliver_status(core, collected);
         }
     }
 

@@ -38,14 +38,15 @@ impl StatusRecipient {
     }
 }
 
-/// A status request that waits for the counters of other cores.
+/// A status request that waits for the counters of the cores.
 struct PendingStatus {
     recipient: StatusRecipient,
     cores_left: usize,
-    sum: Box<Snapshot>,
+    /// `None` until the first core has replied.
+    sum: Option<Box<Snapshot>>,
 }
 
-/// The status requests of one core that wait for the counters of the other cores.
+/// The status requests of one core that wait for the counters of the cores.
 pub(super) struct StatusCollector {
     pending: Slab<PendingStatus>,
     /// The deadlines of the requests that have one, with their tickets, in ascending order.
@@ -71,48 +72,50 @@ impl StatusCollector {
         self.deadlines.front().map(|(at, _)| *at)
     }
 
-    /// Asks the other cores for their counters. Returns the status if it is known at once.
-    pub(super) fn start(&mut self, core: &mut Core, recipient: StatusRecipient) -> Option<Collected> {
-        let sum = Box::new(snapshot(core));
-        let cores_left = other_cores(&core.shards).count();
+    /// Asks the cores for their counters.
+    pub(super) fn start(&mut self, core: &mut Core, recipient: StatusRecipient) {
+        let mut cores = vec![core.shards.rt.core()];
         // A busy node must not look broken, so if another core is overloaded, the status is what this core knows.
-        if cores_left == 0 || check_other_cores(&core.shards).is_err() {
-            return Some(self.assemble(core, recipient, *sum));
+        if check_other_cores(&core.shards).is_ok() {
+            cores.extend(other_cores(&core.shards));
         }
-        let ticket = self.pending.insert(PendingStatus { recipient, cores_left, sum });
-        if recipient.purpose().is_none_or(StatusPurpose::is_health) {
-            let deadline = core.shards.rt.now() + HEALTH_TIMEOUT;
-            self.deadlines.push_back((deadline, ticket));
+        let ticket = self.pending.insert(PendingStatus { recipient, cores_left: cores.len(), sum: None });
+        if cores.len() > 1 && recipient.purpose().is_none_or(StatusPurpose::is_health) {
+            self.deadlines.push_back((core.now() + HEALTH_TIMEOUT, ticket));
         }
-        for other in other_cores(&core.shards) {
-            core.shards.send_request(other, AdminTicket::NodeStatus(ticket).into(), CoreRequest::Snapshot);
+        for to in cores {
+            core.request(to, AdminTicket::NodeStatus(ticket).into(), CoreRequest::Snapshot);
         }
-        None
     }
 
-    /// Adds the counters of another core. Returns the status after the last core's.
-    pub(super) fn on_snapshot(&mut self, core: &Core, ticket: u64, snapshot: &Snapshot) -> Option<Collected> {
+    /// Adds the counters of a core. Returns the status after the last core's.
+    pub(super) fn on_snapshot(&mut self, core: &Core, ticket: u64, snapshot: Box<Snapshot>) -> Option<Collected> {
         let pending = self.pending.get_mut(ticket)?;
-        pending.sum.merge(snapshot);
+        match &mut pending.sum {
+            Some(sum) => sum.merge(&snapshot),
+            None => pending.sum = Some(snapshot),
+        }
         pending.cores_left -= 1;
         if pending.cores_left > 0 {
             return None;
         }
         let pending = self.pending.remove(ticket)?;
-        Some(self.assemble(core, pending.recipient, *pending.sum))
+        Some(self.assemble(core, pending))
     }
 
     /// Ends one request that has timed out, with the counters collected so far.
     pub(super) fn next_overdue(&mut self, core: &Core, now: Instant) -> Option<Collected> {
         while let Some(ticket) = pop_due(&mut self.deadlines, now) {
             if let Some(pending) = self.pending.remove(ticket) {
-                return Some(self.assemble(core, pending.recipient, *pending.sum));
+                return Some(self.assemble(core, pending));
             }
         }
         None
     }
 
-    fn assemble(&self, core: &Core, recipient: StatusRecipient, sum: Snapshot) -> Collected {
+    fn assemble(&self, core: &Core, pending: PendingStatus) -> Collected {
+        let recipient = pending.recipient;
+        let sum = *pending.sum.expect("this core replies to itself before any timer is handled");
         let rt = &core.shards.rt;
         let members = core.cluster.as_ref().map(|cluster| {
             let members = &cluster.members;
@@ -125,8 +128,8 @@ impl StatusCollector {
                     .map(|backup| RestoreReport { backup, accepted: members.known_members.replaced.clone() }),
                 consistency: describe_consistency(members),
                 view: members.view(),
-                purge_report: cluster.repair.purging.report(members),
-                purge_warning: cluster.repair.purging.state().warning.clone(),
+                purge_report: cluster.purging.report(members),
+                purge_warning: cluster.purging.state().warning.clone(),
                 upgrade_warning: members.peers.upgrade_warning(),
                 names: table.others.iter().map(|node| (*node, table.name(*node).to_owned())).collect(),
             }
@@ -155,16 +158,4 @@ pub(super) fn other_cores(shards: &Shards) -> impl Iterator<Item = usize> + use<
 /// Fails if another core is overloaded.
 pub(super) fn check_other_cores(shards: &Shards) -> Result<(), Failure> {
     other_cores(shards).try_for_each(|core| shards.check_capacity(core))
-}
-
-/// The counters of this core, with those of its shards and its cache, and of the data that it still has to send to
-/// other members.
-pub(crate) fn snapshot(core: &Core) -> Snapshot {
-    let mut snapshot = core.shards.snapshot();
-    if let Some(cluster) = &core.cluster {
-        cluster.members.peers.add_to(&mut snapshot);
-        cluster.repair.add_to(&core.shards, &mut snapshot);
-        cluster.reconfig.add_to(&mut snapshot);
-    }
-    snapshot
 }

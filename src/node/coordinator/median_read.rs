@@ -6,8 +6,8 @@ use crate::base::bugs::{self, Bug};
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::read::median::MedianRead;
 use crate::node::core::Core;
-use crate::node::messages::address::{CoordinatorTicket, ReplyTo, Timer};
-use crate::node::messages::mesh::{CoreRequest, Reply};
+use crate::node::messages::address::{CoordinatorTicket, Timer};
+use crate::node::messages::mesh::CoreRequest;
 
 impl Coordinator {
     /// Takes the next step of a read that would fail after a replica has refused a repair for lack of space. Returns
@@ -23,7 +23,7 @@ impl Coordinator {
                 let has_begun = read.begin_epoch_check();
                 let number = pending.placement.number;
                 if has_begun {
-                    Coordinator::check_epoch(core, CoordinatorTicket::Read(ticket).into(), number);
+                    core.request(0, CoordinatorTicket::Read(ticket).into(), CoreRequest::CheckEpoch(number));
                 }
                 has_begun
             }
@@ -49,18 +49,7 @@ impl Coordinator {
         has_started
     }
 
-    /// Has core 0 check that all nodes are still in the epoch with this number. The result is delivered as a reply.
-    pub(crate) fn check_epoch(core: &mut Core, reply_to: ReplyTo, number: u64) {
-        let Some(common) = core.cluster.as_ref().and_then(|cluster| cluster.reconfig.common_epoch()) else {
-            return core.shards.send_request(0, reply_to, CoreRequest::CheckEpoch(number));
-        };
-        core.shards.reply_later(reply_to, async move {
-            let is_current = common.await == Some(number) || bugs::is_active(Bug::EpochUnchecked);
-            Reply::EpochChecked { is_current }
-        });
-    }
-
-    /// Handles the result of [`Coordinator::check_epoch`] for a read.
+    /// Handles the result of [`CoreRequest::CheckEpoch`] for a read.
     pub(super) fn on_epoch_checked(&mut self, core: &mut Core, ticket: u64, is_current: bool) {
         let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;

@@ -1,7 +1,7 @@
 //! The coordinator: executes client requests on this node's shards and, in a cluster, on the replicas of their keys.
 //!
-//! A request goes to the local replica through `node::shards`, which may pass it to another core, and to remote replicas
-//! through the peer links. The replies complete the pending request, which yields an `Outcome` for the client.
+//! A request goes to the local replica through `node::shards`, which may pass it to another core, and to remote
+//! replicas through the peer links. The replies complete the pending request, which leaves an outcome in the outbox.
 //!
 //! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
 //!   rows no longer share their replicas.

@@ -39,6 +39,7 @@ use crate::cluster::quorum::Required;
 use crate::cluster::write::Write;
 use crate::cluster::{REPLICAS_MAX, write};
 use crate::node::core::Core;
+use crate::node::core::outbox::{Handover, MissedWrite};
 use crate::node::core::replicas::write_message;
 use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReplyTo, RequestId, Timer};
 use crate::node::messages::mesh::Reply;
@@ -68,7 +69,7 @@ pub(crate) struct WriteRequest {
 pub(super) struct PendingWrite {
     state_machine: Write,
     /// Holds the epoch watermark of the links back while the write is in flight.
-    _placement: Rc<Placement>,
+    placement: Rc<Placement>,
     request: WriteRequest,
     version: Version,
     purpose: Purpose,
@@ -126,13 +127,11 @@ impl PendingWrite {
         })
     }
 
-    /// Stores a hint for a replica that has missed the write.
+    /// Has repair keep hints for a replica that has missed the write.
     fn store_hint(&self, core: &mut Core, node: NodeId) {
-        if let Some(cluster) = &mut core.cluster {
-            let members = &cluster.members;
-            let repair = &mut cluster.repair;
-            repair.store_hints(&core.shards, members, node, self.request.shard, &self.request.rows);
-        }
+        let rows = self.request.rows.clone();
+        let missed = MissedWrite { node, shard: self.request.shard, rows, _placement: Rc::clone(&self.placement) };
+        core.outbox.handovers.push_back(Handover::Missed(Box::new(missed)));
     }
 
     /// The first key, unless the client has been answered.
@@ -300,7 +299,7 @@ impl Coordinator {
             state_machine,
             version,
             purpose,
-            _placement: placement,
+            placement,
             preempted: Vec::new(),
             promised: Version::ZERO,
             deferred_hints: (purpose == Purpose::Paxos).then(Vec::new),

@@ -24,8 +24,7 @@ use super::messages::outcome::Outcome;
 use super::peer::clock_bound::ClockWriter;
 use super::peer::link::peers::NotSent;
 use super::peer::membership::Membership;
-use super::reconfig::Reconfig;
-use super::repair::ReplicaRepair;
+use super::peer::purging::Purging;
 use super::shards::Shards;
 use super::shared::counters::Metric;
 use crate::base::hash::partitioner::PlacementHash;
@@ -43,12 +42,12 @@ pub(crate) struct Core {
     pub outbox: Outbox,
 }
 
-/// What a core knows of the members of its cluster.
+/// The members of the cluster, and the state that this node keeps in step with them.
 pub(crate) struct ClusterState {
     pub members: Membership,
     pub clock_writer: ClockWriter,
-    pub repair: ReplicaRepair,
-    pub reconfig: Reconfig,
+    /// Decides from complete anti-entropy passes which tombstones may be purged.
+    pub purging: Purging,
 }
 
 impl Core {

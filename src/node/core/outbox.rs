@@ -1,8 +1,12 @@
 //! Pure. What the parts of a core have produced for its connections, its links and each other.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
+use crate::base::member::NodeId;
+use crate::base::record::OwnedRow;
 use crate::base::time::Instant;
+use crate::cluster::placement::Placement;
 use crate::node::messages::address::{AdminTicket, PeerRequestId, ReplyTo, RequestId};
 use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::messages::outcome::Outcome;
@@ -34,4 +38,19 @@ pub(crate) enum Handover {
     /// A backup holds the commits of transactions back until this time, or no longer. If `aborts` is true, the pending
     /// ones must be aborted before the reply.
     HoldTransactions { until: Option<Instant>, aborts: bool, ticket: AdminTicket },
+    /// A replica has missed a write, for which repair must keep hints.
+    Missed(Box<MissedWrite>),
+    /// The core has adopted an epoch, which may have new members.
+    EpochAdopted,
+    /// Requests are routed by another placement from now on.
+    PlacementChanged,
+}
+
+/// Rows of one shard that a replica has not stored.
+pub(crate) struct MissedWrite {
+    pub node: NodeId,
+    pub shard: u16,
+    pub rows: Vec<OwnedRow>,
+    /// Until the hints are kept, the write holds the epoch watermark back, as if it were still in flight.
+    pub _placement: Rc<Placement>,
 }

@@ -41,7 +41,7 @@ impl EventLoop<'_> {
 
     async fn become_ready(&mut self) {
         if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.router.core.cluster) {
-            if let Some(controller) = &mut cluster.repair.purging.controller {
+            if let Some(controller) = &mut cluster.purging.controller {
                 controller.record_age_if_clock_is_behind(&cluster.members).await;
             }
             cluster.clock_writer.init(&mut cluster.members, started.newest).await;

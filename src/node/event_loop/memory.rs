@@ -91,7 +91,7 @@ impl EventLoop<'_> {
         if let Some(cluster) = &self.router.core.cluster {
             bytes += peer_request_bytes(cluster).saturating_sub(shards.memory.peer_requests.get()) as u64;
             bytes += self.inbound_links.values().map(InboundLink::memory_bytes).sum::<usize>() as u64;
-            bytes += cluster.repair.memory_bytes() + shards.comparison_bytes();
+            bytes += self.router.repair.memory_bytes() + shards.comparison_bytes();
         }
         bytes
     }

@@ -283,9 +283,9 @@ impl<'r> EventLoop<'r> {
         self.publish_member_state();
         worked |= self.router.deliver_peer_responses();
         worked |= self.deliver_task_results();
-        worked |= self.run_reconfig_calls();
+        worked |= self.router.run_reconfig_calls(&mut self.net);
         self.poll_timers()?;
-        self.router.deliver_handovers();
+
         self.deliver_outcomes();
         if self.rt.stop().is_raised() {
             worked |= self.advance_shutdown();

@@ -12,7 +12,6 @@ use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::ReplyTo;
 use crate::node::messages::epoch::DrainStep;
 use crate::node::messages::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
-use crate::node::reconfig::{CoreParts, Reconfig};
 use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext, StatusKind};
 use crate::node::router::Router;
 use crate::node::shared::cluster_view::Connectivity;
@@ -44,7 +43,7 @@ impl EventLoop<'_> {
         if self.inbound_links.contains_key(&token) {
             self.serve_peer(token, readable);
         } else if let Some(cluster) = &mut self.router.core.cluster
-            && !cluster.reconfig.on_ready(&mut self.net, &cluster.members, token, &mut self.input)
+            && !self.router.reconfig.on_ready(&mut self.net, &cluster.members, token, &mut self.input)
         {
             let members = &mut cluster.members;
             members.on_link_ready(&mut self.net, token, &mut self.input, readable, writable);
@@ -96,7 +95,7 @@ impl EventLoop<'_> {
         let mut context = LinkContext {
             move_requests: &mut move_requests,
             epoch_rpcs: &mut epoch_rpcs,
-            min_epoch: cluster.reconfig.lowest_epoch(),
+            min_epoch: self.router.reconfig.lowest_epoch(),
             cas_requests: &mut cas_requests,
             status_requests: &mut status_requests,
             net: &mut self.net,
@@ -106,10 +105,10 @@ impl EventLoop<'_> {
         };
         let result = serve(link, &mut context, &mut self.input);
         for (request_id, partitioner, rpc) in epoch_rpcs {
-            cluster.reconfig.answer_rpc(&self.router.core.shards, ReplyTo::Peer(request_id), partitioner, rpc);
+            self.router.reconfig.answer_rpc(&self.router.core.shards, ReplyTo::Peer(request_id), partitioner, rpc);
         }
         for (request_id, request) in move_requests {
-            cluster.reconfig.serve_move(&mut self.router.core.shards, ReplyTo::Peer(request_id), request);
+            self.router.reconfig.serve_move(&mut self.router.core.shards, ReplyTo::Peer(request_id), request);
         }
         if link.is_link() {
             self.router.admin.backups.holds.on_request(link.name(), link.last_frame_at);
@@ -228,6 +227,7 @@ impl EventLoop<'_> {
     /// silent.
     pub(super) fn poll_peers(&mut self) {
         self.router.poll_timers();
+        self.router.deliver_handovers();
         let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };
@@ -236,7 +236,7 @@ impl EventLoop<'_> {
         if is_due {
             members.tick(&mut self.net);
         }
-        if is_due || cluster.reconfig.wake_at().is_some_and(|at| at <= self.now) {
+        if is_due || self.router.reconfig.wake_at().is_some_and(|at| at <= self.now) {
             self.poll_reconfig();
         }
         if !is_due {
@@ -244,13 +244,13 @@ impl EventLoop<'_> {
         }
         self.router.coordinator.sweep_promises(&mut self.router.core);
         if let Some(cluster) = &mut self.router.core.cluster {
-            let members = &mut cluster.members;
-            let repair = &mut cluster.repair;
-            repair.poll_purging(&mut self.router.core.shards, members);
+            self.router.repair.poll_purging(&mut self.router.core.shards, cluster);
             self.router.core.shards.free_idle_comparisons();
         }
         self.share_view();
-        self.poll_handoffs();
+        if let Some(members) = self.router.core.members() {
+            self.router.repair.poll_handoffs(&self.router.core.shards, members);
+        }
         self.count_reply_bytes();
         let silent = |link: &InboundLink| self.now.since(link.last_frame_at) > INBOUND_IDLE_TIMEOUT;
         let gone = self.inbound_links.iter().filter(|(_, link)| silent(link));
@@ -260,31 +260,21 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Runs `work` on this core's state for membership changes. Returns `None` on a standalone node.
-    fn with_reconfig<R>(&mut self, work: impl FnOnce(&mut Reconfig, &mut CoreParts<'_>) -> R) -> Option<R> {
-        let ClusterState { members, repair, reconfig, .. } = &mut **self.router.core.cluster.as_mut()?;
-        Some(work(
-            reconfig,
-            &mut CoreParts { net: &mut self.net, shards: &mut self.router.core.shards, members, repair },
-        ))
-    }
-
-    /// Runs the calls of the membership tasks. Returns true if there were any.
-    pub(super) fn run_reconfig_calls(&mut self) -> bool {
-        self.with_reconfig(Reconfig::run_calls).unwrap_or(false)
-    }
-
     /// Handles another core's message about the members.
     pub(super) fn on_membership_message(&mut self, from: usize, kind: MsgKind) {
-        self.with_reconfig(|reconfig, parts| match kind {
-            MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
-            MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
-            MsgKind::Purge(message) => parts.repair.purging.on_message(parts.members, from, *message),
-
-            MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
-            MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
+        let Some(cluster) = &mut self.router.core.cluster else {
+            return;
+        };
+        match kind {
+            MsgKind::MemberIdentity(name, node) => cluster.members.on_member_met(&name, node),
+            MsgKind::Rollback(rollback) => cluster.members.set_rollback_state(rollback),
+            MsgKind::Purge(message) => cluster.purging.on_message(&mut cluster.members, from, *message),
+            MsgKind::ViewChanged(view) => cluster.members.on_core_view(from, view),
+            MsgKind::Epoch(message) => self
+                .router
+                .with_reconfig(&mut self.net, |reconfig, mut parts| reconfig.on_epoch_msg(&mut parts, from, *message)),
             _ => {}
-        });
+        }
     }
 
     /// Advances a membership change, using the epoch watermarks of the inbound links.
@@ -293,7 +283,7 @@ impl EventLoop<'_> {
             return;
         };
         let member_list = &cluster.members.peers.member_table;
-        let min_epoch = cluster.reconfig.lowest_epoch();
+        let min_epoch = self.router.reconfig.lowest_epoch();
         let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
         let oldest_inbound_epoch = links().map(|(_, link)| link.watermark.oldest).min().unwrap_or(u64::MAX);
         let ahead = links().filter(|(_, link)| link.watermark.newest > member_list.epoch.number);
@@ -307,10 +297,11 @@ impl EventLoop<'_> {
         let gone: Vec<Token> = links().filter(|(_, link)| is_over(link)).map(|(token, _)| *token).collect();
         gone.into_iter().for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
         let finished = self.router.core.drain_step().filter(|step| self.poll_drain(*step));
-        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead, finished))
-            == Some(true)
-        {
-            self.router.watches.on_placement_change(&self.router.core);
+        let mut is_switched = false;
+        self.router.with_reconfig(&mut self.net, |reconfig, mut parts| {
+            is_switched = reconfig.poll(&mut parts, oldest_inbound_epoch, ahead, finished);
+        });
+        if is_switched {
             self.share_view();
         }
     }
@@ -330,14 +321,6 @@ impl EventLoop<'_> {
         is_finished
     }
 
-    fn poll_handoffs(&mut self) {
-        if let Some(cluster) = &mut self.router.core.cluster {
-            let members = &cluster.members;
-            let repair = &mut cluster.repair;
-            repair.poll_handoffs(&self.router.core.shards, members);
-        }
-    }
-
     /// How many of the other members this core has heard from since the start, or knows to be unreachable.
     pub(super) fn probe_peers(&mut self) -> Connectivity {
         let now = self.rt.now();
@@ -348,8 +331,8 @@ impl EventLoop<'_> {
     /// Sends this core's view of the cluster to the other cores, if it has changed.
     pub(super) fn share_view(&mut self) {
         if let Some(cluster) = &mut self.router.core.cluster {
-            let has_dirty_slices = cluster.repair.dirty_slice_targets(&cluster.members);
-            let owes_slices = !cluster.repair.unsent_slices(&cluster.members).is_empty();
+            let has_dirty_slices = self.router.repair.dirty_slice_targets(&cluster.members);
+            let owes_slices = !self.router.repair.unsent_slices(&cluster.members).is_empty();
             let links = self.inbound_links.values();
             let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
             let port = &mut self.router.core.shards.port;
@@ -359,11 +342,8 @@ impl EventLoop<'_> {
 
     /// Persists the dirty slices that must be sent to other members. Returns true once all of them are on disk.
     pub(super) fn save_dirty_slices(&mut self) -> bool {
-        self.router.core.cluster.as_mut().is_none_or(|cluster| {
-            let members = &cluster.members;
-            let repair = &mut cluster.repair;
-            repair.save_all_dirty_slices(&self.router.core.shards, members)
-        })
+        let Router { core, repair, .. } = &mut *self.router;
+        core.members().is_none_or(|members| repair.save_all_dirty_slices(&core.shards, members))
     }
 
     /// Transfers a connection that turned out to be a peer's to the core that is to serve it.

@@ -26,6 +26,8 @@ use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::{self, MembersFile};
 use crate::node::peer::{purge_file, small_file};
+use crate::node::reconfig::Reconfig;
+use crate::node::repair::ReplicaRepair;
 use crate::node::repair::handoff::start::OpenedHints;
 use crate::node::shards::Shards;
 use crate::node::shared::backup_files::{LABEL, Origin};
@@ -51,7 +53,12 @@ type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
-pub(in crate::node) async fn load_cluster_state(rt: &Rt, core: &mut Core, dir: &Path) -> Result<Version, NodeError> {
+pub(in crate::node) async fn load_cluster_state(
+    rt: &Rt,
+    core: &mut Core,
+    reconfig: &mut Reconfig,
+    dir: &Path,
+) -> Result<Version, NodeError> {
     let Some(cluster) = &mut core.cluster else {
         check_single_node(&core.shards, dir).await?;
         return Ok(Version::ZERO);
@@ -80,7 +87,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, core: &mut Core, dir: &
     }
     let epoch_file = members.restore(stored_members, epoch_file);
     core.shards.shared.placement.set(members.placement_id());
-    cluster.reconfig.begin(&mut core.shards, members, epoch_file);
+    reconfig.begin(&mut core.shards, members, epoch_file);
     Ok(clock_floor)
 }
 
@@ -121,7 +128,11 @@ async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
 
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
 /// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
-pub(in crate::node) async fn persist_startup_state(core: &mut Core, found: &OpenedShards) -> Result<(), NodeError> {
+pub(in crate::node) async fn persist_startup_state(
+    core: &mut Core,
+    reconfig: &Reconfig,
+    found: &OpenedShards,
+) -> Result<(), NodeError> {
     let Some(cluster) = &mut core.cluster else {
         return Ok(());
     };
@@ -153,7 +164,7 @@ pub(in crate::node) async fn persist_startup_state(core: &mut Core, found: &Open
     {
         cluster.members.write_members_file().await.map_err(failed)?;
     }
-    cluster.reconfig.record_start().await.map_err(failed)
+    reconfig.record_start().await.map_err(failed)
 }
 
 /// Loads the persisted state of tombstone purging. Runs on core 0, once all shards are open.
@@ -172,7 +183,7 @@ pub(in crate::node) async fn load_purge_state(rt: &Rt, core: &mut Core, found: &
     }
     let backup_ms = members.origin.as_ref().map_or(0, |origin| origin.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms).max(empty_ms));
-    cluster.repair.purging.start(members, stored, age_ms, &mut core.shards.port).await;
+    cluster.purging.start(members, stored, age_ms, &mut core.shards.port).await;
     Ok(())
 }
 
@@ -180,6 +191,7 @@ pub(in crate::node) async fn load_purge_state(rt: &Rt, core: &mut Core, found: &
 pub(in crate::node) async fn open_shards(
     rt: &Rt,
     core: &mut Core,
+    repair: &mut ReplicaRepair,
     options: &Options,
     clock_floor: Version,
 ) -> Result<Box<OpenedShards>, NodeError> {
@@ -231,7 +243,7 @@ pub(in crate::node) async fn open_shards(
         if let (Some(cluster), Some(hints)) = (&mut core.cluster, hints) {
             found.owed.union(&hints.owed);
             let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
-            cluster.repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
+            repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
         }
     }
     found.newest = shards.clock.current();

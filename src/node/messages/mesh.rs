@@ -301,8 +301,8 @@ pub(crate) enum Reply {
     EpochChecked {
         is_current: bool,
     },
-    /// What the recipient has waited for is over: a delay, or the earlier writes to a log.
-    Woken,
+    /// Something without a result is over: a delay, the earlier writes to a log, or a request that cannot fail.
+    Done,
     /// The memory for a large request, or `None` if none became free in time.
     Memory(Option<Grant>),
 }

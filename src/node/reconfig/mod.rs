@@ -35,17 +35,17 @@ use self::joiner_wait::JoinerWait;
 use self::pulling::Pulling;
 use self::rpc::{OpenRpcs, Rpc};
 use self::streaming::Streaming;
+use super::core::outbox::{Handover, Outbox};
 use super::messages::address::ReplyTo;
 use super::messages::epoch::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
 use super::peer::membership::Membership;
 use super::peer::membership::epoch_file::EpochFile;
 use super::peer::membership::member_table::Role;
-use super::repair::ReplicaRepair;
 use super::shards::{Barrier, Shards};
 use super::shared::counters::{Metric, Snapshot};
 use super::shared::failure::Failure;
-use super::shared::task::{Calls, Oneshot, TaskOwner};
+use super::shared::task::{Calls, TaskOwner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -98,12 +98,12 @@ impl TaskOwner for Reconfig {
     type Parts<'a> = (&'a mut Reconfig, CoreParts<'a>);
 }
 
-/// The parts of a core that the event loop lends to this module for one call.
+/// The sockets and the `Core` of a member, as the event loop lends them for one call.
 pub(crate) struct CoreParts<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
     pub members: &'a mut Membership,
-    pub repair: &'a mut ReplicaRepair,
+    pub outbox: &'a mut Outbox,
 }
 
 impl Reconfig {
@@ -147,19 +147,6 @@ impl Reconfig {
 
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         self.due
-    }
-
-    /// Runs the calls that tasks have queued so far. Returns true if there were any.
-    #[inline]
-    pub(crate) fn run_calls(&mut self, parts: &mut CoreParts<'_>) -> bool {
-        let count = self.calls.queue.len();
-        for _ in 0..count {
-            if let Some(call) = self.calls.queue.pop() {
-                let CoreParts { net, shards, members, repair } = parts;
-                call(&mut (&mut *self, CoreParts { net, shards, members, repair }));
-            }
-        }
-        count > 0
     }
 
     /// Has this core's progress checked at once, because it has changed.
@@ -246,7 +233,7 @@ impl Reconfig {
             members.update_placement();
             set_clock_origin(parts.shards, members);
         }
-        parts.repair.add_hint_targets(parts.shards, parts.members);
+        parts.outbox.handovers.push_back(Handover::EpochAdopted);
 
         if let Some(streaming) = self.streaming.take() {
             streaming.transfer.is_stopped.set(true);
@@ -339,7 +326,7 @@ impl Reconfig {
         self.old_placements.push((members.placement.number, Rc::downgrade(&members.placement)));
         members.switch_placement();
         set_clock_origin(parts.shards, members);
-        parts.repair.on_placement_change(members);
+        parts.outbox.handovers.push_back(Handover::PlacementChanged);
         true
     }
 
@@ -384,9 +371,12 @@ impl Reconfig {
         shards.reply_soon(reply_to, Reply::PullStatus(status));
     }
 
-    /// Asks all nodes for their epoch; see [`EpochState::common_epoch`]. Returns `None` on any core but 0.
-    pub(crate) fn common_epoch(&self) -> Option<Oneshot<Option<u64>>> {
-        Some(self.epoch_state.as_ref()?.common_epoch())
+    /// On core 0, checks that all nodes are still in the epoch with this number. The result is delivered as a reply.
+    pub(crate) fn check_epoch(&self, shards: &Shards, reply_to: ReplyTo, number: u64) {
+        let common = self.epoch_state.as_ref().expect("only core 0 of a member is asked").common_epoch();
+        shards.reply_later(reply_to, async move {
+            Reply::EpochChecked { is_current: common.await == Some(number) || bugs::is_active(Bug::EpochUnchecked) }
+        });
     }
 
     /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in

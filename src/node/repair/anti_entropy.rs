@@ -192,9 +192,9 @@ impl Passes {
 /// Returns the filter for the rows to compare. It excludes rows so recent that they may still be in flight, and
 /// tombstones that may be purged. Any other tombstone is sent even to a replica that has no row for its key, because an
 /// old value may still reach that replica.
-fn repair_filter(RepairParts { repair, shards, members }: &RepairParts<'_>) -> RepairFilter {
+fn repair_filter(RepairParts { shards, members, purging, .. }: &RepairParts<'_>) -> RepairFilter {
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
-    let replicated = Version::at_ms(repair.purging.state().limit_ms).hlc;
+    let replicated = Version::at_ms(purging.state().limit_ms).hlc;
     RepairFilter {
         recent_from: before(members.config.anti_entropy.age_min),
         recent_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,

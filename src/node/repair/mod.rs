@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use self::anti_entropy::Passes;
 use self::handoff::ShardHints;
+use super::core::{ClusterState, Core};
 use super::peer::link::state::PeerResponse;
 use super::peer::membership::Membership;
 use super::peer::purging::Purging;
@@ -52,8 +53,7 @@ pub(crate) struct ReplicaRepair {
     pub hints: Vec<ShardHints>,
     /// The anti-entropy of this core's shards, or `None` if it is disabled.
     anti_entropy: Option<Rc<RefCell<Passes>>>,
-    /// Decides from complete anti-entropy passes which tombstones may be purged.
-    pub purging: Purging,
+
     /// Counts the changes of the placement, after each of which a shard may have other sources.
     placement: u64,
     pub calls: Rc<Calls<ReplicaRepair>>,
@@ -64,6 +64,7 @@ pub(crate) struct RepairParts<'a> {
     pub repair: &'a mut ReplicaRepair,
     pub shards: &'a mut Shards,
     pub members: &'a mut Membership,
+    pub purging: &'a Purging,
 }
 
 impl TaskOwner for ReplicaRepair {
@@ -98,25 +99,24 @@ impl RepairTask {
 }
 
 impl ReplicaRepair {
-    /// Starts the repair tasks. They do nothing until the event loop runs their first calls.
-    pub(crate) fn start(shards: &Shards, members: &Membership, full_interval: Option<Duration>) -> ReplicaRepair {
+    /// Starts the repair tasks of a member. They do nothing until the event loop runs their first calls.
+    pub(crate) fn start(core: &Core, full_interval: Option<Duration>) -> ReplicaRepair {
+        let shards = &core.shards;
         let task = RepairTask {
             rt: shards.rt.clone(),
             logger: shards.logger.clone(),
             counters: Rc::clone(&shards.counters),
             calls: Rc::new(Calls::new()),
         };
-        shards.rt.spawn(range_repair::run(task.clone()));
-        shards.rt.spawn(shard_rebuild::run(task.clone()));
-        shards.rt.spawn(history_refill::run(task.clone()));
-        let interval = members.config.anti_entropy.every;
-        ReplicaRepair {
-            hints: Vec::new(),
-            anti_entropy: interval.map(|interval| anti_entropy::start(&task, interval, full_interval)),
-            purging: Purging::default(),
-            placement: 0,
-            calls: task.calls,
+        let mut anti_entropy = None;
+        if let Some(members) = core.members() {
+            shards.rt.spawn(range_repair::run(task.clone()));
+            shards.rt.spawn(shard_rebuild::run(task.clone()));
+            shards.rt.spawn(history_refill::run(task.clone()));
+            let interval = members.config.anti_entropy.every;
+            anti_entropy = interval.map(|interval| anti_entropy::start(&task, interval, full_interval));
         }
+        ReplicaRepair { hints: Vec::new(), anti_entropy, placement: 0, calls: task.calls }
     }
 
     /// Begins a full anti-entropy pass of this core's shards.
@@ -127,13 +127,13 @@ impl ReplicaRepair {
     }
 
     /// Reports the outcome of anti-entropy passes to core 0 and, on core 0, advances the purge limit.
-    pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
+    pub(crate) fn poll_purging(&mut self, shards: &mut Shards, cluster: &mut ClusterState) {
         if let Some(pass) = self.anti_entropy.as_ref().and_then(|passes| passes.borrow_mut().take_pass()) {
-            self.purging.on_pass(pass, &mut shards.port);
+            cluster.purging.on_pass(pass, &mut shards.port);
         }
         let problem = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().routine_problem(shards.rt.now()));
-        self.purging.set_problem(problem, &mut shards.port);
-        self.purging.advance(members, &mut shards.port);
+        cluster.purging.set_problem(problem, &mut shards.port);
+        cluster.purging.advance(&mut cluster.members, &mut shards.port);
     }
 
     /// Returns for each member whether this core's shards have dirty slices to send to it.

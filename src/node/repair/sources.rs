@@ -33,7 +33,7 @@ impl Sources {
         shard_index: usize,
         is_source: impl Fn(NodeId) -> bool,
     ) -> Option<Sources> {
-        let RepairParts { repair, shards, members } = core;
+        let RepairParts { repair, shards, members, .. } = core;
         members.may_serve(false).ok()?;
         let ours = shards.first() + shard_index as u16;
         let mut list = Vec::new();

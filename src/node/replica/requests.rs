@@ -323,7 +323,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Compaction(_)
         | Reply::Transaction(_)
         | Reply::EpochChecked { .. }
-        | Reply::Woken
+        | Reply::Done
         | Reply::TransactionsHeld(_)
         | Reply::Memory(_) => send(&Message::Refused { why: RefusalReason::Unknown }),
     }

@@ -413,7 +413,7 @@ impl Shards {
     pub(crate) fn on_log_completion(&mut self, done: Completion) -> Option<(ReplyTo, Reply)> {
         if !self.log_waiters.is_empty() {
             for reply_to in self.log_waiters.remove(&done.ticket).unwrap_or_default() {
-                self.reply_soon(reply_to, Reply::Woken);
+                self.reply_soon(reply_to, Reply::Done);
             }
         }
         let outcome = done.result.map_err(Failure::from);
@@ -455,13 +455,13 @@ impl Shards {
         self.mailbox.push((reply_to, reply));
     }
 
-    /// Delivers [`Reply::Woken`] after the given delay.
+    /// Delivers [`Reply::Done`] after the given delay.
     pub(crate) fn wake_after(&self, delay: Duration, reply_to: ReplyTo) {
         let rt = self.rt.clone();
         let mailbox = Rc::clone(&self.mailbox);
         self.rt.spawn(async move {
             rt.sleep(delay).await;
-            mailbox.push((reply_to, Reply::Woken));
+            mailbox.push((reply_to, Reply::Done));
         });
     }
 

@@ -130,7 +130,7 @@ impl Watches {
     }
 
     /// Starts a watch and returns its id, or `None` if there are too many. The connection is added to
-    /// [`WatchContext::writable`] when there are events, and from `until` on.
+    /// `Outbox::writable` when there are events, and from `until` on.
     ///
     /// A watch with `until` serves a blocking read. It tracks the expiry of its one key itself, so that it wakes by the
     /// same clock that the read uses to test the expiry.

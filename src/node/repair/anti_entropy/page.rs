@@ -111,7 +111,7 @@ impl AntiEntropyTask {
             let mut filter = repair_filter(core);
             if kind == PassKind::Routine {
                 passes.routine.check_pass(core.shards, core.members);
-                passes.routine.on_filter(&mut filter, core.repair.purging.state().is_by_age());
+                passes.routine.on_filter(&mut filter, core.purging.state().is_by_age());
             }
             let sent = send_checksum(core, job, &rows, range, filter)?;
             passes.schedule(kind).discount(core.members.peers.latencies.shortest_round_trip(job.node));

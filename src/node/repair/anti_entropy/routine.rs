@@ -107,7 +107,7 @@ impl RoutinePass {
     }
 
     /// Begins a pass, and returns the event with its jobs.
-    fn begin_pass(&mut self, RepairParts { repair, shards, members }: &RepairParts<'_>) -> Event {
+    fn begin_pass(&mut self, RepairParts { repair, shards, members, .. }: &RepairParts<'_>) -> Event {
         let (jobs, is_complete) = plan_jobs(shards, members);
         // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
         // then proves nothing about tombstones.
@@ -276,7 +276,7 @@ impl Comparison {
 
 /// Returns the timestamp from which rows are compared with a peer that has those below `agreed`.
 fn compared_since(core: &RepairParts<'_>, agreed: u64) -> u64 {
-    let purge_state = core.repair.purging.state();
+    let purge_state = core.purging.state();
     // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
     let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
     let needs_all_rows = purge_state.is_by_age() || agreed < purged;

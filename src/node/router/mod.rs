@@ -13,24 +13,29 @@ use super::core::{ClusterState, Core};
 use super::messages::address::{ReplyTo, RequestTag};
 use super::messages::mesh::{CoreRequest, Reply};
 use super::peer::link::peers::ReceivedResponse;
-use super::repair::RepairParts;
+use super::reconfig::{CoreParts, Reconfig};
+use super::repair::{RepairParts, ReplicaRepair};
 use super::watch::Watches;
 use crate::base::limits::LOOP_ITERATION_BUDGET;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
+use crate::rt::net::Net;
 
-/// The parts of one core.
+/// The parts of one core. On a standalone node, repair and membership changes get no work.
 pub(crate) struct Router {
     pub core: Core,
     pub coordinator: Coordinator,
     pub admin: Admin,
     pub watches: Watches,
+
+    pub repair: ReplicaRepair,
+    pub reconfig: Reconfig,
 }
 
 impl Router {
     /// Passes a request to the part that serves it.
     pub(crate) fn on_request(&mut self, reply_to: ReplyTo, request: CoreRequest) {
-        let Router { core, coordinator, admin, .. } = self;
+        let Router { core, coordinator, admin, repair, reconfig, .. } = self;
         match request {
             CoreRequest::Write { shard, rows, needed, epoch } => {
                 let write = WriteRequest::new(core.shards.partitioner(), reply_to, shard, rows, needed, epoch);
@@ -43,31 +48,30 @@ impl Router {
             }
             CoreRequest::Local(request) => core.shards.serve(reply_to, request),
             CoreRequest::Backup(request) => {
-                let unsent = core
-                    .cluster
-                    .as_ref()
-                    .map_or(Slices::NONE, |cluster| cluster.repair.unsent_slices(&cluster.members));
+                let unsent = core.members().map_or(Slices::NONE, |members| repair.unsent_slices(members));
                 admin.backups.execute(core, reply_to, *request, unsent);
             }
             CoreRequest::ClusterStatus => admin.query_cluster_status(core, reply_to),
             CoreRequest::Top => admin.top.answer_core(core, reply_to),
             CoreRequest::Sizes(slices) => admin.sizes.answer(core, reply_to, slices),
             CoreRequest::Snapshot => {
-                core.reply(reply_to, Reply::Snapshot(Box::new(super::admin::node_status::snapshot(core))))
-            }
-            CoreRequest::Change(change) => {
-                let cluster = core.cluster.as_ref().expect("only a member is asked for a change");
-                cluster.reconfig.request_change(&core.shards, reply_to, change.map(|change| *change));
+                let mut snapshot = Box::new(core.shards.snapshot());
+                if let Some(members) = core.members() {
+                    members.peers.add_to(&mut snapshot);
+                    repair.add_to(&core.shards, &mut snapshot);
+                    reconfig.add_to(&mut snapshot);
+                }
+                self.on_reply(reply_to, Reply::Snapshot(snapshot));
             }
             CoreRequest::BeginFullPass => {
-                core.cluster.as_mut().expect("only a member has anti-entropy").repair.begin_full_pass(&core.shards);
-                core.reply(reply_to, Reply::Woken);
+                repair.begin_full_pass(&core.shards);
+                core.reply(reply_to, Reply::Done);
             }
-            CoreRequest::CheckEpoch(number) => Coordinator::check_epoch(core, reply_to, number),
-            CoreRequest::Move(request) => {
-                let cluster = core.cluster.as_ref().expect("only a member gets requests from peers");
-                cluster.reconfig.serve_move(&mut core.shards, reply_to, request);
+            CoreRequest::Change(change) => {
+                reconfig.request_change(&core.shards, reply_to, change.map(|change| *change))
             }
+            CoreRequest::CheckEpoch(number) => reconfig.check_epoch(&core.shards, reply_to, number),
+            CoreRequest::Move(request) => reconfig.serve_move(&mut core.shards, reply_to, request),
         }
     }
 
@@ -80,9 +84,8 @@ impl Router {
             ReplyTo::Admin(ticket) => self.admin.on_reply(core, ticket, reply),
             ReplyTo::Watch(ticket) => self.watches.on_reply(core, ticket, reply),
             ReplyTo::Repair(ticket) => {
-                if let Some(cluster) = &mut core.cluster {
-                    cluster.repair.on_reply(&core.shards, &cluster.members, ticket, &reply);
-                }
+                let members = core.members().expect("only a member has hints");
+                self.repair.on_reply(&core.shards, members, ticket, &reply);
             }
             ReplyTo::Gather(ticket) => {
                 if let Some((reply_to, reply)) = core.shards.on_gather_reply(ticket, reply) {
@@ -112,10 +115,10 @@ impl Router {
                 RequestTag::Coordinator(tag) => self.coordinator.on_peer_response(core, tag, node, response),
                 RequestTag::Admin(tag) => self.admin.on_peer_response(core, tag, node, response),
                 RequestTag::Watch(ticket) => self.watches.on_peer_response(core, ticket, response),
-                RequestTag::Repair(ticket) => cluster.repair.on_peer_response(&core.shards, ticket, node, &response),
+                RequestTag::Repair(ticket) => self.repair.on_peer_response(&core.shards, ticket, node, &response),
                 RequestTag::Task(ticket) => cluster.members.peers.task_requests.finish(ticket, response),
                 RequestTag::PurgeReport(asked_at) => {
-                    if let Some(controller) = &mut cluster.repair.purging.controller {
+                    if let Some(controller) = &mut cluster.purging.controller {
                         controller.on_report(node, asked_at, &response);
                     }
                 }
@@ -123,6 +126,29 @@ impl Router {
             }
         }
         worked
+    }
+
+    /// Runs `work` on the membership changes, unless this node is standalone. The other parts hear of a new epoch or
+    /// placement at once, and have got all earlier handovers before it.
+    pub(crate) fn with_reconfig(&mut self, net: &mut Net, work: impl FnOnce(&mut Reconfig, CoreParts<'_>)) {
+        self.deliver_handovers();
+        let Core { shards, cluster, outbox, .. } = &mut self.core;
+        if let Some(cluster) = cluster {
+            work(&mut self.reconfig, CoreParts { net, shards, members: &mut cluster.members, outbox });
+        }
+        self.deliver_handovers();
+    }
+
+    /// Runs the calls that the tasks of membership changes have queued so far. Returns true if there were any.
+    #[inline]
+    pub(crate) fn run_reconfig_calls(&mut self, net: &mut Net) -> bool {
+        let count = self.reconfig.calls.queue.len();
+        for _ in 0..count {
+            if let Some(call) = self.reconfig.calls.queue.pop() {
+                self.with_reconfig(net, |reconfig, parts| call(&mut (reconfig, parts)));
+            }
+        }
+        count > 0
     }
 
     /// Passes on what the parts have left for each other.
@@ -137,6 +163,17 @@ impl Router {
     fn deliver(&mut self, handover: Handover) {
         match handover {
             Handover::Request(reply_to, request) => self.on_request(reply_to, request),
+            Handover::Missed(write) => {
+                let members = self.core.members().expect("only a member has other replicas");
+                self.repair.store_hints(&self.core.shards, members, write.node, write.shard, &write.rows);
+            }
+            Handover::EpochAdopted => {
+                self.repair.add_hint_targets(&self.core.shards, self.core.members().expect("only a member has epochs"));
+            }
+            Handover::PlacementChanged => {
+                self.repair.on_placement_change(self.core.members().expect("only a member has a placement"));
+                self.watches.on_placement_change(&self.core);
+            }
             Handover::HoldTransactions { until, aborts, ticket } => {
                 let transactions = &mut self.coordinator.transactions;
                 transactions.hold_until(until);
@@ -158,7 +195,7 @@ impl Router {
         let calls = self.coordinator.run_transaction_calls(&mut self.core);
         // Results that arrive during this call wait too, so that the call always ends.
         let replies = self.core.shards.task_reply_count();
-        let repair_calls = self.core.cluster.as_ref().map_or(0, |cluster| cluster.repair.calls.queue.len());
+        let repair_calls = self.repair.calls.queue.len();
         if replies + repair_calls == 0 {
             return calls;
         }
@@ -170,10 +207,10 @@ impl Router {
             {
                 self.on_reply(reply_to, reply);
             } else if let Some(cluster) = &mut self.core.cluster
-                && let Some(call) = cluster.repair.calls.queue.pop()
+                && let Some(call) = self.repair.calls.queue.pop()
             {
-                let ClusterState { members, repair, .. } = &mut **cluster;
-                call(&mut RepairParts { repair, shards: &mut self.core.shards, members });
+                let ClusterState { members, purging, .. } = &mut **cluster;
+                call(&mut RepairParts { repair: &mut self.repair, shards: &mut self.core.shards, members, purging });
             }
             taken += 1;
             if self.core.now() >= deadline {
@@ -193,7 +230,7 @@ impl Router {
             peers.check_for_clock_step(now, shards.wall_ms);
             shards.skew_ms = peers.clocks.excessive_skew_ms();
             shards.shared.trust_clock(peers.clocks.is_confirmed());
-            shards.shared.limit_purging(cluster.repair.purging.state().limit_ms);
+            shards.shared.limit_purging(cluster.purging.state().limit_ms);
         }
         self.coordinator.poll_history(&self.core, now);
     }
@@ -218,7 +255,7 @@ impl Router {
             self.watches.tick_at,
             self.core.shards.subscribers_due_at(),
             self.core.members().map(|members| members.peers.wake_at()),
-            self.core.cluster.as_ref().and_then(|cluster| cluster.reconfig.wake_at()),
+            self.core.members().and(self.reconfig.wake_at()),
         ];
         times.into_iter().flatten().min()
     }
@@ -227,9 +264,9 @@ impl Router {
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         // All must be polled, so that each registers the waker.
         let mut is_ready = self.core.shards.poll_any(cx).is_ready();
-        if let Some(cluster) = &self.core.cluster {
-            is_ready |= cluster.repair.calls.queue.poll_any(cx).is_ready();
-            is_ready |= cluster.reconfig.calls.queue.poll_any(cx).is_ready();
+        if self.core.cluster.is_some() {
+            is_ready |= self.repair.calls.queue.poll_any(cx).is_ready();
+            is_ready |= self.reconfig.calls.queue.poll_any(cx).is_ready();
         }
         is_ready |= self.coordinator.transactions.poll_any(cx).is_ready();
         if is_ready { Poll::Ready(()) } else { Poll::Pending }
