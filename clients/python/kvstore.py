@@ -538,7 +538,8 @@ class _Cluster:
             while not (winner := race.wait()):
                 if not race.exchanges or not is_wanted():
                     raise race.failure
-                if untried and self._hedges.take():
+                is_overdue = all(exchange.is_overdue() for exchange in race.exchanges)
+                if untried and is_overdue and self._hedges.take():
                     untried.sort(key=self._rank)
                     race.add(untried.pop(0))
             return winner
@@ -893,7 +894,7 @@ class _Race:
 
 
 class _Exchange:
-    """One request to one node. It does not block until the head of the response has arrived."""
+    """One request to one node. It does not block until the response has arrived."""
 
     response: HTTPResponse
 
@@ -904,11 +905,16 @@ class _Exchange:
         self._request = request
         self._unsent = memoryview(request.encoded(node.host_header))
         self._timeout = timeout
-        self._began_at = time.monotonic()
-        self._deadline = self._began_at + timeout
+        # When the exchange began, or a part of its response last arrived.
+        self.waiting_since = time.monotonic()
+        self._deadline = self.waiting_since + timeout
+        self._received_bytes = 0
         self._has_ended = False
         self.connection = node.take_connection()
         self._is_first = not self.connection.is_open
+
+    def is_overdue(self) -> bool:
+        return time.monotonic() >= self.waiting_since + OVERDUE_SECONDS
 
     def wake_at(self) -> float:
         return min(self._deadline, self.connection.wake_at())
@@ -916,11 +922,11 @@ class _Exchange:
     def advance(self) -> bool:
         """Does what is possible without waiting. Returns whether the request has succeeded, and raises if it fails."""
         try:
-            if not self._has_head():
+            if not (self._send() and self._receive()):
                 if time.monotonic() < self._deadline:
                     return False
                 raise _timed_out()
-            self.node.pending.pop(self, None)
+            self.node.pending.discard(self)
             self.response = self.connection.response(self._timeout)
             is_streaming = self._request.is_watch and self.response.status == 200
             if not is_streaming:
@@ -940,11 +946,12 @@ class _Exchange:
             self.node.keep_idle(self.connection, self.response.will_close)
         return self._check_status()
 
-    def _has_head(self) -> bool:
+    def _send(self) -> bool:
+        """Returns true if an earlier step has sent the whole request, so that a response may be there."""
         if not self._unsent:
-            return self.connection.receive_head()
+            return True
         if not self._request.is_watch:
-            self.node.pending[self] = self._began_at
+            self.node.pending.add(self)
         if self.connection.open():
             self.was_sent = True
             self.node.certificate_error = None
@@ -952,6 +959,14 @@ class _Exchange:
                 self._unsent = self._unsent[count:]
                 self._deadline = time.monotonic() + self._timeout
         return False
+
+    def _receive(self) -> bool:
+        is_complete = self.connection.receive(with_body=not self._request.is_watch)
+        if self.connection.response_bytes > self._received_bytes:
+            self._received_bytes = self.connection.response_bytes
+            self.waiting_since = time.monotonic()
+            self._deadline = self.waiting_since + self._timeout
+        return is_complete
 
     def _check_status(self) -> bool:
         if self.response.status == 200:
@@ -977,7 +992,7 @@ class _Exchange:
         """Ends an exchange for which nobody waits any longer."""
         if self._has_ended:
             return
-        is_overdue = time.monotonic() >= self.node.pending.get(self, math.inf) + OVERDUE_SECONDS
+        is_overdue = self in self.node.pending and self.is_overdue()
         # Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
         if is_overdue or (is_interrupted and self.node.is_quiet()):
             self.node.mark_silent()
@@ -985,7 +1000,7 @@ class _Exchange:
 
     def _end(self, is_out_of_time: bool) -> None:
         self._has_ended = True
-        self.node.pending.pop(self, None)
+        self.node.pending.discard(self)
         self.connection.reset()
         # The callers' time may suffice for a request, but not for connecting as well.
         if is_out_of_time and self._is_first:
@@ -1010,7 +1025,9 @@ class _Connection:
         self._has_responded = False
         # When the last address was tried, the handshake began, or a request was sent.
         self._active_at = time.monotonic()
-        self._received = b""
+        self._received = bytearray()
+        # How much of the final response has arrived, once that includes its head.
+        self.response_bytes = 0
 
     def awaited(self) -> list[tuple[socket.socket, int]]:
         """Returns the events for which the next step waits."""
@@ -1097,29 +1114,34 @@ class _Connection:
     def send(self, data: memoryview) -> int:
         """Sends what fits into the socket's buffer, and returns the number of bytes."""
         self._active_at = time.monotonic()
-        count = 0
+        self.response_bytes = count = 0
         with self._until_blocked(selectors.EVENT_WRITE):
             count = self._sockets[0].send(data)
         if count == len(data):
             self._event = selectors.EVENT_READ
         return count
 
-    def receive_head(self) -> bool:
-        """Returns whether the head of the final response has arrived. It skips those with a status of 1xx."""
-        while True:
-            end = re.search(rb"\n\r?\n", self._received)
-            if end and not re.match(rb"\S+ +1", self._received):
-                return True
-            if end:
-                self._received = self._received[end.end() :]
-            elif len(self._received) > HEAD_BYTES_MAX:
-                raise HTTPException("the head of the response is too long")
-            elif (data := self._receive(RECEIVE_BYTES)) is None:
-                return False
-            elif data:
-                self._received += data
-            else:
-                raise HTTPException("the connection was closed without a response")
+    def receive(self, with_body: bool) -> bool:
+        """Returns whether the final response has arrived, or at least its head."""
+        while (data := self._receive(RECEIVE_BYTES)) is not None:
+            if not data:
+                raise HTTPException("the connection was closed before the end of the response")
+            self._received += data
+            if head := self._final_head():
+                self.response_bytes = len(self._received)
+                if not with_body or _has_body(head, self._received):
+                    return True
+        return False
+
+    def _final_head(self) -> bytes | None:
+        """Drops the responses with a status of 1xx, and returns the head that follows them if it is complete."""
+        while end := re.search(rb"\n\r?\n", self._received):
+            if not re.match(rb"\S+ +1", self._received):
+                return bytes(self._received[: end.end()])
+            del self._received[: end.end()]
+        if len(self._received) > HEAD_BYTES_MAX:
+            raise HTTPException("the head of the response is too long")
+        return None
 
     def _receive(self, size: int) -> bytes | None:
         with self._until_blocked(selectors.EVENT_READ):
@@ -1127,7 +1149,7 @@ class _Connection:
         return None
 
     def response(self, timeout: float) -> HTTPResponse:
-        """Parses the head that has arrived. A read of the body fails after a silence of `timeout`."""
+        """Parses the head. A read beyond what has arrived fails after a silence of `timeout`."""
         if self._tls and not self._has_responded:
             self._tls.session = cast(ssl.SSLSocket, self._sockets[0]).session
         self._has_responded = True
@@ -1137,7 +1159,8 @@ class _Connection:
 
     def read(self, size: int, timeout: float) -> bytes:
         if self._received:
-            first, self._received = self._received[:size], self._received[size:]
+            first = bytes(self._received[:size])
+            del self._received[:size]
             return first
         while (data := self._receive(size)) is None:
             if not _ready(self.awaited(), timeout):
@@ -1228,8 +1251,8 @@ class _Node:
         self._is_retired = False
         self._is_opening_spare = False
         self.idle: deque[_Connection] = deque()
-        # The start of each exchange that waits for the head of its response.
-        self.pending: dict[_Exchange, float] = {}
+        # The exchanges that wait for their responses, except those of watches.
+        self.pending: set[_Exchange] = set()
         self.name = url.netloc
         self.host_header = url.netloc if url.netloc.isascii() else f"{self._host.encode('idna').decode()}:{self._port}"
         self.origin = (url.scheme, url.netloc)
@@ -1241,11 +1264,11 @@ class _Node:
 
     def __getstate__(self) -> Json:
         """Leaves out what another process cannot use."""
-        return {**vars(self), "idle": deque(), "pending": {}, "_tls": self._tls and _Tls(self._tls.context)}
+        return {**vars(self), "idle": deque(), "pending": set(), "_tls": self._tls and _Tls(self._tls.context)}
 
     def forget_parent(self) -> None:
         """Forgets the exchanges of the parent process, and that the node has answered it, perhaps long ago."""
-        self.pending = {}
+        self.pending = set()
         self._is_opening_spare = False
         self.answered_at = -math.inf
 
@@ -1253,8 +1276,9 @@ class _Node:
         return self.answered_at > -math.inf
 
     def is_overdue(self) -> bool:
-        # Other threads change the dictionary, so this takes a copy.
-        return time.monotonic() >= min(self.pending.copy().values(), default=math.inf) + OVERDUE_SECONDS
+        since = time.monotonic() - OVERDUE_SECONDS
+        # Other threads change the set, so this takes a copy.
+        return any(exchange.waiting_since <= since for exchange in self.pending.copy())
 
     def is_quiet(self) -> bool:
         return time.monotonic() >= self.answered_at + OVERDUE_SECONDS
@@ -1364,6 +1388,15 @@ def _ready(awaited: Sequence[tuple[socket.socket, int]], seconds: float) -> list
         for sock, event in awaited:
             selector.register(sock, event, data=sock)
         return [key.data for key, _ in selector.select(min(seconds, WAIT_SECONDS_MAX))]
+
+
+def _has_body(head: bytes, response: bytearray) -> bool:
+    """Says whether the body seems complete. If more of it is to come, HTTPResponse notices that and waits."""
+    if length := re.search(rb"(?i)\ncontent-length: *(\d{1,18})", head):
+        return len(response) >= len(head) + int(length[1])
+    if re.search(rb"(?i)\ntransfer-encoding: *chunked", head):
+        return len(response) > len(head) and response.endswith(b"\r\n\r\n")
+    return True
 
 
 def _timed_out() -> TimeoutError:

@@ -273,7 +273,7 @@ export class Cluster {
         if (race.exchanges.size === 0) {
           throw race.failure;
         }
-        if (![...race.exchanges].some((exchange) => exchange.hasHead)) {
+        if (![...race.exchanges].some((exchange) => exchange.isReceiving)) {
           onOverdue?.(first.node);
           const next = this.#rankedNodes().find((node) => !asked.includes(node));
           if (next && this.#hedges.take()) {

@@ -26,8 +26,9 @@ const HEADER_BYTES_MAX = 64 * 1024;
 const GIVEN_UP = new Unavailable("the request was given up");
 
 export class Exchange {
-  beganAt = performance.now();
-  hasHead = false;
+  /** When the exchange began, or a part of its response last arrived. */
+  #waitingSince = performance.now();
+  #hasHead = false;
   /**
    * Nothing is sent before the request has a socket. Only an interceptor hands over one that may fail to connect.
    * @type {Socket | undefined}
@@ -61,8 +62,8 @@ export class Exchange {
     // Node emits this event only for the final response, and not for one with a status of 1xx.
     this.#response = new Promise((resolve, reject) => {
       this.#outgoing.on("error", reject).on("response", (response) => {
-        this.hasHead = true;
-        node.pending.delete(this);
+        this.#hasHead = true;
+        this.#noteProgress();
         resolve(response);
       });
     });
@@ -70,9 +71,40 @@ export class Exchange {
     this.answer = this.#receive();
   }
 
+  get isOverdue() {
+    return performance.now() >= this.#waitingSince + OVERDUE_MS;
+  }
+
+  /** Whether a response is arriving, however slowly. */
+  get isReceiving() {
+    return this.#hasHead && !this.isOverdue;
+  }
+
+  #noteProgress() {
+    this.#waitingSince = performance.now();
+    if (this.node.pending.delete(this)) {
+      this.node.pending.add(this);
+    }
+  }
+
   /** @returns {Promise<Answer>} */
+  async #readAnswer() {
+    const response = await this.#response;
+    /** @type {Buffer[]} */
+    const chunks = [];
+    if (!this.#request.isWatch || response.statusCode !== 200) {
+      response.on("data", (chunk) => {
+        chunks.push(chunk);
+        this.#noteProgress();
+      });
+      await once(response, "end");
+    }
+    return { status: response.statusCode ?? 0, headers: response.headers, body: Buffer.concat(chunks) };
+  }
+
   async #receive() {
-    const answer = await this.#wait(this.#response.then((response) => readAnswer(response, this.#request)));
+    const answer = await this.#wait(this.#readAnswer());
+    this.node.pending.delete(this);
     this.node.markAnswered();
     if (answer.status === 200) {
       return answer;
@@ -138,7 +170,7 @@ export class Exchange {
   }
 
   #close() {
-    if (this.node.pending.delete(this) && performance.now() >= this.beganAt + OVERDUE_MS) {
+    if (this.node.pending.delete(this) && this.isOverdue) {
       this.node.markSilent();
     }
     // After a whole response, the socket is back in the pool.
@@ -154,12 +186,12 @@ export class Exchange {
     const mayHaveWritten = isWrite && this.socket !== undefined && !this.node.pool.isConnectError(cause);
     // The callers' time may suffice for a request, but not for connecting as well.
     const isOutOfTime = signal?.aborted || cause instanceof Timeout;
-    if (isOutOfTime && this.socket && !this.#outgoing.reusedSocket && !this.hasHead) {
+    if (isOutOfTime && this.socket && !this.#outgoing.reusedSocket && !this.#hasHead) {
       this.node.pool.openSpare();
     }
     if (signal?.aborted) {
       // Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
-      if (!this.hasHead && this.node.isQuiet) {
+      if (!this.#hasHead && this.node.isQuiet) {
         this.node.markSilent();
       }
       return mayHaveWritten ? new UnknownOutcome("the write was aborted", { cause }) : signal.reason;
@@ -172,15 +204,4 @@ export class Exchange {
     const Kind = mayHaveWritten ? UnknownOutcome : Unavailable;
     return new Kind(`no answer from ${this.node.name}: ${cause.message || cause.code}`, { cause });
   }
-}
-
-/** @type {(response: http.IncomingMessage, request: Request) => Promise<Answer>} */
-async function readAnswer(response, { isWatch }) {
-  /** @type {Buffer[]} */
-  const chunks = [];
-  if (!isWatch || response.statusCode !== 200) {
-    response.on("data", (chunk) => chunks.push(chunk));
-    await once(response, "end");
-  }
-  return { status: response.statusCode ?? 0, headers: response.headers, body: Buffer.concat(chunks) };
 }

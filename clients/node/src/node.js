@@ -11,7 +11,7 @@ export class Node {
   /** A request has got no answer, and neither has any since. */
   isSilent = false;
   /**
-   * The exchanges that wait for the head of their response, the oldest first.
+   * The exchanges that wait for their responses, except those of watches. The first has had no data for longest.
    * @type {Set<Exchange>}
    */
   pending = new Set();
@@ -33,7 +33,7 @@ export class Node {
 
   get isOverdue() {
     const [oldest] = this.pending;
-    return oldest !== undefined && performance.now() >= oldest.beganAt + OVERDUE_MS;
+    return oldest?.isOverdue ?? false;
   }
 
   get isQuiet() {

@@ -478,7 +478,7 @@ def sharing():
 
     with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("kvstore._Node.open_spare"):
         shared = Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=1)
-        interruption = mock.patch("kvstore._Connection.receive_head", side_effect=fork_and_interrupt)
+        interruption = mock.patch("kvstore._Connection.receive", side_effect=fork_and_interrupt)
         with interruption, raises(KeyboardInterrupt):
             shared.put("interrupted", "")
         assert_reset(silent)

@@ -279,7 +279,7 @@ class PythonClient(unittest.TestCase):
         with silent() as server, mock.patch("kvstore._Node.open_spare"):
             kv = Client([server.name], retry_for=0)
             calls = [lambda: kv.get("a"), lambda: kv.put("a", ""), lambda: next(kv.watch("a", on_break=self.fail))]
-            for step in ["socket.getaddrinfo", "kvstore._ready", "kvstore._Connection.receive_head"]:
+            for step in ["socket.getaddrinfo", "kvstore._ready", "kvstore._Connection.receive"]:
                 for call in calls:
                     alarm = mock.patch(step, side_effect=lambda *_, **__: signal.raise_signal(signal.SIGALRM))
                     with alarm, self.assertRaises(TimeoutError):

@@ -58,6 +58,7 @@ class StubHandler(BaseHTTPRequestHandler):
             for name, value in headers:
                 self.send_header(name, value)
             self.end_headers()
+            server.before_body(server)
             self.wfile.write(body.encode())
 
     def handle(self):
@@ -91,6 +92,7 @@ def stub(*answers, tls=None):
     server.is_frozen = False
     server.freezes_at = lambda _text: False
     server.before_answer = lambda _output: None
+    server.before_body = lambda _server: None
     server.requests = []
     server.clients = []
     server.held = SimpleQueue()

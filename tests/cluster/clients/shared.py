@@ -620,6 +620,21 @@ def a_read_at_a_frozen_node_is_answered_by_another(Client, key):
             kv.close()
 
 
+def a_read_whose_node_freezes_within_the_response_is_answered_by_another(Client, key):
+    if Client is RustClient:
+        return  # It hedges only until the head of a response arrives.
+    first_to_answer = threading.Lock()
+
+    def freeze(server):
+        if first_to_answer.acquire(blocking=False):
+            server.release.wait()
+
+    with stubs(2, ANY_ANSWER) as servers:
+        for server in servers:
+            server.before_body = freeze
+        assert list(Client(names(servers), timeout=FOR_EVER, retry_for=0).scan(key)) == []
+
+
 def a_node_that_has_lost_a_read_gets_no_write(Client, key):
     with stubs(3, ANY_ANSWER) as servers:
         kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
@@ -845,6 +860,7 @@ def silence():
     """Stubs stand in for nodes that are frozen or slow."""
     scenarios = [
         a_read_at_a_frozen_node_is_answered_by_another,
+        a_read_whose_node_freezes_within_the_response_is_answered_by_another,
         a_node_that_has_lost_a_read_gets_no_write,
         a_late_answer_reaches_no_other_call,
         writes_that_are_stuck_at_a_frozen_node_hold_up_no_others,
