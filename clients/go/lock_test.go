@@ -407,3 +407,12 @@ func TestHoldersThatLoopDoNotStarveEachOther(t *testing.T) {
 		t.Fatal(turns)
 	}
 }
+
+func TestOnlyALockThatMayWaitYields(t *testing.T) {
+	kv, key := clientOf(t, realNode(t)), newKey(t)
+	kv.cluster.turns.byKey[key] = &turn{yield: time.Hour}
+	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	wantError(t, errorOf(kv.Lock(short, key, time.Hour)), context.DeadlineExceeded)
+	wantError(t, must(kv.TryLock(ctx, key, time.Hour)).Release(ctx))
+}
