@@ -232,8 +232,12 @@ impl ResponseParser {
 
     /// Takes the whole lines out of an answer of JSON lines that is still arriving, and may never end.
     pub(crate) fn take_lines(&mut self) -> Vec<u8> {
-        let has_lines =
-            |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson");
+        self.take_lines_of(b"application/x-ndjson")
+    }
+
+    /// Like [`ResponseParser::take_lines`], for a server that gives its lines another content type.
+    pub(crate) fn take_lines_of(&mut self, content_type: &[u8]) -> Vec<u8> {
+        let has_lines = |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(content_type);
         let pending = self
             .pending
             .as_mut()

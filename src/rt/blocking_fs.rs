@@ -115,10 +115,17 @@ pub(crate) fn check_named(path: &Path) -> io::Result<()> {
     fs::remove_file(&tmp)
 }
 
-/// A regular file named on the command line, which is first read and then appended to.
+/// A file named on the command line, which is appended to.
 pub(crate) struct AppendFile(fs::File);
 
 impl AppendFile {
+    /// Opens a file that is new or empty, so that a mistaken name destroys nothing. Only its owner may read a new one.
+    pub(crate) fn create(path: &Path) -> io::Result<AppendFile> {
+        let file = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        if file.metadata()?.len() == 0 { Ok(AppendFile(file)) } else { Err(io::Error::other("it already has content")) }
+    }
+
+    /// Opens a regular file, which may be read first.
     pub(crate) fn open(path: &Path) -> io::Result<AppendFile> {
         let file = fs::OpenOptions::new().read(true).append(true).open(path)?;
         if file.metadata()?.is_file() { Ok(AppendFile(file)) } else { Err(io::Error::other("not a plain file")) }

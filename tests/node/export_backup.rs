@@ -4,7 +4,9 @@ mod downloads;
 mod failures;
 mod formats;
 mod incremental;
+mod rejects;
 mod rotation;
+mod sources;
 mod system_calls;
 
 use std::net::TcpListener;

@@ -76,6 +76,10 @@ pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub(super) const NOT_TEXT: &str =
     "not UTF-8; unpack the file if it is compressed, or else save it as UTF-8 or CSV UTF-8";
 
+/// The beginnings of the errors for a key and a value of the wrong length.
+pub(super) const KEY_LIMIT: &str = "a key has 1 to";
+pub(super) const VALUE_LIMIT: &str = "a value has up to";
+
 const EXPECTED: &str = r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
 const EXPECTED_RECORD: &str = "expected JSON objects, each beginning on a new line";
 
@@ -158,8 +162,8 @@ impl RowFields {
         let version = self.version;
         match (key.len(), value.as_ref().map_or(0, Vec::len)) {
             (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry, version })),
-            (1..=KEY_BYTES_MAX, bytes) => Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into()),
-            (bytes, _) => Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}").into()),
+            (1..=KEY_BYTES_MAX, bytes) => Err(format!("{VALUE_LIMIT} {VALUE_BYTES_MAX} bytes, not {bytes}").into()),
+            (bytes, _) => Err(format!("{KEY_LIMIT} {KEY_BYTES_MAX} bytes, not {bytes}").into()),
         }
     }
 }

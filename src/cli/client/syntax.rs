@@ -1,5 +1,7 @@
 //! Pure. The flags and help texts of the client commands.
 
+mod import;
+
 use super::Command;
 use crate::cli::args::flag::{Flag, HELP, Operands, Syntax, flag, switch};
 
@@ -20,7 +22,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Lock => lock(),
         Command::Watch => watch(),
         Command::Export => bulk_command(export(), NO_PROGRESS),
-        Command::Import => bulk_command(import(), switch("q", "print no progress")),
+        Command::Import => import::syntax(),
         Command::Backup => bulk_command(backup(), NO_PROGRESS),
         Command::Compact => compact(),
         Command::Repair => repair(),
@@ -406,54 +408,6 @@ fn export() -> Syntax {
                 "complete the file of an interrupted export instead of printing; use the same flags",
             ),
             flag("r", "number", "", "number of replicas to read [a majority]"),
-            CONSISTENCY,
-        ],
-        ..Syntax::default()
-    }
-}
-
-fn import() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore import [flags] [URL..] [FILE]", "")],
-        about: "Stores the rows of FILE or of standard input as new writes. It stops at the first bad row, and says how \
-                to resume. It recognises an export, other JSON rows with the fields key and value, the body of /batch, \
-                and CSV with those columns. With -key, it reads JSON objects or CSV with any fields.",
-        flags: vec![
-            flag(
-                "key",
-                "field",
-                "",
-                "store each record as JSON, under the text or number in this field, such as id or user.id",
-            )
-            .single_valued(),
-            flag("prefix", "prefix", "", "with -key: put this before each key").single_valued(),
-            flag(
-                "format",
-                "name",
-                "",
-                "ndjson, array, batch, csv, tsv (without quoting), or object for a plain object as /scan returns it [auto]",
-            ),
-            flag(
-                "if",
-                "condition",
-                "",
-                "\"absent\": do not overwrite existing values; much slower, because each row needs a request",
-            )
-            .single_valued(),
-            flag(
-                "rate",
-                "number",
-                "",
-                "store at most this many rows a second, to leave the nodes time for other clients",
-            ),
-            flag("ttl", "duration", "", "rows without an expiry of their own expire after this time, such as 12h"),
-            flag("skip", "number", "", "skip this many lines of NDJSON, or this many rows of another format"),
-            switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
-            switch(
-                "force",
-                "accept probable mistakes: a -key that is not unique, CSV rows that look like a header or like several rows, and CSV columns that look like an expiry, which are left out",
-            ),
-            flag("w", "number", "", "number of replicas that must store each write [a majority]"),
             CONSISTENCY,
         ],
         ..Syntax::default()

@@ -14,7 +14,7 @@ use crate::cli::{StartError, print_to};
 use crate::remote::split_scheme;
 use crate::rt::blocking_fs;
 use crate::rt::threaded::wall_ms;
-use crate::rt::tls::{Certificates, Key, Mode, Tls, TlsError, Trust};
+use crate::rt::tls::{Certificates, ClientTls, Key, Mode, Tls, TlsError, Trust};
 
 pub(crate) use super::tls_settings::TlsSettings;
 
@@ -88,6 +88,23 @@ pub(in crate::cli) fn install_trust<'a>(nodes: impl IntoIterator<Item = &'a Stri
     Ok(())
 }
 
+/// Loads the files with which `kvstore import -from` connects. Without a file of authorities, it trusts the system's.
+pub(in crate::cli) fn load_for_source(
+    ca_file: Option<&str>,
+    certificate_files: Option<&(String, String)>,
+) -> Result<ClientTls, StartError> {
+    let parse = |pem: &str| Ok(Certificates::parse(pem)?);
+    let tls = ClientTls::new(match ca_file {
+        Some(path) => Trust::new([read_pem("-from-ca-file", path, blocking_fs::read_small, parse)?]),
+        None => Trust::new(system_authorities()),
+    });
+    let Some((path, key_path)) = certificate_files else { return Ok(tls) };
+    let chain = read_pem("-from-cert-file", path, blocking_fs::read_small, |pem| Ok(Certificates::parse_chain(pem)?))?;
+    let key = read_pem("-from-key-file", key_path, blocking_fs::read_key, |pem| Ok(Key::parse(pem)?))?;
+    let refused = |why| StartError::new(format!("-from-key-file: {key_path} {why}"), TLS_DOCS_HINT);
+    tls.with_certificate(chain, &key).map_err(refused)
+}
+
 /// Returns the authorities in the system's CA bundle and in `SSL_CERT_FILE`. That variable is shared with many other
 /// programs, so an unusable file causes only a warning.
 fn system_authorities() -> impl Iterator<Item = Certificates> {
@@ -148,7 +165,9 @@ fn read_pem<T>(
     let bad = |why: &str, hint: &str| StartError::new(format!("{setting}: {path} {why}"), hint);
     let bytes = open(Path::new(path)).map_err(|error| {
         let hint = match error.kind() {
-            io::ErrorKind::PermissionDenied if setting == "TLS_KEY_FILE" => &tokens::permissions_hint(path),
+            io::ErrorKind::PermissionDenied if matches!(setting, "TLS_KEY_FILE" | "-from-key-file") => {
+                &tokens::permissions_hint(path)
+            }
             io::ErrorKind::PermissionDenied => "let the user that runs this read it",
             _ => TLS_DOCS_HINT,
         };

@@ -11,6 +11,7 @@ pub(crate) mod net;
 pub(crate) mod pipe;
 pub(crate) mod pool;
 pub(crate) mod process;
+pub(crate) mod stream;
 pub(crate) mod threads;
 
 use std::time::{SystemTime, UNIX_EPOCH};

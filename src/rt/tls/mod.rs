@@ -5,12 +5,14 @@
 //! diagnosis     why a key or a certificate is refused
 //! trust         which certificates are trusted
 //! session       one connection: plain bytes <-> records, over any socket that does not block
+//! client        one blocking connection to a server that is not a node
 //! ```
 //!
 //! `linux::tls_socket` adds sessions to a core's sockets, and `threaded::net` to the sockets of the client commands.
 //! The simulator has no TLS. The reasons are in docs/decisions/0016-tls.md.
 
 mod certificate;
+mod client;
 mod diagnosis;
 mod error;
 pub(super) mod session;
@@ -26,6 +28,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, NamedGroup, ServerConfig, ServerConnection};
 
 pub(crate) use self::certificate::{Certificates, Key};
+pub(crate) use self::client::ClientTls;
 pub(crate) use self::error::TlsError;
 use self::session::Session;
 pub(crate) use self::trust::Trust;

@@ -143,7 +143,7 @@ pub(super) fn dial(config: &Arc<ClientConfig>, authority: &str) -> io::Result<Se
 }
 
 /// The host of `host`, `host:port` or `[address]:port`.
-fn name(authority: &str) -> io::Result<ServerName<'static>> {
+pub(super) fn name(authority: &str) -> io::Result<ServerName<'static>> {
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None => authority.split(':').next(),

@@ -8,6 +8,7 @@ const NODE: Kind = Serves("running on port");
 const ROOT: &str = "changes the host, as root";
 const KUBERNETES: &str = "needs Kubernetes; deploy/k8s-test tries the manifests";
 const INTEGRATION: &str = "needs another program; tests/cluster/integrations.rs runs it";
+const SOURCE: Kind = NotRun("needs a Redis; tests/node/export_backup/sources runs such commands");
 const S3: &str = "needs an S3 server; tests/cluster/sharing/streams.rs runs it";
 const TUTORIAL: Kind = NotRun("builds on the blocks before it; tutorial.rs runs them all");
 const STOPPED_NODE: &str = "start_node 1; kvstore put a 1; stop_port 8081";
@@ -71,7 +72,7 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/import.md", 1, &[
         Recipe { prepare: "kvstore put a 1", edits: &[(":9081", ":8081")], ..recipe("< all.ndjson", Procedure) },
-        recipe("-prefix user:", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
+        recipe("-key id -prefix user:", Procedure).prints(&[r#"{"id":7,"name":"Ann"}"#]),
         Recipe {
             prepare: r#"echo '[{"id":1},{"id":2}]' >products.json"#,
             undo: r#"[ "$(kvstore scan product: | grep -c ends)" = 2 ]"#,
@@ -89,21 +90,13 @@ pub(super) const PAGES: &[Page] = &[
             ..recipe("consul.json", Procedure)
         },
         Recipe {
-            prepare: r#"echo '{"kvs":[{"key":"ZQ==","value":"aGk="},{"key":"Zg=="},{"key":"Zw==","lease":7}]}' >etcd.json"#,
-            undo: r#"[ "$(kvstore get e)" = hi ] && kvstore get f && ! kvstore get g"#,
-            ..recipe("etcd.json", Procedure)
-        },
-        Recipe {
             prepare: r#"jq -n '[{key:"w/a",value:"aGk=",base64:true}, {key:"w/b",value:"",expiration_ttl:600},
                 {key:"w/c",value:"",expiration:(now + 600 | floor)}]' >cloudflare.json"#,
             undo: r#"[ "$(kvstore get w/a)" = hi ] && [ "$(kvstore scan w/ | grep -c ends)" = 2 ]"#,
             ..recipe("cloudflare.json", Procedure)
         },
-        Recipe {
-            prepare: r#"echo '{"key":"r/a","ttl":-1,"value":"hi"} {"key":"r/b","ttl":600,"value":[1]}' >redis.json"#,
-            undo: r#"[ "$(kvstore get r/a)" = hi ] && [ "$(kvstore scan r/ | grep -c ends)" = 1 ]"#,
-            ..recipe("redis.json", Procedure)
-        },
+        Recipe { prepare: r#"echo '{"key":"a","value":"1"}' >rows.ndjson"#, ..recipe("-rejects", Procedure) },
+        recipe("-from redis://", SOURCE),
     ]),
     page("docs/metrics.md", 1, &[recipe("8081/metrics", Procedure).prints(&["wal_syncs", "kvstore_ready 1"])]),
     page("docs/bench.md", 3, &[
@@ -151,6 +144,9 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/errors.md", 1, &[Recipe { errors: &[404], ..recipe("/kv/nobody", Tour).prints(&["not_found"]) }]),
     page("docs/from-etcd-and-redis.md", 3, &[
+        recipe("-dry-run", SOURCE),
+        recipe("-follow", SOURCE),
+        recipe("-compare", SOURCE),
         Recipe { undo: "kvstore get -json services/web/1 | grep ends", ..recipe("kvstore expire", Procedure) },
         Recipe {
             prepare: "kvstore put services/web/1 10.0.0.7:80",

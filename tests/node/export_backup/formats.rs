@@ -389,7 +389,8 @@ fn the_export_of_another_store_is_referred_to_the_manual() {
         ("Cloudflare", r#"[{"key":"a","value":"hi","expiration_ttl":60}]"#),
         ("Redis", r#"{"key":"a","ttl":-1,"value":"hi"}"#),
     ] {
-        let run = test_node.run_with_input("import", input).exits(3).says(store).says("import.md#from-other-stores");
+        let remedy = if ["etcd", "Redis"].contains(&store) { "-from " } else { "import.md#from-other-stores" };
+        let run = test_node.run_with_input("import", input).exits(3).says(store).says(remedy);
         assert!(!run.err().contains("-key"), "{run:?}");
     }
 }

@@ -12,7 +12,9 @@ use crate::cli::backups::stream;
 use crate::cli::client::backup::{Backup, Target};
 use crate::cli::client::export::Export;
 use crate::cli::client::failure::prepend_hint;
-use crate::cli::client::import::{Format, Import, InputOptions, RecordKey};
+use crate::cli::client::import::{
+    Address, Format, Import, InputOptions, Migration, Mode, RecordKey, SourceOptions, is_source_url,
+};
 use crate::cli::config::parse::integer;
 use crate::node::shared::backup_files::BackupName;
 
@@ -39,28 +41,97 @@ fn check_addresses(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
 
 pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
     let mut inputs = raw.positionals();
+    // The message must not show the URL, which may have a password.
+    if inputs.iter().chain(&raw.bytes("url")).any(|word| is_source_url(&String::from_utf8_lossy(word))) {
+        let hint = "kvstore import -from redis://HOST:PORT URL, where URL is that of a node";
+        return Err(StartError::usage("the URL of Redis or etcd follows -from", hint));
+    }
     inputs.retain(|word| is_input(word));
     let file = match &inputs[..] {
         [word] if word != b"-" => Some(path_of(word).to_owned()),
         [] | [_] => None,
         _ => return Err(StartError::usage("import reads one FILE", ADDRESS_RULE)),
     };
+    let migration = migration(raw)?;
+    if migration.is_some() && !inputs.is_empty() {
+        return Err(StartError::usage("import reads a FILE or -from, not both", ADDRESS_RULE));
+    }
     let absent = |text: &str| match text {
         "absent" => Ok(()),
         _ => Err("absent".to_owned()),
     };
     let input = InputOptions {
         format: raw.value("format", Format::from_name)?.flatten(),
-        record_key: record_key(raw)?,
+        record_key: if migration.is_some() { None } else { record_key(raw)? },
         skip: raw.value("skip", |text| integer(text, 0..=u64::MAX))?.unwrap_or(0),
         partial: raw.is_on("partial")?,
         force: raw.is_on("force")?,
+        has_level: raw.bytes("w").or(raw.bytes("consistency")).is_some(),
     };
     if input.record_key.is_some() && input.format.is_some_and(|format| !format.can_hold_records()) {
         return Err(raw.usage_error("-key goes with the formats ndjson, array, csv and tsv"));
     }
-    let if_absent = raw.value("if", absent)?.is_some();
-    Ok(Import { file, input, if_absent, rate: raw.value("rate", rows_per_second)?, ttl: raw.value("ttl", ttl)? })
+    Ok(Import {
+        file,
+        input,
+        migration,
+        is_dry_run: raw.is_on("dry-run")?,
+        rejects: paths(raw, "rejects").next(),
+        if_absent: raw.value("if", absent)?.is_some(),
+        rate: raw.value("rate", rows_per_second)?,
+        ttl: raw.value("ttl", ttl)?,
+    })
+}
+
+/// Parses `-from` and the flags that go with it.
+fn migration(raw: &RawFlags) -> Result<Option<Migration>, StartError> {
+    const TLS_FLAGS: [&str; 3] = ["from-ca-file", "from-cert-file", "from-key-file"];
+    let url = match &raw.line.values("from")[..] {
+        [] => {
+            refuse(raw, &["follow", "compare", "from-prefix", "from-password-file"], "goes with -from")?;
+            return refuse(raw, &TLS_FLAGS, "goes with -from").map(|()| None);
+        }
+        [url] => url.to_string_lossy().into_owned(),
+        _ => return Err(raw.usage_error("import takes one -from")),
+    };
+    let address = Address::parse(&url)?;
+    refuse(raw, &["key", "format", "skip", "partial"], "is for files, and does not go with -from")?;
+    if !address.has_tls {
+        refuse(raw, &TLS_FLAGS, "needs TLS, as in -from rediss://HOST or -from etcds://HOST")?;
+    }
+    let mode = if raw.is_on("compare")? {
+        refuse(raw, &["follow", "dry-run", "rejects", "if", "ttl", "rate", "w"], "does not go with -compare")?;
+        Mode::Compare
+    } else if raw.is_on("follow")? {
+        refuse(raw, &["dry-run", "if", "ttl"], "does not go with -follow")?;
+        Mode::Follow
+    } else {
+        Mode::Copy
+    };
+    let certificate_files = match (text(raw, "from-cert-file")?, text(raw, "from-key-file")?) {
+        (Some(certificate), Some(key)) => Some((certificate, key)),
+        (None, None) => None,
+        _ => return Err(raw.usage_error("a client certificate needs both -from-cert-file and -from-key-file")),
+    };
+    let source = SourceOptions {
+        address,
+        prefix: text(raw, "from-prefix")?.unwrap_or_default(),
+        password_file: text(raw, "from-password-file")?,
+        ca_file: text(raw, "from-ca-file")?,
+        certificate_files,
+    };
+    Ok(Some(Migration { source, prefix: text(raw, "prefix")?.unwrap_or_default(), mode }))
+}
+
+/// Fails if one of the flags is given. `why` follows its name.
+fn refuse(raw: &RawFlags, names: &[&str], why: &str) -> Result<(), StartError> {
+    let given = names.iter().find(|name| raw.bytes(name).is_some());
+    given.map_or(Ok(()), |name| Err(raw.usage_error(format!("-{name} {why}"))))
+}
+
+fn text(raw: &RawFlags, name: &str) -> Result<Option<String>, StartError> {
+    let text = raw.bytes(name).map(String::from_utf8).transpose();
+    text.map_err(|_| raw.usage_error(format!("-{name} is not UTF-8")))
 }
 
 fn rows_per_second(text: &str) -> Result<NonZeroU32, String> {
@@ -68,13 +139,9 @@ fn rows_per_second(text: &str) -> Result<NonZeroU32, String> {
 }
 
 fn record_key(raw: &RawFlags) -> Result<Option<RecordKey>, StartError> {
-    let text = |name| {
-        let text = raw.bytes(name).map(String::from_utf8).transpose();
-        text.map_err(|_| raw.usage_error(format!("-{name} is not UTF-8")))
-    };
-    match (text("key")?, text("prefix")?) {
+    match (text(raw, "key")?, text(raw, "prefix")?) {
         (None, None) => Ok(None),
-        (None, Some(_)) => Err(raw.usage_error("-prefix goes with -key")),
+        (None, Some(_)) => Err(raw.usage_error("-prefix goes with -key or -from")),
         (Some(field), _) if field.is_empty() => Err(raw.usage_error("-key is empty")),
         (Some(field), prefix) => Ok(Some(RecordKey { field, prefix: prefix.unwrap_or_default() })),
     }

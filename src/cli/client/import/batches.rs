@@ -11,8 +11,8 @@ use crate::cli::client::ndjson::Row;
 #[derive(Default)]
 pub(super) struct BatchGroup {
     pub(super) batches: [Vec<Row>; IMPORT_BATCHES],
-    /// The value of `-skip` that resumes at the first row of this group.
-    pub(super) resume_skip: u64,
+    /// The value of `-skip` that resumes at the first row of this group, if the input is a file.
+    pub(super) resume_skip: Option<u64>,
     pub(super) last_key: String,
     /// The length of each batch's rows in the input.
     batch_bytes: [usize; IMPORT_BATCHES],

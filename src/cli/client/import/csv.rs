@@ -541,7 +541,7 @@ impl<R: Read> Parser for CsvParser<'_, R> {
                     Ok(ExportLine::Row(Row { value: Some(value), .. })) => bytes.max(value.len()),
                     _ => bytes,
                 };
-                return Ok(Some(Parsed { content, bytes }));
+                return Ok(Some(Parsed::new(content, bytes, &self.record_bytes)));
             }
             if skipped < self.layout.preamble {
                 skipped += 1;

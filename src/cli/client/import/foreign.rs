@@ -6,8 +6,11 @@ use serde_json::Value;
 pub(super) fn conversion_hint(text: &[u8]) -> Option<String> {
     let object: Value = serde_json::from_slice(text).ok()?;
     let has = |name: &str| object.get(name).is_some();
+    let live = |store: &str, scheme: &str| {
+        Some(format!("this looks like data from {store}; -from {scheme}://HOST:PORT copies it from the running server"))
+    };
     let store = if object["kvs"].is_array() {
-        "etcd"
+        return live("etcd", "etcd");
     } else if !has("key") || !has("value") {
         return None;
     } else if has("flags") {
@@ -15,7 +18,7 @@ pub(super) fn conversion_hint(text: &[u8]) -> Option<String> {
     } else if object["base64"].is_boolean() || has("expiration_ttl") || has("expiration") {
         "Cloudflare KV"
     } else if object["ttl"] == -1 || has("ttl") && has("type") {
-        "Redis"
+        return live("Redis", "redis");
     } else {
         return None;
     };

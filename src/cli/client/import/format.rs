@@ -26,6 +26,8 @@ pub(in crate::cli::client) struct InputOptions {
     pub(in crate::cli::client) partial: bool,
     /// Accept what is probably a mistake: repeated keys of records, and suspicious rows and columns of CSV.
     pub(in crate::cli::client) force: bool,
+    /// The command line has a consistency level, which overrides that of a batch.
+    pub(in crate::cli::client) has_level: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,10 +127,10 @@ pub(super) fn open<'a>(
     let detected = if key.is_some() { Format::detect_records(&sample) } else { Format::detect(&sample) };
     let layout = Layout::of(&sample, options.dialects(), key).unwrap_or(Layout::plain(options.dialects()[0]));
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
-    let InputOptions { skip, partial, force, .. } = *options;
+    let InputOptions { skip, partial, force, has_level, .. } = *options;
     Ok(match options.format.unwrap_or(detected) {
         Format::Ndjson => Box::new(NdjsonRows::new(input, key, skip, partial)),
-        Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape, key), skip, partial)),
+        Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape, key, has_level), skip, partial)),
         Format::Csv | Format::Tsv => {
             Box::new(CountedRows::new(CsvParser::new(input, layout, key, force, warn), skip, partial))
         }

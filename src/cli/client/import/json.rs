@@ -12,6 +12,7 @@ use super::foreign::conversion_hint;
 use super::json_text::Position;
 use super::records::{Bytes, ENTRIES_HINT, KEY_HINT, RecordKey, is_record};
 use super::rows::{ParseError, Parsed, Parser};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{Expiry, ExportLine, NOT_TEXT, RowFields};
 
@@ -25,7 +26,7 @@ pub(in crate::cli::client) enum Shape {
     Object,
 }
 
-/// The fields of a batch that set its consistency level. An import ignores them and uses `-w`.
+/// The fields of a batch that set its consistency level.
 const CONSISTENCY_FIELDS: [&str; 2] = ["consistency", "w"];
 const EXPIRY_FIELDS: [&str; 2] = ["ttl", "ends"];
 
@@ -177,10 +178,8 @@ impl Span {
 
     /// Converts the fields that were parsed from this span into an element of the input.
     fn parsed(&self, fields: Result<RowFields, ParseError>) -> Parsed {
-        Parsed {
-            content: fields.and_then(|fields| fields.into_line().map_err(|why| self.parse_error(why))),
-            bytes: self.text.len(),
-        }
+        let content = fields.and_then(|fields| fields.into_line().map_err(|why| self.parse_error(why)));
+        Parsed::new(content, self.text.len(), &self.text)
     }
 
     /// Parses this span as a row with the fields `key` and `value`.
@@ -199,7 +198,22 @@ impl Span {
             Ok(_) => Err(self.parse_error("expected an object")),
             Err(_) => Err(self.parse_error(NOT_TEXT)),
         });
-        Parsed { content, bytes: self.text.len() }
+        Parsed::new(content, self.text.len(), &self.text)
+    }
+
+    /// Parses this span as the field `w` or `consistency` of a batch.
+    fn level(&self, name: &str) -> Result<ConsistencyLevel, ParseError> {
+        let level = match self.parse()? {
+            Value::Null => Some(ConsistencyLevel::Default),
+            Value::String(word) if name == "consistency" => ConsistencyLevel::parse(word.as_bytes()),
+            number if name == "w" => {
+                let replicas = number.as_u64().and_then(|number| u8::try_from(number).ok());
+                replicas.filter(|replicas| *replicas > 0).map(|replicas| ConsistencyLevel::Exactly(replicas.into()))
+            }
+            _ => None,
+        };
+        let allowed = if name == "w" { "a number of replicas" } else { ConsistencyLevel::NAMES };
+        level.ok_or_else(|| self.parse_error(format!("{name} is {allowed}")))
     }
 }
 
@@ -222,8 +236,10 @@ pub(super) struct JsonParser<'a, R> {
     has_document: bool,
     /// The expiry that a batch gives to the items without one of their own.
     expiry: Expiry,
+    /// The level that a batch asks for, or `None` if the command line overrides it.
+    level: Option<ConsistencyLevel>,
     /// Parsed items that have not been returned yet. The first items of a batch are held back, because the batch's
-    /// expiry field may come after them.
+    /// other fields may come after them.
     held: VecDeque<Parsed>,
     held_bytes: usize,
     is_holding: bool,
@@ -232,7 +248,7 @@ pub(super) struct JsonParser<'a, R> {
 }
 
 impl<'a, R: BufRead> JsonParser<'a, R> {
-    pub(super) fn new(input: R, shape: Shape, record_key: Option<&'a RecordKey>) -> JsonParser<'a, R> {
+    pub(super) fn new(input: R, shape: Shape, record_key: Option<&'a RecordKey>, has_level: bool) -> JsonParser<'a, R> {
         JsonParser {
             scanner: Scanner::new(input),
             shape,
@@ -241,6 +257,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
             is_first: true,
             has_document: false,
             expiry: Expiry::Unspecified,
+            level: (!has_level).then_some(ConsistencyLevel::Default),
             held: VecDeque::new(),
             held_bytes: 0,
             is_holding: false,
@@ -254,6 +271,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
             (ParserState::BetweenDocuments, shape) => {
                 self.has_document = true;
                 self.expiry = Expiry::Unspecified;
+                self.level = self.level.and(Some(ConsistencyLevel::Default));
                 self.is_holding = shape == Shape::Batch;
                 self.held_bytes = 0;
                 match shape {
@@ -272,9 +290,11 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
                     return self.batch_field(&name).map(|()| None);
                 }
                 let span = self.scanner.value()?;
-                let key_bytes = name.len();
-                let mut parsed = span.parsed(span.member(name));
-                parsed.bytes += key_bytes;
+                let mut parsed = span.parsed(span.member(name.clone()));
+                parsed.bytes += name.len();
+                if parsed.content.is_err() {
+                    parsed.text = [format!("{{{}:", Value::from(name)).as_bytes(), &span.text, b"}"].concat();
+                }
                 return Ok(Some(parsed));
             }
             _ => {
@@ -324,9 +344,10 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
             return self.enter(b'[', ParserState::InArray);
         }
         let span = self.scanner.value()?;
+        let is_level = CONSISTENCY_FIELDS.contains(&name);
         let (ttl, expires_at_ms): (Option<Value>, Option<Value>) = match name {
-            _ if CONSISTENCY_FIELDS.contains(&name) => return Ok(()),
-            _ if !EXPIRY_FIELDS.contains(&name) => {
+            _ if is_level && self.level.is_none() => return Ok(()),
+            _ if !is_level && !EXPIRY_FIELDS.contains(&name) => {
                 return Err(span.parse_error(format!("unknown field {name:?} beside items")));
             }
             _ if !self.is_holding => {
@@ -335,6 +356,7 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
                      move it before items, and import all of them again without -skip"
                 )));
             }
+            _ if is_level => return self.set_level(&span, name),
             "ttl" => (span.parse()?, None),
             _ => (None, span.parse()?),
         };
@@ -345,9 +367,22 @@ impl<'a, R: BufRead> JsonParser<'a, R> {
         }
         Ok(())
     }
+
+    fn set_level(&mut self, span: &Span, name: &str) -> Result<(), ParseError> {
+        match (Parser::level(self), span.level(name)?) {
+            (_, ConsistencyLevel::Default) => {}
+            (ConsistencyLevel::Default, level) => self.level = Some(level),
+            _ => return Err(span.parse_error("a batch has only one of w and consistency")),
+        }
+        Ok(())
+    }
 }
 
 impl<R: BufRead> Parser for JsonParser<'_, R> {
+    fn level(&self) -> ConsistencyLevel {
+        self.level.unwrap_or_default()
+    }
+
     fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
         loop {
             if !self.is_holding

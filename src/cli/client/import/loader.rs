@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use super::batches::BatchGroup;
 use super::rate::GroupPacer;
+use super::rejects::Rejects;
 use super::{Import, SkippedRows, send_rows};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::IMPORT_BATCHES;
 use crate::base::time::Instant;
 use crate::cli::StartError;
 use crate::cli::client::failure::prepend_hint;
 use crate::cli::client::ndjson::Row;
 use crate::cli::client::progress::Progress;
+use crate::cli::client::warn;
 use crate::remote::client::{Client, Error, Options};
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::threads::{self, Background};
@@ -21,9 +24,18 @@ use crate::rt::threaded::{Clock, sleep};
 /// How long the first row of a group waits for more input before the group is sent.
 const INPUT_WAIT_MAX: Duration = Duration::from_millis(250);
 
+const OPEN_ATTEMPT_WARNING: &str = "a node has not answered an attempt to store some rows; it may still store them, \
+    and so undo later writes to their keys; wait until kvstore status shows all nodes before you change those keys";
+
 pub(super) struct Loader {
-    /// Empty while a group is being sent.
+    options: Options,
+    /// Empty while a group is being sent, and in a dry run.
     senders: Vec<Client>,
+    /// The level that the input asks for, and that `senders` use.
+    level: ConsistencyLevel,
+    /// True if a node may still begin a request that was given up.
+    has_open_attempt: bool,
+    is_dry_run: bool,
     sending: Option<Background<Sent>>,
     next: BatchGroup,
     clock: Clock,
@@ -34,7 +46,7 @@ pub(super) struct Loader {
     skipped: SkippedRows,
     pub(super) progress: Progress,
     /// Why a group was not stored. No later group is sent.
-    pub(super) failure: Option<StartError>,
+    failure: Option<StartError>,
 }
 
 struct Sent {
@@ -46,15 +58,17 @@ struct Sent {
 impl Loader {
     pub(super) fn new(options: &Options, import: &Import) -> Result<Loader, StartError> {
         Ok(Loader {
-            senders: (0..IMPORT_BATCHES)
-                .map(|_| Ok(Client::from_settings(options.clone())?.for_bulk()))
-                .collect::<Result<_, StartError>>()?,
+            options: options.clone(),
+            senders: if import.is_dry_run { Vec::new() } else { senders(options)? },
+            level: ConsistencyLevel::Default,
+            has_open_attempt: false,
+            is_dry_run: import.is_dry_run,
             sending: None,
             next: BatchGroup::default(),
             progress: Progress::start(options.quiet),
             clock: Clock::start(),
             due: Instant(0),
-            pacer: import.rate.map(GroupPacer::new),
+            pacer: import.rate.filter(|_| !import.is_dry_run).map(GroupPacer::new),
             if_absent: import.if_absent,
             skipped: SkippedRows::default(),
             failure: None,
@@ -62,7 +76,7 @@ impl Loader {
     }
 
     /// Adds a row that has this length in the input. `resume_skip` is the value of `-skip` that resumes at it.
-    pub(super) fn add(&mut self, row: Row, length: usize, resume_skip: u64) {
+    pub(super) fn add(&mut self, row: Row, length: usize, resume_skip: Option<u64>) {
         if self.next.rows() == 0 {
             self.next.resume_skip = resume_skip;
             self.due = self.clock.now() + INPUT_WAIT_MAX;
@@ -71,6 +85,25 @@ impl Loader {
         if is_full || self.pacer.as_ref().is_some_and(|pacer| self.next.rows() >= pacer.group_rows()) {
             self.send_next();
         }
+    }
+
+    /// Stores the following rows at `level`.
+    pub(super) fn set_level(&mut self, level: ConsistencyLevel) -> Result<(), StartError> {
+        if level == self.level || self.is_dry_run {
+            return Ok(());
+        }
+        self.flush();
+        self.level = level;
+        let w = if let ConsistencyLevel::Exactly(replicas) = level { u8::try_from(replicas).ok() } else { None };
+        self.senders = senders(&Options { w, consistency: level.name().map(str::to_owned), ..self.options.clone() })?;
+        Ok(())
+    }
+
+    /// Fails if a group was not stored.
+    pub(super) fn check(&self) -> Result<(), StartError> {
+        self.failure.as_ref().map_or(Ok(()), |failure| {
+            Err(StartError { error: failure.error.clone(), hint: failure.hint.clone(), exit: failure.exit })
+        })
     }
 
     /// Waits until all rows are stored, or `failure` is set.
@@ -84,8 +117,11 @@ impl Loader {
         if self.failure.is_some() || self.next.rows() == 0 {
             return;
         }
-        debug_assert_eq!(self.senders.len(), IMPORT_BATCHES, "a group is stored before the next is sent");
         let group = std::mem::take(&mut self.next);
+        if self.is_dry_run {
+            return self.progress.add(group.rows() as u64, group.bytes(), &group.last_key);
+        }
+        debug_assert_eq!(self.senders.len(), IMPORT_BATCHES, "a group is stored before the next is sent");
         if let Some(pacer) = &mut self.pacer {
             sleep(pacer.pause_before(group.rows(), self.clock.now()));
         }
@@ -100,25 +136,39 @@ impl Loader {
 
     fn finish_sending(&mut self) {
         let Some(Sent { senders, group, results }) = self.sending.take().map(Background::join) else { return };
+        self.has_open_attempt |= senders.iter().any(|sender| sender.has_open_attempt);
         self.senders = senders;
         for skipped in results.iter().flatten() {
             self.skipped.expired += skipped.expired;
             self.skipped.present += skipped.present;
         }
         if let Some(worst) = results.into_iter().filter_map(Result::err).max_by_key(|error| error.kind) {
-            let resume = format!("-skip {} resumes after the rows that are certainly stored", group.resume_skip);
+            let resume = match group.resume_skip {
+                Some(skip) => format!("-skip {skip} resumes after the rows that are certainly stored"),
+                None => "the copy is incomplete".to_owned(),
+            };
             self.failure = Some(prepend_hint(&resume, worst.into()));
         } else {
             self.progress.add(group.rows() as u64, group.bytes(), &group.last_key);
         }
     }
 
-    /// True if a node may still begin a request that was given up. Call it after [`Loader::flush`].
-    pub(super) fn has_open_attempt(&self) -> bool {
-        self.senders.iter().any(|sender| sender.has_open_attempt)
+    /// Stores the remaining rows, even if `read` says that reading has failed after them, and reports the outcome.
+    pub(super) fn finish(mut self, rejects: Rejects, read: Result<(), StartError>) -> Result<(), StartError> {
+        self.flush();
+        self.progress.clear_line();
+        if self.has_open_attempt {
+            warn(false, OPEN_ATTEMPT_WARNING);
+        }
+        let outcome = self.check().and(read);
+        if outcome.is_ok() {
+            self.print_summary();
+        }
+        rejects.print();
+        outcome.and_then(|()| rejects.into_result(self.is_dry_run))
     }
 
-    pub(super) fn print_summary(mut self) {
+    fn print_summary(&mut self) {
         let SkippedRows { expired, present } = self.skipped;
         self.progress.rows -= expired + present;
         let more = match expired + present {
@@ -126,8 +176,12 @@ impl Loader {
             _ if self.if_absent => format!("; left out: {expired} ended, {present} present"),
             _ => format!("; deleted the keys of rows that had expired: {expired}"),
         };
-        self.progress.end("imported", &more);
+        self.progress.end(if self.is_dry_run { "would import" } else { "imported" }, &more);
     }
+}
+
+fn senders(options: &Options) -> Result<Vec<Client>, StartError> {
+    (0..IMPORT_BATCHES).map(|_| Ok(Client::from_settings(options.clone())?.for_bulk())).collect()
 }
 
 /// An input that has the rows so far stored when it stalls. A pipe may stall in the middle of a row, so this cannot be

@@ -1,8 +1,12 @@
-//! `kvstore import`: stores the rows of a file as new writes.
+//! `kvstore import`: stores the rows of a file, or the keys of a running Redis or etcd, as new writes.
 
 mod batches;
+mod cause;
+mod compare;
+mod copy;
 mod csv;
 mod decoder;
+mod follow;
 mod foreign;
 mod format;
 #[cfg(fuzzing)]
@@ -10,11 +14,15 @@ mod format;
 pub(in crate::cli) mod fuzz;
 mod json;
 mod json_text;
+mod key_set;
 mod loader;
+mod migration;
 mod ndjson;
 mod rate;
 mod records;
+mod rejects;
 mod rows;
+mod source;
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
@@ -27,9 +35,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::cause::Cause;
+use self::copy::Copier;
 pub(super) use self::format::{Format, InputOptions};
 use self::loader::{FlushingInput, Loader};
+pub(super) use self::migration::{Migration, Mode};
 pub(super) use self::records::RecordKey;
+use self::rejects::Rejects;
+pub(super) use self::source::{Address, SourceOptions, is_source_url};
 use super::ndjson::{Expiry, Row};
 use super::{not_done, warn};
 use crate::base::condition::Condition;
@@ -43,14 +56,17 @@ use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, for
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::wall_ms;
 
-const OPEN_ATTEMPT_WARNING: &str = "a node has not answered an attempt to store some rows; it may still store them, \
-    and so undo later writes to their keys; wait until kvstore status shows all nodes before you change those keys";
-
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
     /// The input file, or `None` for standard input.
     pub(super) file: Option<PathBuf>,
     pub(super) input: InputOptions,
+    /// Set if a running store is read instead of a file.
+    pub(super) migration: Option<Migration>,
+    /// Read everything, but store nothing.
+    pub(super) is_dry_run: bool,
+    /// The file that gets what cannot be imported.
+    pub(super) rejects: Option<PathBuf>,
     /// Do not overwrite keys that have a value.
     pub(super) if_absent: bool,
     /// The most rows to store per second.
@@ -84,6 +100,22 @@ struct Item<'a> {
     delete: bool,
 }
 
+impl Item<'_> {
+    fn of(row: &Row) -> Item<'_> {
+        let mut item = Item { key: &row.key, ..Item::default() };
+        let Some(bytes) = &row.value else { return Item { delete: true, ..item } };
+        item.value = str::from_utf8(bytes).ok();
+        item.base64 = item.value.is_none().then(|| STANDARD.encode(bytes));
+        match row.expiry {
+            Expiry::Unspecified | Expiry::Implied => {}
+            Expiry::Never => item.ttl = Some("none".to_owned()),
+            Expiry::At(ends_ms) => item.ends = Some(ends_ms),
+            Expiry::After(ttl) => item.ttl = Some(format_ttl(ttl)),
+        }
+        item
+    }
+}
+
 fn open(import: &Import) -> Result<Input, StartError> {
     let refused = |error: String| {
         StartError::usage(error, format!("kvstore import URL FILE, or kvstore import URL < FILE; {ADDRESS_RULE}"))
@@ -96,62 +128,81 @@ fn open(import: &Import) -> Result<Input, StartError> {
 }
 
 pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
+    let Some(migration) = &import.migration else { return import_file(import, options) };
+    let force = import.input.force;
+    let source = &mut *source::open(&migration.source, options.timeout, force)?;
+    match migration.mode {
+        Mode::Copy => copy::copy(source, Copier::new(import, migration, options)?),
+        Mode::Follow => follow::follow(source, Copier::new(import, migration, options)?, options, force),
+        Mode::Compare => compare::compare(source, migration, options),
+    }
+}
+
+fn import_file(import: &Import, options: &Options) -> Result<(), StartError> {
     let input = open(import)?;
     let loader = RefCell::new(Loader::new(options, import)?);
-    let read = read_rows(FlushingInput { input, loader: &loader }, import);
-    // The rows before a bad one are stored too.
-    let mut loader = loader.into_inner();
-    loader.flush();
-    if loader.has_open_attempt() {
-        loader.progress.clear_line();
-        warn(false, OPEN_ATTEMPT_WARNING);
+    let mut rejects = Rejects::new(import.rejects.as_deref())?;
+    let mut read = read_rows(FlushingInput { input, loader: &loader }, import, &mut rejects).map_err(not_done);
+    if let Err(failure) = &mut read
+        && import.is_dry_run
+    {
+        failure.hint = "nothing was stored; an import would stop there too, even with -rejects".to_owned();
     }
-    if let Some(failure) = loader.failure.take() {
-        return Err(failure);
-    }
-    read.map_err(not_done)?;
-    loader.print_summary();
-    Ok(())
+    loader.into_inner().finish(rejects, read)
 }
 
 /// Passes the rows to the input's loader, until they end or it fails.
-fn read_rows(input: FlushingInput<'_>, import: &Import) -> Result<(), StartError> {
+fn read_rows(input: FlushingInput<'_>, import: &Import, rejects: &mut Rejects) -> Result<(), StartError> {
     let loader = input.loader;
     let mut rows = format::open(input, &import.input, Box::new(|text| warn(false, text)))?;
+    let goes_on = import.is_dry_run || import.rejects.is_some();
     let mut key_hashes = Map::default();
-    while loader.borrow().failure.is_none() {
+    while loader.borrow().check().is_ok() {
         let resume_skip = rows.position();
-        let Some((mut row, length)) = rows.next()? else { break };
-        if let Err(why) = check_row(&row, &import.input, &mut key_hashes) {
+        let (mut row, length) = match rows.next() {
+            Ok(Some(next)) => next,
+            Ok(None) => break,
+            Err(failure) => {
+                let Some(text) = rows.take_bad_row().filter(|_| goes_on) else { return Err(failure) };
+                rejects.add_row(&text, Cause::of_message(&failure.error), &failure.error)?;
+                continue;
+            }
+        };
+        if let Err((cause, why)) = check_row(&row, &import.input, &mut key_hashes) {
+            let error = format!("the row with the key {}: {why}", quoted(row.key.as_bytes()));
+            if goes_on {
+                rejects.add_row(&serde_json::to_vec(&Item::of(&row)).expect("an item serializes"), cause, &error)?;
+                continue;
+            }
             let resume = format!("-skip {resume_skip} resumes at this row, -skip {} after it", rows.position());
-            return Err(StartError::new(
-                format!("the row with the key {}: {why}", quoted(row.key.as_bytes())),
-                format!("only the rows before it are stored; {resume}"),
-            ));
+            return Err(StartError::new(error, format!("only the rows before it are stored; {resume}")));
         }
         row.expiry = match (row.expiry, import.ttl) {
             (Expiry::Unspecified | Expiry::Implied, Some(ttl)) => Expiry::After(ttl),
             (Expiry::Implied, None) => Expiry::Never,
             (own, _) => own,
         };
-        loader.borrow_mut().add(row, length, resume_skip);
+        let mut loader = loader.borrow_mut();
+        loader.set_level(rows.level())?;
+        loader.add(row, length, Some(resume_skip));
     }
     Ok(())
 }
 
 /// Refuses an impossible expiry, and a record that would replace an earlier one. `key_hashes` remembers those.
-fn check_row(row: &Row, input: &InputOptions, key_hashes: &mut Map<u64, ()>) -> Result<(), String> {
+fn check_row(row: &Row, input: &InputOptions, key_hashes: &mut Map<u64, ()>) -> Result<(), (Cause, String)> {
     if let Expiry::At(ends) = row.expiry {
-        check_expiry_time(ends, wall_ms())?;
+        check_expiry_time(ends, wall_ms()).map_err(|why| (Cause::Expiry, why.to_owned()))?;
     }
     if let Some(RecordKey { field, .. }) = &input.record_key
         && !input.force
         && key_hashes.insert(xxh3_64(row.key.as_bytes()), ()).is_some()
     {
-        return Err(format!(
+        let why = format!(
             "an earlier record has that key too, so the field {field:?} is not unique; name another with -key, or keep \
              one record of each key with -force"
-        ));
+        );
+        return Err((Cause::RepeatedKey, why));
     }
     Ok(())
 }
@@ -202,26 +253,13 @@ fn put_absent(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Re
 fn write_batch(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Result<(), Error> {
     let mut items = Vec::new();
     for row in rows {
-        let mut item = Item { key: &row.key, ..Item::default() };
-        match &row.value {
-            None => item.delete = true,
+        if row.value.is_some() && has_expired(row) {
             // As in `/batch`, the key's earlier value must not outlive the row.
-            Some(_) if has_expired(row) => {
-                skipped.expired += 1;
-                item.delete = true;
-            }
-            Some(bytes) => {
-                item.value = str::from_utf8(bytes).ok();
-                item.base64 = item.value.is_none().then(|| STANDARD.encode(bytes));
-                match row.expiry {
-                    Expiry::Unspecified | Expiry::Implied => {}
-                    Expiry::Never => item.ttl = Some("none".to_owned()),
-                    Expiry::At(ends_ms) => item.ends = Some(ends_ms),
-                    Expiry::After(ttl) => item.ttl = Some(format_ttl(ttl)),
-                }
-            }
+            skipped.expired += 1;
+            items.push(Item { key: &row.key, delete: true, ..Item::default() });
+        } else {
+            items.push(Item::of(row));
         }
-        items.push(item);
     }
     nodes.batch(&items, None)
 }

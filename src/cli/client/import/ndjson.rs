@@ -28,8 +28,9 @@ pub(super) struct NdjsonRows<'a, R> {
     possible_end: Option<u64>,
     /// The number of rows since the last end marker.
     rows: u64,
-    /// The number of skipped lines since the last end marker that could not be parsed, and may have been rows.
+    /// The number of lines since the last end marker that could not be parsed, and may have been rows.
     unparsed: u64,
+    bad_row: Option<Vec<u8>>,
     /// True if a row with a version has been read, and no end marker after it.
     needs_end_marker: bool,
     /// True while there has been neither a row nor an end marker.
@@ -39,6 +40,10 @@ pub(super) struct NdjsonRows<'a, R> {
 impl<R: BufRead> Rows for NdjsonRows<'_, R> {
     fn position(&self) -> u64 {
         self.lines.max(self.skip)
+    }
+
+    fn take_bad_row(&mut self) -> Option<Vec<u8>> {
+        self.bad_row.take()
     }
 
     fn next(&mut self) -> Result<Option<(Row, usize)>, StartError> {
@@ -72,7 +77,13 @@ impl<R: BufRead> Rows for NdjsonRows<'_, R> {
                 }
                 Ok(ExportLine::End(rows)) => self.on_end_marker(number, rows)?,
                 Err(_) if is_skipped => self.unparsed += 1,
-                Err(why) => return Err(bad_line(number, &why, self.hint(before))),
+                Err(why) => {
+                    let failure = bad_line(number, &why, self.hint(before));
+                    self.unparsed += 1;
+                    self.is_empty = false;
+                    self.bad_row = Some(self.trimmed_text().to_vec());
+                    return Err(failure);
+                }
             }
         }
     }
@@ -90,6 +101,7 @@ impl<'a, R: BufRead> NdjsonRows<'a, R> {
             possible_end: None,
             rows: 0,
             unparsed: 0,
+            bad_row: None,
             needs_end_marker: false,
             is_empty: true,
         }

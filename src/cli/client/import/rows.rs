@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::base::consistency::ConsistencyLevel;
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{ExportLine, Row};
 
@@ -11,6 +12,14 @@ pub(super) trait Rows {
 
     /// Returns the value of `-skip` that resumes after the rows returned so far.
     fn position(&self) -> u64;
+
+    /// Returns the text of the row that has caused the last error, if the rows after it can still be read.
+    fn take_bad_row(&mut self) -> Option<Vec<u8>>;
+
+    /// Returns the level at which the input asks to store the last row.
+    fn level(&self) -> ConsistencyLevel {
+        ConsistencyLevel::Default
+    }
 }
 
 /// An error in the input, with its position.
@@ -33,11 +42,24 @@ impl std::error::Error for ParseError {}
 pub(super) struct Parsed {
     pub(super) content: Result<ExportLine, ParseError>,
     pub(super) bytes: usize,
+    /// The text of an invalid element.
+    pub(super) text: Vec<u8>,
+}
+
+impl Parsed {
+    pub(super) fn new(content: Result<ExportLine, ParseError>, bytes: usize, text: &[u8]) -> Parsed {
+        Parsed { text: if content.is_err() { text.to_vec() } else { Vec::new() }, content, bytes }
+    }
 }
 
 pub(super) trait Parser {
     /// Returns the next element. After an error nothing more can be read.
     fn next(&mut self) -> Result<Option<Parsed>, ParseError>;
+
+    /// See [`Rows::level`].
+    fn level(&self) -> ConsistencyLevel {
+        ConsistencyLevel::Default
+    }
 }
 
 /// Adapts a `Parser` to `Rows`. `-skip` counts every row, valid or not.
@@ -49,6 +71,7 @@ pub(super) struct CountedRows<P> {
     rows: u64,
     /// The number of rows before the last end marker.
     counted: u64,
+    bad_row: Option<Vec<u8>>,
 }
 
 impl ParseError {
@@ -59,7 +82,7 @@ impl ParseError {
 
 impl<P: Parser> CountedRows<P> {
     pub(super) fn new(parser: P, skip: u64, partial: bool) -> CountedRows<P> {
-        CountedRows { parser, skip, partial, rows: 0, counted: 0 }
+        CountedRows { parser, skip, partial, rows: 0, counted: 0, bad_row: None }
     }
 }
 
@@ -95,6 +118,8 @@ impl<P: Parser> Rows for CountedRows<P> {
                     return Ok(Some((row, parsed.bytes)));
                 }
                 Err(parse_error) => {
+                    self.rows += 1;
+                    self.bad_row = Some(parsed.text);
                     let hint = format!("{}; -skip {} goes on after it", stored(), before + 1);
                     return Err(parse_error.with_hint(hint));
                 }
@@ -104,5 +129,13 @@ impl<P: Parser> Rows for CountedRows<P> {
 
     fn position(&self) -> u64 {
         self.rows.max(self.skip)
+    }
+
+    fn take_bad_row(&mut self) -> Option<Vec<u8>> {
+        self.bad_row.take()
+    }
+
+    fn level(&self) -> ConsistencyLevel {
+        self.parser.level()
     }
 }

@@ -1,0 +1,54 @@
+//! Pure. What `kvstore import -from` is asked to do, and how a key of the source becomes a row.
+
+use super::cause::Cause;
+use super::source::{Content, Entry, SourceOptions};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::cli::client::pages::Range;
+use crate::node::api::request::write_options::check_expiry_time;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli::client) struct Migration {
+    pub(in crate::cli::client) source: SourceOptions,
+    /// The text that is put before each key.
+    pub(in crate::cli::client) prefix: String,
+    pub(in crate::cli::client) mode: Mode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli::client) enum Mode {
+    Copy,
+    Follow,
+    Compare,
+}
+
+impl Migration {
+    /// Returns the name that a key of the source has in kvstore.
+    pub(super) fn target_key(&self, key: &[u8]) -> Result<String, Cause> {
+        let key = [&self.prefix, str::from_utf8(key).map_err(|_| Cause::KeyNotText)?].concat();
+        if (1..=KEY_BYTES_MAX).contains(&key.len()) { Ok(key) } else { Err(Cause::KeyLength) }
+    }
+
+    /// The inverse of [`Migration::target_key`], for a key in [`Migration::target_range`].
+    pub(super) fn source_key(&self, key: &str) -> Vec<u8> {
+        key.strip_prefix(&self.prefix).unwrap_or(key).into()
+    }
+
+    /// Returns the keys in kvstore that the copy may occupy.
+    pub(super) fn target_range(&self) -> Range {
+        Range { prefix: [&*self.prefix, &self.source.prefix].concat().into_bytes(), ..Range::default() }
+    }
+
+    /// Returns why an entry that the source has cannot be stored, if that is so.
+    pub(super) fn obstacle(&self, entry: &Entry, now_ms: u64) -> Option<Cause> {
+        let of_content = match &entry.content {
+            Content::Absent => return None,
+            Content::Unfit(cause) => Some(*cause),
+            Content::Value { bytes, .. } if bytes.len() > VALUE_BYTES_MAX => Some(Cause::TooLarge),
+            Content::Value { ends: Some(ends), .. } if check_expiry_time(ends.ms, now_ms).is_err() => {
+                Some(Cause::Expiry)
+            }
+            Content::Value { .. } => None,
+        };
+        self.target_key(&entry.key).err().or(of_content)
+    }
+}
