@@ -8,8 +8,6 @@
 //! The file is human-readable, and a flipped bit or a truncation is detected. The line is a JSON object whose `format`
 //! field is the format version. The caller defines the other fields.
 
-pub(crate) mod node_format;
-
 use std::fmt;
 
 use serde::de::DeserializeOwned;

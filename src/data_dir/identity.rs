@@ -5,6 +5,14 @@
 //! crc32:1a2b3c4d\n                                 see base/checksummed.rs
 //! ```
 //!
+//! The format number keeps older programs from opening a directory:
+//!
+//! ```text
+//!                                  without a group separator    with one
+//! before any membership vote                   1                    3
+//! afterwards; `EPOCH` must exist               2                    4
+//! ```
+//!
 //! The shard count and the optional `group_separator` determine the shard of each key, so they are fixed for the life
 //! of the directory. A later start with other values is rejected, while the number of cores may change. `kvstore
 //! reshard` copies the identity to a new directory and writes `RESHARDED` to the old one, on which no node starts
@@ -22,19 +30,21 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::DirError;
 use super::incomplete::check_not_incomplete;
-use crate::base::checksummed::node_format::{self, NODE_FORMAT};
 use crate::base::checksummed::{self, InvalidFile};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHARDS_MAX;
 use crate::rt::linux::{random_u64, remedy};
-use crate::rt::{blocking_fs, tree};
+use crate::rt::{Rt, blocking_fs, tree};
 use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
 
 /// The file and its copy. Either marks a directory as complete.
 pub(crate) const FILES: [&str; 2] = ["NODE", "NODE.bak"];
+/// The newest format.
+const NODE_FORMAT: u32 = 4;
 /// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
 pub(crate) const RESHARDED: &str = "RESHARDED";
 
@@ -67,6 +77,67 @@ struct NodeRecord {
     created_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     group_separator: Option<Partitioner>,
+}
+
+/// The JSON object of an existing `NODE`. A change keeps the fields that it does not concern.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NodeFields(Map<String, Value>);
+
+impl NodeFields {
+    /// Returns `None` if the file is missing or corrupt, which the next start repairs from the other file.
+    pub(crate) async fn read(rt: &Rt, path: &Path) -> io::Result<Option<NodeFields>> {
+        match rt.read_file(path).await {
+            Ok(bytes) => Ok(checksummed::decode(&bytes, NODE_FORMAT).ok()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn has_voted(&self) -> bool {
+        matches!(self.0.get("format").and_then(Value::as_u64), Some(2 | 4))
+    }
+
+    /// Records whether the directory has voted, and returns true if that changes the format.
+    pub(crate) fn set_voted(&mut self, has_voted: bool) -> bool {
+        let format = format_of(self.0.contains_key("group_separator"), has_voted);
+        self.0.insert("format".to_owned(), format.into()) != Some(format.into())
+    }
+
+    pub(crate) fn set_separator(&mut self, partitioner: Partitioner) {
+        self.0.insert("group_separator".to_owned(), String::from(partitioner).into());
+        self.set_voted(self.has_voted());
+    }
+}
+
+fn format_of(has_groups: bool, has_voted: bool) -> u32 {
+    1 + 2 * u32::from(has_groups) + u32::from(has_voted)
+}
+
+/// Changes `NODE.bak` and then `NODE` of a running node. `change` returns whether a file must be written.
+pub(crate) async fn update(rt: &Rt, dir: &Path, change: impl Fn(&mut NodeFields) -> bool) -> io::Result<()> {
+    for path in FILES.iter().rev().map(|name| dir.join(name)) {
+        if let Some(mut fields) = NodeFields::read(rt, &path).await?
+            && change(&mut fields)
+        {
+            rt.replace(&path, &checksummed::encode(&fields)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the content of `NODE` for a backup, which has its own UUID and no votes.
+pub(super) fn for_backup(node: &[u8], node_uuid: u128) -> Result<Vec<u8>, InvalidFile> {
+    let mut fields: NodeFields = checksummed::decode(node, NODE_FORMAT)?;
+    fields.0.insert("node_uuid".to_owned(), format!("{node_uuid:032x}").into());
+    fields.set_voted(false);
+    Ok(checksummed::encode(&fields))
+}
+
+/// Returns the content of `NODE` with another number of shards.
+pub(crate) fn with_shards(node: &[u8], shards: u16) -> Result<Vec<u8>, InvalidFile> {
+    let mut fields: NodeFields = checksummed::decode(node, NODE_FORMAT)?;
+    fields.0.insert("shards".to_owned(), shards.into());
+    Ok(checksummed::encode(&fields))
 }
 
 /// The result of [`open_or_create`].
@@ -152,8 +223,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<NodeFiles, DirError> {
 
 /// True if `NODE` says that the directory has taken part in a membership change.
 pub(crate) fn has_voted(dir: &Path) -> bool {
-    let node = blocking_fs::read_small(&dir.join(FILES[0])).ok().flatten().unwrap_or_default();
-    checksummed::decode(&node, NODE_FORMAT).is_ok_and(|fields| node_format::has_voted(&fields))
+    super::read_checksummed(&dir.join(FILES[0])).ok().flatten().as_ref().is_some_and(NodeFields::has_voted)
 }
 
 fn create(dir: &Path, identity: NodeIdentity, now_ms: u64) -> Result<(), DirError> {
@@ -178,7 +248,7 @@ fn create(dir: &Path, identity: NodeIdentity, now_ms: u64) -> Result<(), DirErro
 /// True if `dir` is inside the folder in which another node keeps its backups.
 fn is_in_backup_folder(dir: &Path) -> bool {
     let owner = dir.join("../..");
-    tree::exists(&owner.join(FILES[0])) && blocking_fs::is_within(dir, &owner.join("backups"))
+    tree::exists(&owner.join(FILES[0])) && blocking_fs::is_within(dir, &owner.join(super::backup::FOLDER))
 }
 
 /// Writes the identity of a directory whose shards are complete, after which a node can start on it. `NODE` is written
@@ -274,7 +344,7 @@ fn create_shards(dir: &Path, shards: u16) -> io::Result<()> {
 fn encode(identity: NodeIdentity, created_ms: u64) -> Vec<u8> {
     let has_groups = identity.partitioner.has_groups();
     let record = NodeRecord {
-        format: node_format::format_of(has_groups, false),
+        format: format_of(has_groups, false),
         node_uuid: format!("{:032x}", identity.node_uuid),
         shards: identity.shards,
         created_ms,

@@ -44,11 +44,8 @@ pub(crate) struct Exemption {
 
 /// Reads the file at `path`. A node that has never retained a value has none.
 pub(crate) fn read(path: &Path) -> Result<RetainedValues, String> {
-    let Some(bytes) = blocking_fs::read_within(path, FILE_BYTES_MAX).map_err(|error| error.to_string())? else {
-        return Ok(RetainedValues::default());
-    };
-    let content: Content = checksummed::decode(&bytes, FORMAT).map_err(|bad| bad.to_string())?;
-    Ok(content.values)
+    let content: Option<Content> = super::read_within(path, FILE_BYTES_MAX, FORMAT)?;
+    Ok(content.map(|content| content.values).unwrap_or_default())
 }
 
 pub(crate) fn write(path: &Path, values: &RetainedValues) -> io::Result<()> {

@@ -4,29 +4,23 @@
 //! set is a directory with one such backup for each member of a cluster. `client::backup` downloads sets.
 
 pub(super) mod coverage;
-pub(super) mod label;
-pub(super) mod member_list;
 pub(super) mod restore;
 pub(super) mod reuse;
 pub(super) mod rotation;
-pub(super) mod set;
 pub(super) mod staging;
 pub(super) mod start;
 mod start_command;
 pub(super) mod stream;
-mod tar_reader;
-pub(super) mod unpack;
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use self::label::read_label;
 use super::StartError;
 use super::offline::offline_dir::{OfflineDir, with_failure_exit};
 use super::offline::{damage_report, offline_dir};
-use crate::base::checksummed;
-use crate::data_dir::DirError;
-use crate::node::shared::backup_files::LABEL;
+use crate::data_dir::backup::label::{LABEL, read_label};
+use crate::data_dir::backup::set::{self, BackupSet};
+use crate::data_dir::{DirError, read_within};
 use crate::rt::{blocking_fs, tree};
 use crate::store::offline;
 use crate::store::offline::{Damage, Lost, LostWrites};
@@ -45,6 +39,18 @@ fn has_served(dir: &Path) -> bool {
     let shards = dir.join("shards");
     let names = blocking_fs::list(&shards).unwrap_or_default();
     names.iter().any(|name| tree::exists(&shards.join(name).join("wal")))
+}
+
+/// Reads the `BACKUPSET` in `dir`, if there is one.
+pub(super) fn read_set(dir: &Path) -> Result<Option<BackupSet>, StartError> {
+    let path = dir.join(set::FILE);
+    if !tree::exists(&path) {
+        return Ok(None);
+    }
+    let bytes = blocking_fs::read_small(&path).map_err(io_failure(&path))?;
+    let hint = "each folder beside it is the backup of one member, and can be named instead";
+    let set = BackupSet::decode(&bytes.unwrap_or_default());
+    set.map(Some).map_err(|why| StartError::new(format!("{}: {why}", path.display()), hint))
 }
 
 /// Returns the sorted names of the backups and backup sets that are direct subdirectories of `dir`.
@@ -125,9 +131,7 @@ fn check_listed_file(dir: &Path, path: &str, listed_bytes: u64) -> Result<(), St
         return Ok(());
     }
     // Every file outside `shards/` is one line of JSON with a checksum.
-    let content = blocking_fs::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
-    let decoded = checksummed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
-    decoded.map(drop).map_err(|bad| bad.to_string())
+    read_within::<serde::de::IgnoredAny>(&file, listed_bytes, u32::MAX).map(drop)
 }
 
 /// Reads every file of a member's backup, and describes the first corruption found, if any.

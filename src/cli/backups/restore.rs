@@ -11,10 +11,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::label::{amend_label, read_label};
-use super::member_list::MemberList;
-use super::set::{BackupSet, MemberBackup};
-use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command, stream};
+use super::{
+    check_listed_files, describe_nested, first_damage, has_served, io_failure, read_set, start_command, stream,
+};
 use crate::base::checksummed;
 use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
@@ -24,10 +23,14 @@ use crate::cli::offline::offline_dir::{LOST_AND_FOUND, OfflineDir, check_disjoin
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
+use crate::data_dir::backup::label::{
+    BackupLabel, LABEL, RESTORED, RecordedReplication, Restored, amend_label, read_label,
+};
+use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::data_dir::identity;
 use crate::data_dir::incomplete::{INCOMPLETE, RESTORE};
 use crate::node::peer::membership::members_file;
-use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, RecordedReplication, Restored};
+use crate::node::peer::membership::members_file::member_list::MemberList;
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
 
@@ -219,7 +222,7 @@ fn damaged(dir: &Path, location: &str) -> StartError {
 
 /// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
 fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
-    let set = BackupSet::read(&options.dir)?;
+    let set = read_set(&options.dir)?;
     let missing_member = set.as_ref().and_then(|set| options.missing_member(set));
     let entry = match &set {
         Some(set) if missing_member.is_some() => Some(any_in_set(&options.dir, set)?),
@@ -411,7 +414,7 @@ fn install(
             tree::sync(&path)?;
         }
         blocking_fs::sync_dir(dir)?;
-        for name in IDENTITY.iter().rev() {
+        for name in identity::FILES.iter().rev() {
             let content = blocking_fs::read_small(&source.join(name))?;
             blocking_fs::replace_small(&dir.join(name), &content.ok_or(io::ErrorKind::NotFound)?)?;
             tree::chown_like(&dir.join(name), dir)?;
@@ -443,7 +446,7 @@ fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> 
 /// Removes the files of an interrupted restore, except for its markers. Files with other names are kept, because they
 /// may belong to the operator.
 fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
-    for name in IDENTITY {
+    for name in identity::FILES {
         tree::remove(&dir.join(name))?;
     }
     blocking_fs::sync_dir(dir)?;

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::label::is_plain_path;
 use super::{check_shards, is_unused};
 use crate::base::limits::BACKUP_PIECE_BYTES;
 use crate::cli::offline::offline_dir::OfflineDir;
-use crate::node::shared::backup_files::is_data_file;
+use crate::data_dir::backup::{is_data_file, is_plain_path};
 use crate::rt::tree;
 use crate::store::format::shard_dir;
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::member_list::read_checksummed;
-use super::set::BackupSet;
-use super::{io_failure, is_unused, set, staging};
+use super::{io_failure, is_unused, read_set, staging};
 use crate::cli::StartError;
 use crate::cli::server::log::format_time;
-use crate::node::shared::backup_files::{IDENTITY, LABEL};
+use crate::data_dir::backup::label::LABEL;
+use crate::data_dir::backup::set;
+use crate::data_dir::{identity, read_checksummed};
 use crate::rt::{blocking_fs, tree};
 
 /// The symbolic link to the set that was started last.
@@ -74,7 +74,7 @@ impl Rotation {
     pub(in crate::cli) fn remove_old(&self, keep: usize, warn: impl Fn(&str)) -> Result<Vec<PathBuf>, StartError> {
         let mut names = self.earlier_sets_of_store(&warn)?;
         let has_all_members = |name: &&String| {
-            let set = BackupSet::read(&self.parent.join(name));
+            let set = read_set(&self.parent.join(name));
             set.ok().flatten().is_some_and(|set| set.missing.is_empty())
         };
         let with_all_members = names.iter().chain([&self.own]).rfind(has_all_members).cloned();
@@ -148,7 +148,7 @@ fn entries(set: &Path) -> impl Iterator<Item = PathBuf> {
 /// Returns when the data directories of a set's members were created. That identifies a member across backups,
 /// restores and reshards, whereas each backup has a new UUID, and unrelated stores may have the same names.
 fn creation_times(set: &Path) -> BTreeSet<u64> {
-    let files = entries(set).flat_map(|folder| IDENTITY.map(|name| folder.join(name)));
+    let files = entries(set).flat_map(|folder| identity::FILES.map(|name| folder.join(name)));
     let records = files.filter_map(|file| read_checksummed::<Value>(&file).ok()?);
     records.filter_map(|record| record["created_ms"].as_u64()).collect()
 }

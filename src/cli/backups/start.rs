@@ -3,9 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::label::read_label;
-use super::member_list::{MemberList, read_checksummed};
-use super::{describe_nested, is_unused, set};
+use super::{describe_nested, is_unused};
 use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
@@ -14,9 +12,12 @@ use crate::cli::config::settings::Join;
 use crate::cli::server::identity::check_separator;
 use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::ring_name;
+use crate::data_dir::backup::label::{LABEL, RESTORED, RecordedReplication, Restored, read_label};
+use crate::data_dir::backup::set;
 use crate::data_dir::identity;
+use crate::data_dir::read_checksummed;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
-use crate::node::shared::backup_files::{LABEL, RESTORED, RecordedReplication, Restored};
+use crate::node::peer::membership::members_file::member_list::MemberList;
 use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];

@@ -26,10 +26,10 @@ use crate::base::slices::Slices;
 use crate::cli::StartError;
 use crate::cli::backups;
 use crate::cli::backups::coverage::Coverage;
-use crate::cli::backups::set::BackupSet;
 use crate::cli::config::paths::check_input_path;
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
+use crate::data_dir::backup::label::read_label;
 use crate::node::api::response::row_format::{put_last_line, put_line};
 use crate::remote::client::{Client, Options};
 use crate::rt::blocking_fs::AppendFile;
@@ -146,7 +146,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
 fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartError> {
     let mut dirs = Vec::new();
     for dir in named {
-        let Some(set) = BackupSet::read(dir)? else {
+        let Some(set) = backups::read_set(dir)? else {
             dirs.push(dir.clone());
             continue;
         };
@@ -212,7 +212,7 @@ fn requested_slices(partitioner: Partitioner, Range { prefix, start, end, .. }: 
 fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     let mut earliest = u64::MAX;
     for dir in dirs {
-        let Ok(Some(label)) = backups::label::read_label(dir) else {
+        let Ok(Some(label)) = read_label(dir) else {
             let error = format!("{} has no intact file BACKUP, which says when it was made", dir.display());
             return Err(StartError::new(error, "-as-of-backup reads only backups"));
         };

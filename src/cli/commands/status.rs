@@ -24,7 +24,7 @@ use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, help_if_requested, print_to, text_table};
-use crate::node::shared::backup_files::BackupInfo;
+use crate::data_dir::backup::folder::BackupInfo;
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
 use crate::rt::threaded::{Clock, sleep, wall_ms};

@@ -12,14 +12,13 @@ use serde_json::json;
 use super::damage_report;
 use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
 use crate::cli::args::flag::{Syntax, switch};
-use crate::cli::backups::set::BackupSet;
-use crate::cli::backups::stream;
-use crate::cli::backups::stream::read::{StreamError, StreamReader, advise_unpacking, open};
+use crate::cli::backups::stream::{self, advise_unpacking, open};
 use crate::cli::client::ndjson::escape_separators;
 use crate::cli::config::paths::check_input_path;
 use crate::cli::server::identity::describe_origin;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::data_dir::backup::stream::read::{StreamError, StreamReader};
 use crate::data_dir::identity;
 use crate::rt::linux;
 use crate::store::offline;
@@ -38,7 +37,7 @@ pub(crate) fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, St
     }
     check_input_path(root)?;
     let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
-    let set = BackupSet::read(root).map_err(with_failure_exit)?;
+    let set = backups::read_set(root).map_err(with_failure_exit)?;
     match &set {
         None => report.check(root, Path::new(""), out)?,
         Some(set) => {

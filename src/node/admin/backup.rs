@@ -10,7 +10,7 @@
 //! A node without other members holds its transactions during step 2. In a cluster, the client must do that, because
 //! all members have to hold them at once.
 //!
-//! Each step is a task, whose result returns through the event loop. The file operations are in `backup_files`.
+//! Each step is a task, whose result returns through the event loop. The file operations are in `data_dir::backup`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,17 +22,18 @@ use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
+use crate::data_dir::backup::archive::Archive;
+use crate::data_dir::backup::folder;
+use crate::data_dir::backup::folder::{BackupError, BackupPlan};
+use crate::data_dir::backup::label::{RecordedReplication, Replication};
+use crate::data_dir::backup::{BackupName, is_download};
 use crate::node::core::Core;
 use crate::node::core::outbox::Handover;
 use crate::node::messages::address::{AdminTicket, ReplyTo, RequestId};
 use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
-use crate::node::shared::backup_files;
-use crate::node::shared::backup_files::{
-    Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, DownloadState, HoldStep,
-    Holder, RecordedReplication, Replication, is_download,
-};
+use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult, DownloadState, HoldStep, Holder};
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::failure::Failure;
 use crate::rt::Rt;
@@ -102,21 +103,21 @@ impl Backups {
                 Ok(plan) => {
                     self.set_step(reply_to, BackupStep::Preparing(plan));
                     spawn_task(core, AdminTicket::Backup.into(), async move |rt, data_dir| {
-                        backup_files::begin(rt, data_dir, &name).await
+                        folder::begin(rt, data_dir, &name).await.map(|()| BackupReply::Step)
                     });
                 }
                 Err(error) => reply_backup(core, reply_to, Err(error)),
             },
             BackupRequest::Remove(name) => {
                 self.run_last_step(core, reply_to, async move |rt, data_dir| {
-                    backup_files::remove(rt, data_dir, &name).await
+                    folder::remove(rt, data_dir, &name).await.map(|()| BackupReply::Removed)
                 });
             }
             BackupRequest::List => self.list(core, reply_to),
             BackupRequest::Download(name, part) => spawn_task(core, reply_to, async move |rt, data_dir| {
-                Archive::open(rt, name.path_in(data_dir), part).await?.next(rt).await
+                next_chunk(rt, Archive::open(rt, name.path_in(data_dir), part).await?).await
             }),
-            BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| rest.next(rt).await),
+            BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| next_chunk(rt, rest).await),
             BackupRequest::Checkpoint(dir, node_uuid) => {
                 checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core, unsent))
             }
@@ -163,7 +164,7 @@ impl Backups {
     fn list(&self, core: &Core, reply_to: ReplyTo) {
         let downloads = Rc::clone(&self.downloads);
         spawn_task(core, reply_to, async move |rt, data_dir| {
-            let mut all = backup_files::list(rt, data_dir).await?;
+            let mut all = folder::list(rt, data_dir).await?;
             // The runs are examined last, because one may begin while the directory is read.
             for backup in &mut all {
                 backup.leftover = downloads.borrow().is_leftover(&backup.name, rt.now());
@@ -275,12 +276,12 @@ impl Backups {
                 }
                 self.run_last_step(core, client, async move |rt, data_dir| {
                     let made = match error.or(result.err()) {
-                        None => backup_files::complete(rt, data_dir, &plan).await,
+                        None => folder::complete(rt, data_dir, &plan).await.map(BackupReply::Created),
                         Some(error) => Err(error),
                     };
                     if made.is_err() {
                         // If the removal fails, the remains are listed and can be removed later.
-                        backup_files::remove(rt, data_dir, &plan.name).await.ok();
+                        folder::remove(rt, data_dir, &plan.name).await.ok();
                     }
                     made
                 })
@@ -369,6 +370,11 @@ fn spawn_task(core: &Core, reply_to: ReplyTo, work: impl AsyncFnOnce(&Rt, &Path)
     core.shards.reply_later(reply_to, async move { Reply::Backup(Box::new(work(&rt, &data_dir).await)) });
 }
 
+async fn next_chunk(rt: &Rt, archive: Archive) -> BackupResult {
+    let (chunk, rest) = archive.next(rt).await?;
+    Ok(BackupReply::Chunk(chunk, rest))
+}
+
 fn reply_backup(core: &mut Core, reply_to: ReplyTo, result: BackupResult) {
     core.reply(reply_to, Reply::Backup(Box::new(result)));
 }
@@ -376,7 +382,7 @@ fn reply_backup(core: &mut Core, reply_to: ReplyTo, result: BackupResult) {
 /// Sets the gauges for the size of all backups, and the age of those that were made by name. Only core 0 calls this,
 /// because the counters of all cores are summed.
 pub(crate) async fn update_backup_gauges(rt: &Rt, data_dir: &Path, counters: &Counters) {
-    if let Ok(all) = backup_files::list(rt, data_dir).await {
+    if let Ok(all) = folder::list(rt, data_dir).await {
         counters.set(Metric::BackupBytes, all.iter().map(|backup| backup.bytes).sum());
         let named = all.iter().filter(|backup| !is_download(&backup.name));
         let newest_ms = named.map(|backup| backup.began_ms).max();

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::base::limits::{BACKUP_HOLD_LEASE, BACKUP_HOLDS_MAX};
 use crate::base::time::Instant;
-use crate::node::shared::backup_files::{BackupError, BackupName, HoldStep, Holder};
+use crate::data_dir::backup::BackupName;
+use crate::data_dir::backup::folder::BackupError;
+use crate::node::shared::backup_files::{HoldStep, Holder};
 
 #[derive(Default)]
 pub(crate) struct Holds(Vec<Hold>);

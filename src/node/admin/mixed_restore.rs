@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use crate::base::limits::BACKUP_SPREAD_MAX;
+use crate::data_dir::backup::DOWNLOAD_PREFIX;
 use crate::node::messages::status::RestoreReport;
-use crate::node::shared::backup_files::DOWNLOAD_PREFIX;
 
 /// Returns a warning if the named members were restored together, but not from one backup.
 pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
@@ -34,7 +34,7 @@ pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::shared::backup_files::Origin;
+    use crate::data_dir::backup::label::Origin;
 
     /// Returns the reports of three members whose backups have these names, and were made `minutes` apart.
     fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::purge::{PurgeReport, PurgeWarning, Reason};
 use crate::base::member::NodeId;
-use crate::node::shared::backup_files::Origin;
+use crate::data_dir::backup::label::Origin;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::cpu_usage::cpu_fields;
 use crate::node::shared::counters::{Metric, Snapshot};

@@ -18,6 +18,5 @@ pub(super) mod request_kind;
 pub(super) mod send_buffer;
 pub(crate) mod settings_report;
 pub(super) mod spares;
-pub(crate) mod tar;
 pub(super) mod task;
 pub(super) mod token_counters;

@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch_rpc::{EpochRequest, NodeReport};
+use crate::data_dir::backup::folder::BackupInfo;
+use crate::data_dir::backup::label::{BackupLabel, Restored};
 use crate::node::messages::purge::PurgeReport;
 use crate::node::peer::clock_bound::ClockFile;
 use crate::node::peer::membership::epoch_file::EpochFile;
-use crate::node::shared::backup_files::{BackupInfo, BackupLabel, Restored};
 
 /// Asserts that `T` reads `golden`, and writes exactly the same fields back.
 #[track_caller]

@@ -33,8 +33,8 @@ use crate::node::api::prefix_rules::PrefixRules;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::ring::Topology;
+use crate::data_dir::backup::label::Replication;
 use crate::node;
-use crate::node::shared::backup_files::Replication;
 use crate::node::shared::error::NodeError;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;

@@ -11,8 +11,10 @@ use serde_json::Value;
 use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
+use crate::data_dir::backup::DOWNLOAD_PREFIX;
+use crate::data_dir::identity;
 use crate::http::Method;
-use crate::node::shared::backup_files::{DOWNLOAD_PREFIX, HoldStep, IDENTITY};
+use crate::node::shared::backup_files::HoldStep;
 use crate::rt::Rt;
 use crate::rt::sim::disk::Disk;
 use crate::sim::client::client_host;
@@ -96,7 +98,7 @@ pub(super) fn json_in(files: &Files, name: &str) -> Option<Value> {
 }
 
 pub(super) fn uuid_in(files: &Files) -> Option<u128> {
-    u128::from_str_radix(json_in(files, IDENTITY[0])?["node_uuid"].as_str()?, 16).ok()
+    u128::from_str_radix(json_in(files, identity::FILES[0])?["node_uuid"].as_str()?, 16).ok()
 }
 
 impl BackupClient {
@@ -240,7 +242,7 @@ impl BackupClient {
             self.hold(HoldStep::Renew).await?;
             // A backup inherits this file, which the command line would have created.
             let identity = checksummed::encode(&serde_json::json!({ "format": 1 }));
-            self.disks[usize::from(node) - 1].write(&self.plan.options.dir.join(IDENTITY[0]), &identity);
+            self.disks[usize::from(node) - 1].write(&self.plan.options.dir.join(identity::FILES[0]), &identity);
             self.send(node, Method::Post, "/backup?").await?;
             members.insert(node, self.durable_files(node));
         }

@@ -5,12 +5,13 @@ use std::slice::Chunks;
 
 use super::{Case, assert_split_independent, scratch};
 use crate::base::checksummed;
-use crate::cli::backups::set::BackupSet;
-use crate::cli::backups::stream::read::StreamReader;
-use crate::cli::backups::stream::write::StreamWriter;
-use crate::cli::backups::unpack::Unpacker;
-use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL};
-use crate::node::shared::tar;
+use crate::data_dir::backup::label::{BackupLabel, LABEL};
+use crate::data_dir::backup::set::BackupSet;
+use crate::data_dir::backup::stream::read::StreamReader;
+use crate::data_dir::backup::stream::write::StreamWriter;
+use crate::data_dir::backup::tar;
+use crate::data_dir::backup::unpack::Unpacker;
+use crate::data_dir::identity;
 use crate::rt::tree;
 
 pub(super) const ARCHIVE: Case = Case::new(archive_seeds, archive);
@@ -34,7 +35,8 @@ fn label(line: &[u8]) {
 fn archive_seeds() -> Vec<Vec<u8>> {
     let label = with_checksum(LABEL_LINE.as_bytes());
     let mut out = vec![200];
-    let files = [(LABEL, &label[..]), ("shards/0000/CURRENT", b"x"), (IDENTITY[0], b""), (IDENTITY[1], b"")];
+    let files =
+        [(LABEL, &label[..]), ("shards/0000/CURRENT", b"x"), (identity::FILES[0], b""), (identity::FILES[1], b"")];
     for (path, content) in files {
         let bytes = content.len() as u64;
         out.extend([&tar::header(path, bytes, 1), content, tar::padding(bytes)].concat());

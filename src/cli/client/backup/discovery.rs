@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use crate::base::slices::Slice;
 use crate::cli::StartError;
-use crate::cli::backups::set::{BackupSet, MemberBackup};
 use crate::cli::client::not_done;
 use crate::cluster::majority;
 use crate::cluster::ring::{Ring, Topology, ring_name};
-use crate::node::shared::backup_files::Replication;
+use crate::data_dir::backup::label::Replication;
+use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::remote::client::{Client, Options};
 use crate::remote::{HTTPS, split_scheme};
 

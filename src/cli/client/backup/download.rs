@@ -20,15 +20,18 @@ use super::stream::write_stream;
 use super::{list, make, remove, when_free};
 use crate::cli::backups::reuse::describe_damage;
 use crate::cli::backups::rotation::{Rotation, dated_name};
-use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::staging::Staging;
 use crate::cli::backups::{first_damage, io_failure};
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
 use crate::cli::config::paths::check_output_path;
+use crate::cli::offline::offline_dir::with_failure_exit;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, print_to};
-use crate::node::shared::backup_files::{BackupInfo, DOWNLOAD_PREFIX, DownloadState, is_download};
+use crate::data_dir::backup::folder::BackupInfo;
+use crate::data_dir::backup::set::BackupSet;
+use crate::data_dir::backup::{DOWNLOAD_PREFIX, is_download};
+use crate::node::shared::backup_files::DownloadState;
 use crate::remote::client::{Client, Error, Options};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
@@ -253,7 +256,7 @@ impl BackupRun {
             }
             check_not_stopped(&self.stop)?;
         }
-        self.set.write(&root)?;
+        self.set.write(&root).map_err(with_failure_exit)?;
         staging.publish().map_err(io_failure(dir))?;
         Ok(Download::Verified(comparison))
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::base::limits::BACKUP_HOLD_LEASE;
 use crate::cli::StartError;
-use crate::cli::backups::set::{BackupSet, MemberBackup};
+use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::http::Method;
 use crate::node::shared::backup_files::HoldStep;
 use crate::remote::client::{Client, Options, RequestKind};

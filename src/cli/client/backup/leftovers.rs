@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{list, remove, when_free};
 use crate::base::limits::BACKUP_DOWNLOAD_LEASE;
 use crate::cli::StartError;
-use crate::cli::backups::set::{BackupSet, MemberBackup};
+use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::http::Method;
 use crate::node::shared::backup_files::DownloadState;
 use crate::remote::Request;

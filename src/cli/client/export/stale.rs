@@ -8,8 +8,8 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cli::backups::coverage::Coverage;
 use crate::cli::backups::is_unused;
-use crate::cli::backups::label::read_label;
 use crate::cli::offline::offline_dir::OfflineDir;
+use crate::data_dir::backup::label::read_label;
 
 /// The slices in which the rows of one directory may be stale.
 #[derive(Clone)]

@@ -14,12 +14,12 @@ use self::layout::Layout;
 use crate::base::budget::{Budget, machine_limit};
 use crate::cli::args::flag::{Operands, Syntax, flag};
 use crate::cli::args::parser::CommandLine;
-use crate::cli::backups::member_list::MemberList;
 use crate::cli::config::Settings;
 use crate::cli::config::names::check_environment;
 use crate::cli::config::parse::{integer, path};
 use crate::cli::config::settings::{Setting, Source, groups};
 use crate::cli::{StartError, help_if_requested, invalid_setting};
+use crate::node::peer::membership::members_file::member_list::MemberList;
 use crate::rt::linux;
 
 const NODES_MAX: u64 = 16;

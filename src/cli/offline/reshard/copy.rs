@@ -12,19 +12,17 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Map, Value};
-
 use super::{hints, streaming};
 use crate::base::checksummed;
-use crate::base::checksummed::node_format::NODE_FORMAT;
 use crate::base::hash::partitioner::overlapping_shards;
 use crate::cli::offline::offline_dir::{contents, layout};
-use crate::data_dir::identity::{NodeIdentity, RESHARDED};
+use crate::data_dir::backup::folder::shard_files;
+use crate::data_dir::backup::label::{BackupLabel, LABEL, RESTORED};
+use crate::data_dir::identity::{self, NodeIdentity, RESHARDED};
 use crate::data_dir::incomplete::INCOMPLETE;
 use crate::node::peer::membership::epoch_file;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::purge_file;
-use crate::node::shared::backup_files::{BackupLabel, LABEL, RESTORED};
 use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::Owner;
@@ -130,7 +128,7 @@ pub(super) async fn copy(
     } else {
         write_label(rt, plan).await?;
     }
-    for name in ["NODE.bak", "NODE"] {
+    for name in identity::FILES.iter().rev() {
         replace(rt, &plan.out.join(name), &node_file).await?;
     }
     // These directories are empty, and are ignored once `NODE` exists, so a failure to remove them is harmless.
@@ -147,8 +145,8 @@ async fn write_label(rt: &Rt, plan: &Plan) -> Result<(), FileError> {
     let Ok(mut label) = BackupLabel::decode(&bytes) else {
         return Ok(());
     };
-    let listed = label.relist_shards(rt, &plan.out, plan.shards).await;
-    listed.map_err(FileError::io(&plan.out))?;
+    label.files.retain(|(path, _)| !path.starts_with("shards/"));
+    label.files.extend(shard_files(rt, &plan.out, plan.shards).await.map_err(FileError::io(&plan.out))?);
     replace(rt, &plan.out.join(LABEL), &checksummed::encode(&label)).await
 }
 
@@ -184,10 +182,7 @@ async fn metadata_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u
 
 /// Returns the `NODE` of DIR with the new shard count. Its format, UUID and creation time are unchanged.
 async fn node_file(rt: &Rt, plan: &Plan) -> Result<Vec<u8>, FileError> {
-    let path = plan.dir.join("NODE");
+    let path = plan.dir.join(identity::FILES[0]);
     let bytes = rt.read_file(&path).await.map_err(FileError::io(&path))?;
-    let mut fields: Map<String, Value> =
-        checksummed::decode(&bytes, NODE_FORMAT).map_err(|bad| FileError::corrupt(&path, 0, bad.to_string()))?;
-    fields.insert("shards".to_owned(), plan.shards.into());
-    Ok(checksummed::encode(&fields))
+    identity::with_shards(&bytes, plan.shards).map_err(|bad| FileError::corrupt(&path, 0, bad.to_string()))
 }

@@ -2,10 +2,11 @@
 
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::quote::quoted;
+use crate::data_dir::backup::archive::BackupPart;
 use crate::http::fields;
 use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::shared::backup_files::{BackupPart, BackupRequest, HoldStep, Holder};
+use crate::node::shared::backup_files::{BackupRequest, HoldStep, Holder};
 
 /// The keys of an operation.
 #[derive(Clone, Copy)]

@@ -3,13 +3,13 @@
 use super::op::{NodeOp, Op};
 use super::routes::{Route, Target};
 use super::{parameters, routes};
+use crate::data_dir::backup::archive::BackupPart;
+use crate::data_dir::backup::{BackupName, is_download};
 use crate::http::query;
 use crate::http::server::request::{Method, Request};
 use crate::node::api::auth::tokens::Grant;
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{
-    BackupName, BackupPart, BackupRequest, DownloadState, HoldStep, Holder, is_download,
-};
+use crate::node::shared::backup_files::{BackupRequest, DownloadState, HoldStep, Holder};
 
 /// True if the request has a backup token, and concerns a backup of `kvstore backup -to` or `-into`.
 #[cold]

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bugs::Bug;
 use crate::base::checksummed::InvalidFile;
-use crate::base::checksummed::node_format::{NODE_FORMAT, NodeFields, has_voted, set_voted};
 use crate::base::slices::Slices;
 use crate::base::{bugs, checksummed};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
+use crate::data_dir::identity::{self, NodeFields};
 use crate::node::messages::epoch::StreamProgress;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
@@ -28,9 +28,6 @@ use crate::rt::Rt;
 pub(crate) const FILE: &str = "EPOCH";
 /// The newest format of the file. It is written only while the epoch, or a vote, has replicas per zone.
 const FORMAT: u32 = 2;
-
-/// The identity file of the data directory and its backup, in the order in which their format is raised.
-const NODE_FILES: [&str; 2] = ["NODE.bak", "NODE"];
 
 /// The content of the file `EPOCH`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +63,9 @@ impl EpochFile {
         if let Some(content) = small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await? {
             return Ok(content);
         }
-        let node_path = dir.join(NODE_FILES[1]);
-        match read_node_file(rt, &node_path).await {
-            Ok(Some(line)) if has_voted(&line) => Err(BadFile {
+        let node_path = dir.join(identity::FILES[0]);
+        match NodeFields::read(rt, &node_path).await {
+            Ok(Some(fields)) if fields.has_voted() => Err(BadFile {
                 why: format!("{} is missing, and with it what this node has voted for", path.display()),
                 kind: None,
             }),
@@ -92,7 +89,7 @@ impl EpochFile {
             content.vote = Default::default();
         }
         rt.replace(&dir.join(FILE), &checksummed::encode(&content)).await?;
-        update_node_files(rt, dir, |fields| set_voted(fields, true)).await
+        identity::update(rt, dir, |fields| fields.set_voted(true)).await
     }
 
     /// Returns the content after a `-reform` has discarded the cluster with the id `cluster_id`.
@@ -105,27 +102,5 @@ impl EpochFile {
     #[must_use]
     pub(crate) fn number(&self) -> u64 {
         self.epoch.as_ref().map_or(0, |epoch| epoch.number)
-    }
-}
-
-/// Changes `NODE.bak` and then `NODE`. `change` returns whether a file must be written.
-pub(crate) async fn update_node_files(rt: &Rt, dir: &Path, change: impl Fn(&mut NodeFields) -> bool) -> io::Result<()> {
-    for path in NODE_FILES.map(|name| dir.join(name)) {
-        if let Some(mut fields) = read_node_file(rt, &path).await?
-            && change(&mut fields)
-        {
-            rt.replace(&path, &checksummed::encode(&fields)).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Reads the JSON object in `NODE` or its backup. Returns `None` if the file is missing or corrupt, which the next
-/// start repairs from the other file.
-async fn read_node_file(rt: &Rt, path: &Path) -> io::Result<Option<NodeFields>> {
-    match rt.read_file(path).await {
-        Ok(bytes) => Ok(checksummed::decode(&bytes, NODE_FORMAT).ok()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
     }
 }

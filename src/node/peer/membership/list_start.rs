@@ -6,8 +6,8 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
 use crate::cluster::rebalance::Rebalance;
 use crate::cluster::ring::{Ring, Topology};
+use crate::data_dir::backup::label::Origin;
 use crate::node::peer::config::ClusterSettings;
-use crate::node::shared::backup_files::Origin;
 
 /// The present settings, and what the data directory records about earlier ones.
 pub(super) struct ListStart<'a> {

@@ -21,6 +21,7 @@
 //! interrupted start is repeated in full.
 
 pub(super) mod list_edit;
+pub(crate) mod member_list;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -31,6 +32,7 @@ use self::list_edit::Recorded;
 use super::identities::Identities;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Topology;
@@ -146,6 +148,9 @@ struct MembersJson {
     awaits_all: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     moving: bool,
+    /// Only a restore writes it.
+    #[serde(default, skip_serializing)]
+    group_separator: Option<Partitioner>,
 }
 
 impl MembersFile {
@@ -209,6 +214,7 @@ impl MembersFile {
             missing_slices: self.missing_slices.clone(),
             unconfirmed: self.unconfirmed,
             decided: self.decided,
+            group_separator: None,
             fresh: self.fresh,
             protocol_versions: self
                 .identities

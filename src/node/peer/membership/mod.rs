@@ -48,7 +48,7 @@ use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
-use crate::node::shared::backup_files::Origin;
+use crate::data_dir::backup::label::Origin;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;

@@ -4,11 +4,10 @@
 //! that answer reveals the identity of its directory.
 
 use super::EpochState;
-use crate::base::checksummed::node_format::set_separator;
 use crate::base::hash::partitioner::Partitioner;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest};
+use crate::data_dir::identity;
 use crate::node::messages::epoch::EpochMsg;
-use crate::node::peer::membership::epoch_file::update_node_files;
 use crate::node::peer::membership::member_table::Role;
 
 impl EpochState {
@@ -34,8 +33,8 @@ impl EpochState {
         // Even a write that fails may reach the disk, so no other separator is acceptable from now on.
         self.partitioner.set(theirs);
         self.is_partitioner_durable.set(false);
-        let written = update_node_files(&self.rt, &self.dir, |fields| {
-            set_separator(fields, theirs);
+        let written = identity::update(&self.rt, &self.dir, |fields| {
+            fields.set_separator(theirs);
             true
         });
         written.await.map_err(|error| format!("NODE cannot be written: {error}"))?;

@@ -5,21 +5,20 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::io_failure;
-use super::label::{amend_label, is_plain_path, read_label};
+use super::is_plain_name;
+use super::label::{BackupLabel, Replication, amend_label, read_label};
 use crate::base::checksummed;
 use crate::base::limits::BACKUP_FOLDER_CHARS_MAX;
-use crate::cli::StartError;
-use crate::node::shared::backup_files::Replication;
+use crate::data_dir::DirError;
 use crate::rt::blocking_fs;
 
-pub(super) const FILE: &str = "BACKUPSET";
+pub(crate) const FILE: &str = "BACKUPSET";
 /// The newest format version of the file.
 const FORMAT: u32 = 1;
 
 /// The content of `BACKUPSET`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct BackupSet {
+pub(crate) struct BackupSet {
     format: u32,
     pub members: Vec<MemberBackup>,
     /// The members that were down, and that `-allow-down` has left out.
@@ -29,7 +28,7 @@ pub(in crate::cli) struct BackupSet {
 
 /// The backup of one member within a set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct MemberBackup {
+pub(crate) struct MemberBackup {
     /// The member's name, or `None` for a standalone node.
     pub member: Option<String>,
     /// The subdirectory of the set that holds the backup.
@@ -43,30 +42,13 @@ pub(in crate::cli) struct MemberBackup {
 }
 
 impl BackupSet {
-    pub(in crate::cli) fn new(members: Vec<MemberBackup>, missing: Vec<String>) -> BackupSet {
+    pub(crate) fn new(members: Vec<MemberBackup>, missing: Vec<String>) -> BackupSet {
         BackupSet { format: FORMAT, members, missing }
     }
 
-    /// Reads the `BACKUPSET` in `dir`. Returns `None` if there is none.
-    pub(in crate::cli) fn read(dir: &Path) -> Result<Option<BackupSet>, StartError> {
-        let path = dir.join(FILE);
-        if !crate::rt::tree::exists(&path) {
-            return Ok(None);
-        }
-        let bytes = blocking_fs::read_small(&path).map_err(io_failure(&path))?;
-        let damaged = |why: String| {
-            StartError::new(
-                format!("{}: {why}", path.display()),
-                "each folder beside it is the backup of one member, and can be named instead",
-            )
-        };
-        BackupSet::decode(&bytes.unwrap_or_default()).map(Some).map_err(damaged)
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Result<BackupSet, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<BackupSet, String> {
         let set: BackupSet = checksummed::decode(bytes, FORMAT).map_err(|bad| bad.to_string())?;
-        let is_below = |member: &MemberBackup| is_plain_path(&member.folder) && !member.folder.contains('/');
-        if !set.members.is_empty() && set.members.iter().all(is_below) {
+        if !set.members.is_empty() && set.members.iter().all(|member| is_plain_name(&member.folder)) {
             Ok(set)
         } else {
             Err("it does not list folders of members".to_owned())
@@ -74,20 +56,20 @@ impl BackupSet {
     }
 
     /// Completes the set in `dir`, which already has the backups of its members.
-    pub(in crate::cli) fn write(&self, dir: &Path) -> Result<(), StartError> {
+    pub(crate) fn write(&self, dir: &Path) -> Result<(), DirError> {
         for member in self.members.iter().filter(|_| !self.missing.is_empty()) {
             let folder = dir.join(&member.folder);
             // The restored node then sends those members their rows.
-            amend_label(&folder, |label| label.missing = self.missing.clone()).map_err(io_failure(&folder))?;
+            amend_label(&folder, |label| label.missing = self.missing.clone()).map_err(DirError::io(&folder))?;
         }
         let path = dir.join(FILE);
-        blocking_fs::replace_small(&path, &checksummed::encode(self)).map_err(io_failure(&path))
+        blocking_fs::replace_small(&path, &checksummed::encode(self)).map_err(DirError::io(&path))
     }
 }
 
 impl MemberBackup {
     /// Returns a directory name for a member that is valid on every file system and is not used by any of `others`.
-    pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberBackup]) -> String {
+    pub(crate) fn folder_for(member: Option<&str>, others: &[MemberBackup]) -> String {
         let plain = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
         let name = member.unwrap_or("node").trim_start_matches(['.', '-']);
         let mut folder: String = name.chars().map(plain).take(BACKUP_FOLDER_CHARS_MAX).collect();
@@ -97,16 +79,20 @@ impl MemberBackup {
         folder
     }
 
-    pub(in crate::cli) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.member.as_deref().unwrap_or("the node")
     }
 
+    pub(super) fn check_label(&self, label: &BackupLabel) -> Result<(), String> {
+        let is_ours = label.member == self.member && label.name == self.backup;
+        if is_ours { Ok(()) } else { Err(format!("it is not the backup that was made of {}", self.name())) }
+    }
+
     /// Checks that the subdirectory of the set `dir` holds this backup. Returns the reason if it does not.
-    pub(in crate::cli) fn mismatch(&self, dir: &Path) -> Option<String> {
+    pub(crate) fn mismatch(&self, dir: &Path) -> Option<String> {
         let name = self.name();
         match read_label(&dir.join(&self.folder)) {
-            Ok(Some(label)) if label.member == self.member && label.name == self.backup => None,
-            Ok(Some(_)) => Some(format!("it is not the backup that was made of {name}")),
+            Ok(Some(label)) => self.check_label(&label).err(),
             Ok(None) => Some(format!("the copy of {name} is missing")),
             Err(why) => Some(format!("the file BACKUP of {name}: {why}")),
         }

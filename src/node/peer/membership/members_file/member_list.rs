@@ -2,19 +2,17 @@
 
 use std::path::Path;
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::{FILE, MembersFile, MembersJson};
 use crate::base::checksummed;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::ring::Topology;
-use crate::node::peer::membership::members_file::{self, MembersFile};
-use crate::rt::blocking_fs;
+use crate::data_dir::read_checksummed;
 
 /// The cluster configuration in `MEMBERS`, and the place of the directory's own member in it.
-pub(in crate::cli) struct MemberList {
+pub(crate) struct MemberList {
     /// The configuration of the last start or, in a backup, the one in force when the backup was made.
     pub topology: Topology,
     /// The name of the member that owns the directory.
@@ -27,41 +25,22 @@ pub(in crate::cli) struct MemberList {
     pub group_separator: Option<Partitioner>,
 }
 
-/// The JSON fields of `MEMBERS` that are needed here.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct MembersRecord {
-    topology: String,
-    me: String,
-    decided: bool,
-    lacks: Slices,
-    group_separator: Option<Partitioner>,
-}
-
-/// Reads a checksummed JSON file. Returns `None` if it does not exist. The error names the file.
-pub(super) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
-    let named = |why: String| format!("{}: {why}", path.display());
-    let bytes = blocking_fs::read_small(path).map_err(|error| named(error.to_string()))?;
-    let decoded = bytes.map(|bytes| checksummed::decode(&bytes, u32::MAX));
-    decoded.transpose().map_err(|bad| named(bad.to_string()))
-}
-
 impl MemberList {
     /// Reads `MEMBERS`. Returns `None` if the directory belongs to a standalone node, or is too old to record a member
     /// list.
-    pub(in crate::cli) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
-        let fields: MembersRecord = read_checksummed(&dir.join(members_file::FILE))?.unwrap_or_default();
+    pub(crate) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
+        let Some(fields) = read_checksummed::<MembersJson>(&dir.join(FILE))? else { return Ok(None) };
         Ok(Topology::of_fields(&fields.topology).map(|topology| MemberList {
             topology,
             me: fields.me,
             is_decided: fields.decided,
-            missing: fields.lacks,
+            missing: fields.missing_slices,
             group_separator: fields.group_separator,
         }))
     }
 
     /// Returns the `MEMBERS` of a member that lacks all rows.
-    pub(super) fn encode_empty(&self) -> Vec<u8> {
+    pub(crate) fn encode_empty(&self) -> Vec<u8> {
         let members = MembersFile {
             last_start: Some((self.topology.clone(), self.me.clone())),
             decided: self.is_decided,
@@ -76,20 +55,20 @@ impl MemberList {
     }
 
     /// Returns the sorted names of all members.
-    pub(in crate::cli) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let members = self.topology.members().iter();
         members.map(|member| member.name.clone()).collect()
     }
 
     /// Returns the (member, zone) pairs of the members that have a zone.
-    pub(super) fn zones(&self) -> Vec<(String, String)> {
+    pub(crate) fn zones(&self) -> Vec<(String, String)> {
         let members = self.topology.members().iter();
         let zoned = members.filter(|member| !member.zone.is_empty());
         zoned.map(|member| (member.name.clone(), member.zone.clone())).collect()
     }
 
     /// Returns the (member, token name) pairs of the members whose token name is not their own.
-    pub(super) fn token_names(&self) -> Vec<(String, String)> {
+    pub(crate) fn token_names(&self) -> Vec<(String, String)> {
         let pairs = self.names().into_iter().zip(self.topology.token_names().iter().cloned());
         pairs.filter(|(name, token_name)| name != token_name).collect()
     }

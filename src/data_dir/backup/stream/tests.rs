@@ -7,8 +7,8 @@ use serde_json::json;
 use super::read::{StreamError, StreamReader};
 use super::write::StreamWriter;
 use crate::base::checksummed;
-use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::node::shared::tar;
+use crate::data_dir::backup::set::{BackupSet, MemberBackup};
+use crate::data_dir::backup::tar;
 
 const TABLE: &str = "shards/0000/sst/1.sst";
 

@@ -6,14 +6,13 @@ use std::io::{self, Write};
 use super::{CHECKSUMS, Checksums};
 use crate::base::checksummed;
 use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
-use crate::cli::backups::set::{self, BackupSet, MemberBackup};
-use crate::cli::backups::tar_reader::{Piece, TarReader, invalid};
-use crate::cli::backups::unpack::check_paths;
-use crate::node::shared::backup_files::{BackupLabel, LABEL};
-use crate::node::shared::tar;
+use crate::data_dir::backup::label::{BackupLabel, LABEL};
+use crate::data_dir::backup::set::{self, BackupSet, MemberBackup};
+use crate::data_dir::backup::tar::{self, Piece, TarReader, invalid};
+use crate::data_dir::backup::unpack::check_paths;
 
 /// Writes a stream. An error is `InvalidData` if a member's archive is at fault, and otherwise comes from `out`.
-pub(in crate::cli) struct StreamWriter<'a> {
+pub(crate) struct StreamWriter<'a> {
     out: &'a mut dyn Write,
     set: &'a BackupSet,
     mtime_s: u64,
@@ -34,7 +33,7 @@ struct MemberArchive {
 }
 
 impl<'a> StreamWriter<'a> {
-    pub(in crate::cli) fn begin(out: &'a mut dyn Write, set: &'a BackupSet, mtime_s: u64) -> io::Result<Self> {
+    pub(crate) fn begin(out: &'a mut dyn Write, set: &'a BackupSet, mtime_s: u64) -> io::Result<Self> {
         let checksums = Checksums::default();
         let mut writer =
             StreamWriter { out, set, mtime_s, checksums, file_bytes: 0, archive: MemberArchive::default() };
@@ -43,7 +42,7 @@ impl<'a> StreamWriter<'a> {
     }
 
     /// Copies the next bytes of a member's archive.
-    pub(in crate::cli) fn feed(&mut self, member: &MemberBackup, mut input: &[u8]) -> io::Result<()> {
+    pub(crate) fn feed(&mut self, member: &MemberBackup, mut input: &[u8]) -> io::Result<()> {
         while let Some(piece) = self.archive.reader.next(&mut input)? {
             match (piece, &mut self.archive.label_bytes) {
                 (Piece::Begin { path, bytes }, _) => self.begin_file(member, &path, bytes)?,
@@ -72,9 +71,7 @@ impl<'a> StreamWriter<'a> {
     fn write_label(&mut self, member: &MemberBackup) -> io::Result<()> {
         let mut bytes = self.archive.label_bytes.take().unwrap_or_default();
         let mut label = BackupLabel::decode(&bytes).map_err(|bad| invalid(&format!("{LABEL}: {bad}")))?;
-        if label.member != member.member || label.name != member.backup {
-            return Err(invalid(&format!("it is not the backup that was made of {}", member.name())));
-        }
+        member.check_label(&label).map_err(|why| invalid(&why))?;
         if !self.set.missing.is_empty() {
             label.missing.clone_from(&self.set.missing);
             bytes = checksummed::encode(&label);
@@ -84,7 +81,7 @@ impl<'a> StreamWriter<'a> {
     }
 
     /// Checks that the member's archive was complete.
-    pub(in crate::cli) fn end_member(&mut self) -> io::Result<()> {
+    pub(crate) fn end_member(&mut self) -> io::Result<()> {
         let MemberArchive { mut reader, lengths, label, .. } = std::mem::take(&mut self.archive);
         reader.end()?;
         let mut listed = label.iter().flat_map(|label| &label.files);
@@ -94,7 +91,7 @@ impl<'a> StreamWriter<'a> {
         check_paths(label.as_ref(), lengths.into_keys().collect())
     }
 
-    pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         let lines = std::mem::take(&mut self.checksums.lines);
         self.write_file(CHECKSUMS.to_owned(), lines.as_bytes())?;
         self.out.write_all(&tar::END)?;

@@ -1,17 +1,14 @@
 //! Reads a stream, and verifies its checksums.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
+use std::io::{self, BufRead, ErrorKind};
 use std::path::Path;
 
-use super::{ARGUMENT, CHECKSUMS, Checksums, name};
-use crate::base::limits::{BACKUP_CHECKSUM_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_SET_BYTES_MAX};
-use crate::cli::StartError;
-use crate::cli::backups::io_failure;
-use crate::cli::backups::set::{self, BackupSet};
-use crate::cli::backups::tar_reader::{Piece, TarReader};
-use crate::cli::backups::unpack::Unpacker;
-use crate::rt::tree;
+use super::{CHECKSUMS, Checksums};
+use crate::base::limits::{BACKUP_CHECKSUM_BYTES_MAX, BACKUP_SET_BYTES_MAX};
+use crate::data_dir::backup::set::{self, BackupSet};
+use crate::data_dir::backup::tar::{Piece, TarReader};
+use crate::data_dir::backup::unpack::Unpacker;
 
 /// The first bytes of gzip, zstd, xz, bzip2, lz4, zip, age, and of encrypted text.
 const WRAPPERS: [&[u8]; 8] = [
@@ -25,21 +22,9 @@ const WRAPPERS: [&[u8]; 8] = [
     b"-----BEGIN",
 ];
 
-/// Opens a file, or standard input for `-`.
-pub(in crate::cli) fn open(path: &Path) -> Result<impl BufRead + use<>, StartError> {
-    let input: Box<dyn Read> = if path.as_os_str() != ARGUMENT {
-        Box::new(tree::open(path).map_err(io_failure(path))?)
-    } else if io::stdin().is_terminal() {
-        return Err(StartError::usage("standard input is a terminal", "pipe a backup into it; ./- names a directory"));
-    } else {
-        Box::new(io::stdin())
-    };
-    Ok(BufReader::with_capacity(BACKUP_PIECE_BYTES as usize, input))
-}
-
 /// Why a stream was not read to its end.
 #[derive(Debug)]
-pub(in crate::cli) enum StreamError {
+pub(crate) enum StreamError {
     Damaged(String),
     /// The input may hold an intact backup, but another program must unpack it. The text says what it is.
     Packed(&'static str),
@@ -69,15 +54,7 @@ impl From<io::Error> for StreamError {
     }
 }
 
-/// Returns the error for [`StreamError::Packed`].
-pub(in crate::cli) fn advise_unpacking(path: &Path, what: &str) -> StartError {
-    StartError::new(
-        format!("{} is {what}", name(path)),
-        "unpack it, as with tar -xf FILE -C DIR, and name that directory",
-    )
-}
-
-pub(in crate::cli) struct StreamReader<R> {
+pub(crate) struct StreamReader<R> {
     input: R,
     reader: TarReader,
     checksums: Checksums,
@@ -85,7 +62,7 @@ pub(in crate::cli) struct StreamReader<R> {
 
 impl<R: BufRead> StreamReader<R> {
     /// Reads the list of members with which a stream begins.
-    pub(in crate::cli) fn begin(mut input: R) -> Result<(Self, BackupSet), StreamError> {
+    pub(crate) fn begin(mut input: R) -> Result<(Self, BackupSet), StreamError> {
         let beginning = input.fill_buf()?;
         if WRAPPERS.iter().any(|magic| beginning.starts_with(magic)) {
             return Err(StreamError::Packed("compressed or encrypted"));
@@ -110,12 +87,12 @@ impl<R: BufRead> StreamReader<R> {
     }
 
     /// Verifies the rest of the stream, and returns the number of its files.
-    pub(in crate::cli) fn verify(self) -> Result<usize, StreamError> {
+    pub(crate) fn verify(self) -> Result<usize, StreamError> {
         self.read_files(|_| Ok(()))
     }
 
     /// Verifies the rest of the stream, and writes the files whose paths `is_wanted` accepts to `dir`.
-    pub(in crate::cli) fn unpack(self, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<(), StreamError> {
+    pub(crate) fn unpack(self, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<(), StreamError> {
         let mut unpacker = Unpacker::new(dir);
         let files = self.read_files(|piece| match piece {
             Piece::Begin { path, .. } if !is_wanted(path) => Ok(()),

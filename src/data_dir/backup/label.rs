@@ -1,0 +1,148 @@
+//! The files `BACKUP`, which describes the backup of one member, and `RESTORED`, which a restore derives from it.
+
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::is_plain_path;
+use crate::base::checksummed;
+use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
+use crate::base::slices::Slices;
+use crate::cluster::quorum::ChosenQuorums;
+use crate::data_dir::read_within;
+use crate::rt::blocking_fs;
+
+/// The file that describes a backup.
+pub(crate) const LABEL: &str = "BACKUP";
+/// The file with the configuration that a restored member uses instead of its flags.
+pub(crate) const RESTORED: &str = "RESTORED";
+/// The newest format of `BACKUP` and of `RESTORED`.
+pub(super) const FORMAT: u32 = 1;
+
+/// The content of `BACKUP`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupLabel {
+    pub(super) format: u32,
+    pub name: String,
+    /// The node's name in its cluster, or `None` for a standalone node.
+    pub member: Option<String>,
+    /// Every write that was answered before this time is in the backup.
+    pub began_ms: u64,
+    /// The relative paths and lengths of the backup's files, except `BACKUP` and `NODE`.
+    pub files: Vec<(String, u64)>,
+    /// `None` for a single node, and in backups made before 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<RecordedReplication>,
+    /// The members that `kvstore backup -allow-down` has left out. The command adds them after the download.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+    /// The slices that the member no longer replicated, but had yet to hand over. It is `None` for a single node, and
+    /// in backups made before 0.13.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsent: Option<Box<Slices>>,
+}
+
+/// The backup from which a data directory was restored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub name: String,
+    pub began_ms: u64,
+    /// The members that the backup has left out.
+    #[serde(default, skip_serializing)]
+    pub missing: Vec<String>,
+    /// The slices that the member had yet to hand over.
+    #[serde(default, skip_serializing)]
+    pub unsent: Option<Box<Slices>>,
+}
+
+/// The replication factor of a cluster, which may exceed its number of members, and a member's quorums for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Replication {
+    pub n: u16,
+    pub w: u16,
+    pub r: u16,
+}
+
+/// What a backup records of N, W and R.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedReplication {
+    #[serde(flatten)]
+    pub in_force: Replication,
+    /// Whether W, and whether R, was chosen instead of being the default. Backups up to 0.17.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen: Option<(bool, bool)>,
+}
+
+impl RecordedReplication {
+    /// Returns the quorums that a restored member keeps. A 1 in a backup that does not say may be the default of its
+    /// time, so it gives way to a majority.
+    pub(crate) fn chosen_quorums(self) -> ChosenQuorums {
+        let Replication { w, r, .. } = self.in_force;
+        let (is_w_chosen, is_r_chosen) = self.chosen.unwrap_or((w > 1, r > 1));
+        ChosenQuorums { write: is_w_chosen.then_some(w), read: is_r_chosen.then_some(r) }
+    }
+}
+
+/// The content of `RESTORED`: what the cluster had decided when the backup was made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    format: u32,
+    /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
+    topology: String,
+    /// The token names, as in `MEMBERS`. Versions up to 0.11.0 would ignore the whole file if `topology` had them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    places: String,
+    pub replication: Option<RecordedReplication>,
+}
+
+impl BackupLabel {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<BackupLabel, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
+    }
+}
+
+impl Origin {
+    /// Decodes the content of `BACKUP`.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Origin, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
+    }
+}
+
+impl Restored {
+    /// Records the topology whose text is `fields`.
+    pub(crate) fn new(fields: &str, replication: Option<RecordedReplication>) -> Restored {
+        let (topology, places) = fields.split_once(";places=").unwrap_or((fields, ""));
+        Restored { format: FORMAT, topology: topology.to_owned(), places: places.to_owned(), replication }
+    }
+
+    /// Returns the text of the recorded topology.
+    pub(crate) fn fields(&self) -> String {
+        if self.places.is_empty() { self.topology.clone() } else { format!("{};places={}", self.topology, self.places) }
+    }
+
+    /// True if the topology whose text is `fields` differs from the recorded one at most in its token names.
+    pub(crate) fn matches(&self, fields: &str) -> bool {
+        self.topology == Restored::new(fields, None).topology
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Restored, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
+    }
+}
+
+/// Reads the `BACKUP` of a directory, if it has one. The error describes what is wrong with the file.
+pub(crate) fn read_label(dir: &Path) -> Result<Option<BackupLabel>, String> {
+    let label: Option<BackupLabel> = read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX, FORMAT)?;
+    match label.iter().flat_map(|label| &label.files).find(|(path, _)| !is_plain_path(path)) {
+        Some((path, _)) => Err(format!("it lists the path {path:?}, which no backup has")),
+        None => Ok(label),
+    }
+}
+
+/// Changes the file `BACKUP` of a directory.
+pub(crate) fn amend_label(dir: &Path, change: impl FnOnce(&mut BackupLabel)) -> io::Result<()> {
+    let mut label = read_label(dir).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    change(&mut label);
+    blocking_fs::replace_small(&dir.join(LABEL), &checksummed::encode(&label))
+}
