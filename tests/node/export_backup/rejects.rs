@@ -20,7 +20,7 @@ fn a_dry_run_finds_every_bad_row_and_rejects_let_the_rest_go_on() {
         assert_eq!(test_node.run_ok("scan"), "");
 
         let line = format!("import -rejects rejects{number}");
-        test_node.run_with_input(&line, input).exits(1).says("2 could not be imported");
+        test_node.run_with_input(&line, input).exits(1).says("2 rows cannot be imported");
         assert_eq!(test_node.run_ok("scan"), rows(2));
         let rejects = std::fs::read_to_string(test_node.1.path().join(format!("rejects{number}"))).expect("a file");
         let rejects: Vec<Value> = rejects.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();

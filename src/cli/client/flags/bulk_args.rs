@@ -52,7 +52,7 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
         [] | [_] => None,
         _ => return Err(StartError::usage("import reads one FILE", ADDRESS_RULE)),
     };
-    let migration = migration(raw)?;
+    let migration = migration(raw)?.map(Box::new);
     if migration.is_some() && !inputs.is_empty() {
         return Err(StartError::usage("import reads a FILE or -from, not both", ADDRESS_RULE));
     }

@@ -15,7 +15,7 @@ use crate::cli::StartError;
 use crate::cli::client::ndjson::{self, Expiry, ExportLine, Row};
 use crate::cli::client::pages::Pages;
 use crate::cli::client::progress::Progress;
-use crate::cli::client::{NOT_FOUND, print};
+use crate::cli::client::{NOT_FOUND, print, warn};
 use crate::http::Method;
 use crate::remote::Request;
 use crate::remote::client::{Client, Error, Options, RequestKind};
@@ -38,6 +38,10 @@ pub(super) fn compare(source: &mut dyn Source, migration: &Migration, options: &
     let progress = Progress::start(options.quiet);
     let mut comparison = Comparison { migration, nodes, progress, counts: BTreeMap::new() };
     while source.scan(PAGE_KEYS_MAX, &mut |entries| comparison.check_entries(&entries))? {}
+    if comparison.progress.rows == 0 {
+        comparison.progress.clear_line();
+        warn(false, &migration.empty_source_warning());
+    }
     comparison.find_extra(source)?;
     let Comparison { mut progress, counts, .. } = comparison;
     if counts.is_empty() {

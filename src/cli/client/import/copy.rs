@@ -9,6 +9,7 @@ use super::rejects::Rejects;
 use super::source::{Content, Entry, PAGE_KEYS_MAX, Source};
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{Expiry, Row};
+use crate::cli::client::warn;
 use crate::remote::client::Options;
 use crate::rt::threaded::wall_ms;
 
@@ -44,7 +45,17 @@ impl<'a> Copier<'a> {
 
     fn copy_all(&mut self, source: &mut dyn Source) -> Result<(), StartError> {
         while source.scan(self.page_keys, &mut |entries| self.store_all(entries))? {}
+        self.loader.flush();
+        self.loader.check()?;
+        self.warn_if_empty();
         Ok(())
+    }
+
+    /// Warns if the source has had no key. All rows must have been stored.
+    pub(super) fn warn_if_empty(&self) {
+        if self.loader.progress.rows + self.rejects.count() == 0 {
+            warn(false, &self.migration.empty_source_warning());
+        }
     }
 
     fn store_all(&mut self, entries: Vec<Entry>) -> Result<(), StartError> {

@@ -132,6 +132,7 @@ impl Follower<'_> {
                 count => format!(", except for {count} left out"),
             };
             copier.loader.progress.clear_line();
+            copier.warn_if_empty();
             print_to(&mut io::stderr(), &format!("caught up{exceptions}; following changes\nhint: {CUTOVER_HINT}\n"));
         } else if self.current_at.take_if(|at| now - *at > LAG_MAX).is_some() {
             self.target.warn("the copy is behind, because the source changes faster than it is stored");

@@ -38,6 +38,15 @@ impl Migration {
         Range { prefix: [&*self.prefix, &self.source.prefix].concat().into_bytes(), ..Range::default() }
     }
 
+    /// Returns the warning for a source in which nothing was found. A copy of nothing would even compare as equal.
+    pub(super) fn empty_source_warning(&self) -> String {
+        let SourceOptions { address, prefix, .. } = &self.source;
+        match &**prefix {
+            "" => format!("{address} has no keys; is that the right server and database?"),
+            _ => format!("{address} has no keys that begin with {prefix:?}; -from-prefix is plain text, not a pattern"),
+        }
+    }
+
     /// Returns why an entry that the source has cannot be stored, if that is so.
     pub(super) fn obstacle(&self, entry: &Entry, now_ms: u64) -> Option<Cause> {
         let of_content = match &entry.content {

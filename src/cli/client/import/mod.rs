@@ -62,7 +62,7 @@ pub(super) struct Import {
     pub(super) file: Option<PathBuf>,
     pub(super) input: InputOptions,
     /// Set if a running store is read instead of a file.
-    pub(super) migration: Option<Migration>,
+    pub(super) migration: Option<Box<Migration>>,
     /// Read everything, but store nothing.
     pub(super) is_dry_run: bool,
     /// The file that gets what cannot be imported.

@@ -107,14 +107,15 @@ impl Rejects {
 
     /// Fails with exit code 1 if anything was left out of an import that has otherwise ended well.
     pub(super) fn into_result(self, is_dry_run: bool) -> Result<(), StartError> {
-        let (error, rest) = match (self.count(), is_dry_run) {
-            (0, _) => return Ok(()),
-            (count, true) => (format!("{count} cannot be imported"), "nothing was stored"),
-            (count, false) => (format!("{count} could not be imported"), "all others are stored"),
+        let error = match self.count() {
+            0 => return Ok(()),
+            1 => "1 row cannot be imported".to_owned(),
+            count => format!("{count} rows cannot be imported"),
         };
+        let rest = if is_dry_run { "nothing was stored" } else { "all others are stored" };
         let list = match &self.file {
             Some((path, _)) => format!("{} lists what is left out", path.display()),
-            None => "-rejects FILE lists what is left out, and goes on with the rest".to_owned(),
+            None => "with -rejects FILE, an import stores the rest and lists what it leaves out".to_owned(),
         };
         Err(StartError { exit: NOT_FOUND, ..StartError::new(error, format!("{rest}; {list}")) })
     }

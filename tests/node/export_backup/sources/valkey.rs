@@ -82,6 +82,10 @@ fn every_type_is_copied_exactly_and_a_comparison_finds_each_kind_of_difference()
     let calls = valkey.calls();
     assert!(["keys", "hgetall", "smembers", "set", "del"].iter().all(|name| !calls.contains(&format!("_{name}:"))));
 
+    for mode in ["-dry-run", "-compare"] {
+        test_node.0.run(&format!("import {} -from-prefix a* {mode}", valkey.source())).exits(0).says("has no keys");
+    }
+
     test_node.run_ok("put elsewhere 1");
     test_node.0.run(&format!("{line} -compare")).exits(0).says("no differences");
     for change in ["del p/a[1]:set", "put p/a[1]:list []", "expire p/a[1]:ends 5m", "put p/a[1]:new 1"] {
@@ -117,7 +121,7 @@ fn what_cannot_be_copied_is_counted_by_cause() {
         assert!(report.contains(&format!("left out: 1 ({cause})\n  \"{key}\"\n")), "{cause}: {report}");
     }
     assert_eq!(test_node.run_ok("scan"), "");
-    test_node.0.run(&format!("{line} -rejects rejects")).exits(1).says("6 could not be imported");
+    test_node.0.run(&format!("{line} -rejects rejects")).exits(1).says("6 rows cannot be imported");
     assert_eq!(compare_with(&test_node, &model([("good", b"1", false)])), Ok(()));
     let rejects = std::fs::read_to_string(test_node.1.path().join("rejects")).expect("a file");
     assert!(rejects.lines().count() == 6 && rejects.contains(r#""key_base64":"a/8=""#), "{rejects}");

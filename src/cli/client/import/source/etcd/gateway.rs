@@ -179,7 +179,7 @@ impl Response {
         let json: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let body = String::from_utf8_lossy(&self.body);
         let message = json["message"].as_str().or(json["error"]["message"].as_str()).unwrap_or(body.trim());
-        message.chars().take(MESSAGE_CHARS_MAX).collect()
+        message.chars().take_while(|letter| *letter != '\n').take(MESSAGE_CHARS_MAX).collect()
     }
 }
 
