@@ -3,6 +3,8 @@
 //! Such a name is refused, because its sender may rely on a condition, an expiry or a consistency level that the node
 //! would not apply.
 
+use crate::base::spelling;
+
 /// The most characters of an unknown name that are shown, or compared with the known ones.
 const NAME_CHARS_MAX: usize = 64;
 /// The fewest characters with which one name must begin another to resemble it, as `ttl` begins `ttl_seconds`.
@@ -16,14 +18,12 @@ pub(super) fn shortened(name: &[u8]) -> String {
 /// Returns the known name that is most like `name`, if any is similar. Letter case does not count.
 pub(super) fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
     let name = name.to_ascii_lowercase();
-    let similar = known.iter().filter_map(|&candidate| {
+    let edits_max = |candidate: &str| {
         let lower = candidate.to_ascii_lowercase();
-        let distance = strsim::damerau_levenshtein(&name, &lower);
         let begins_alike = name.starts_with(&lower) || lower.starts_with(&name);
-        let is_similar = distance * 3 <= lower.len() || begins_alike && name.len().min(lower.len()) >= COMMON_START_MIN;
-        is_similar.then_some((distance, candidate))
-    });
-    similar.min().map(|(_, candidate)| candidate)
+        if begins_alike && name.len().min(lower.len()) >= COMMON_START_MIN { usize::MAX } else { lower.len() / 3 }
+    };
+    spelling::nearest(&name, known.iter().copied(), edits_max)
 }
 
 /// Returns the end of the message about an unknown name: what its sender may have `meant`, and the `known` names.
