@@ -245,6 +245,8 @@ pub(crate) enum Bug {
     MergeDropsTombstones,
     /// A member pulls its rows from only one of its senders.
     MergeSkipsSender,
+    /// A sender repeats the first row of a pulled page at its end.
+    PulledRowRepeated,
     /// The rows that lose the merge of pulled rows are left out of history.
     MergeLosersDropped,
     /// Streaming leaves out displaced rows.

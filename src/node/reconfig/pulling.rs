@@ -23,7 +23,7 @@ use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 use crate::node::shared::task::Calls;
-use crate::store::compaction::ingestion::{Ingestion, IngestionError, Piece, StoredRows};
+use crate::store::compaction::ingestion::{Ingestion, IngestionError, Piece, StoredRows, check_space};
 use crate::wire::protocol::moving::{PullStatus, ShardOf};
 
 /// The filling of one core's shards in one epoch.
@@ -139,6 +139,8 @@ impl Pulling {
 
     /// Pulls and installs all rows after the last durable key.
     async fn pull_pieces(&self, ingestion: &Ingestion, shard: u16) -> Result<(), Interruption> {
+        // Without room, pages would be pulled in vain, and their senders would count them as progress.
+        check_space(ingestion.store())?;
         let part = ShardOf { shard, shards: self.shard_count };
         let mut sources = Sources::open(self, part, self.durable_key(shard)).await?;
         let mut stored_rows = StoredRows::default();

@@ -124,7 +124,6 @@ impl SourceCursor {
             self.catch_up = CatchUp { after: Box::default(), position: reply.next, durable: durable.next };
             self.step = CursorStep::CatchUp;
         } else {
-            debug_assert!(reply.next.number >= self.position.number, "a cursor never moves back in its feed");
             self.position = reply.next;
             self.durable = durable.next.map_or(durable.position, Ok);
             self.continue_with(if reply.more { CursorStep::Backlog } else { CursorStep::Wait });

@@ -33,6 +33,7 @@ use crate::base::notify::Notify;
 use crate::store::Store;
 use crate::store::format::edit::Edit;
 use crate::store::format::row_format::RowFormat;
+use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 
 /// The reason why rows were not ingested.
@@ -103,6 +104,10 @@ impl Ingestion {
         Some(Ingestion { store: Rc::clone(store), is_cancelled: Rc::clone(is_cancelled), pace })
     }
 
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The pace of the task that adds rows.
     pub(crate) fn pace(&self) -> &Pace {
         &self.pace
@@ -160,6 +165,13 @@ impl InstallQueue {
         })
         .await
     }
+}
+
+/// Fails if a put would be refused. That leaves the room for flushes, deletions and the end of a piece.
+pub(crate) fn check_space(store: &Store) -> Result<(), IngestionError> {
+    store.update_admission();
+    let is_full = store.admission.space_state() == DiskSpace::Full || store.refuses_puts();
+    if is_full { Err(IngestionError::Full) } else { Ok(()) }
 }
 
 /// Runs the job of a [`Work::Ingest`](super::job::Work::Ingest).

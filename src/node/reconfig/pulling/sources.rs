@@ -11,7 +11,7 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
-use crate::base::scan::Page;
+use crate::base::scan::{Direction, Page};
 use crate::base::slices::Slices;
 use crate::cluster::PeerState;
 use crate::node::peer::link::peers::Peers;
@@ -161,6 +161,9 @@ impl<'a> Sources<'a> {
             self.list[at].rows = Rc::default();
             let page = self.receive_page(at).await?;
             let source = &mut self.list[at];
+            if !page.rows.is_page_after(source.after.as_deref(), page.resume.as_deref(), Direction::Forward) {
+                return Err(Interruption::Failed(format!("{} has sent rows out of order", source.sender.name)));
+            }
             source.rows = Rc::new(page.rows);
             source.at = 0;
             source.after = page.resume.map(Vec::from);

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Streaming;
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::overlapping_shards;
 use crate::base::member::NodeId;
 use crate::base::scan::{Page, ScanRange};
@@ -104,6 +105,9 @@ impl Streaming {
         if !self.shard_count.is_multiple_of(pull.part.shards) {
             let is_theirs = |key: &[u8]| self.partitioner.hash(key).shard(pull.part.shards) == pull.part.shard;
             page.rows = page.rows.iter().filter(|row| is_theirs(row.key)).collect();
+        }
+        if bugs::is_active(Bug::PulledRowRepeated) {
+            page.rows = page.rows.iter().chain(page.rows.get(0)).collect();
         }
         let bytes = page.rows.byte_len() as u64;
         self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use super::IngestionError;
+use super::{IngestionError, check_space};
 use crate::base::bugs::{self, Bug};
 use crate::base::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::{Entry, Row};
@@ -13,7 +13,6 @@ use crate::store::Store;
 use crate::store::compaction::job::Job;
 use crate::store::compaction::outputs::Outputs;
 use crate::store::format::row_format::RowFormat;
-use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 
 /// A piece ends with this many tables of full size. A crash loses at most one piece for each core.
@@ -70,8 +69,11 @@ impl<'a> Piece<'a> {
         others: impl Iterator<Item = Row<'r>>,
     ) -> Result<(), IngestionError> {
         let store = self.job.store;
-        assert!(*newest.key > *self.last_key, "keys ascend");
-        self.check_space()?;
+        assert!(*newest.key > *self.last_key, "the caller has checked that the keys ascend");
+        if self.bytes >= self.next_space_check_bytes {
+            check_space(store)?;
+            self.next_space_check_bytes = self.bytes + store.table_bytes_target() / SPACE_CHECKS_PER_TABLE;
+        }
         let stored = stored_rows.find(store, newest.key).await?;
         let stored = stored.filter(|_| !bugs::is_active(Bug::StoredKeyIngested));
         // A row that loses may have been the state of its key, and no sender has it in its history then.
@@ -92,19 +94,6 @@ impl<'a> Piece<'a> {
         self.last_key.clear();
         self.last_key.extend_from_slice(newest.key);
         self.bytes += (newest.key.len() + newest.entry.value().map_or(0, <[u8]>::len)) as u64;
-        Ok(())
-    }
-
-    /// Fails if a put would be refused. That leaves the room for flushes, deletions and the end of this piece.
-    fn check_space(&mut self) -> Result<(), IngestionError> {
-        let store = self.job.store;
-        if self.bytes >= self.next_space_check_bytes {
-            store.update_admission();
-            if store.admission.space_state() == DiskSpace::Full || store.refuses_puts() {
-                return Err(IngestionError::Full);
-            }
-            self.next_space_check_bytes = self.bytes + store.table_bytes_target() / SPACE_CHECKS_PER_TABLE;
-        }
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::base::bugs::Bug;
+use crate::base::bugs::{self, Bug};
 use crate::base::history::windows::Windows;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
@@ -279,6 +279,19 @@ fn sizes_of_prefixes_and_expiry_times_are_right_on_a_new_member() {
 }
 
 #[test]
+fn a_page_that_is_out_of_order_is_pulled_again() {
+    let (cluster, model, _) = with_lost_member(1, 1 << 30);
+    bugs::inject(Some(Bug::PulledRowRepeated));
+    cluster.request_change(A, REPLACE_C);
+    cluster.world.run_for(SETTLE_TIME);
+    bugs::inject(None);
+    assert!(cluster.logged(C, "has sent rows out of order"));
+    assert_eq!((cluster.metric(C, "epoch"), cluster.metric(C, "pulled_bytes")), (1, 0));
+    cluster.wait_for_epoch(2);
+    assert!(cluster.has_only_c_agree_with(&model));
+}
+
+#[test]
 fn a_full_receiver_waits_for_space_and_takes_deletions() {
     let cluster = two_members(1, 3);
     let value = "v".repeat(100_000);
@@ -292,6 +305,10 @@ fn a_full_receiver_waits_for_space_and_takes_deletions() {
     cluster.world.run_for(SETTLE_TIME);
     assert!(cluster.metric(C, "pulled_bytes") > 0 && cluster.metric(C, "epoch") == 1);
     assert!(cluster.logged(A, "c:1 refuses rows: Full"), "{:#?}", cluster.setup(A).log.borrow());
+    let moved_bytes = || [A, B].map(|sender| cluster.metric(sender, "moved_bytes"));
+    let before = moved_bytes();
+    cluster.world.run_for(Duration::from_secs(10));
+    assert_eq!(moved_bytes(), before, "no page is pulled without room");
     cluster.expect(A, "DELETE /kv/k0?consistency=all", "", "200");
     disk.set_capacity(1 << 30);
     cluster.wait_for_epoch(2);
