@@ -34,15 +34,11 @@ impl DirError {
 
 /// Reads a checksummed file whose format is at most `known`, if it exists. The error says what is wrong with it.
 pub(crate) fn read_within<T: DeserializeOwned>(path: &Path, bytes_max: u64, known: u32) -> Result<Option<T>, String> {
-    decode(blocking_fs::read_within(path, bytes_max), known)
+    let bytes = blocking_fs::read_within(path, bytes_max).map_err(|error| error.to_string())?;
+    bytes.map(|bytes| checksummed::decode(&bytes, known)).transpose().map_err(|bad| bad.to_string())
 }
 
 /// Reads a small checksummed file of any format, if it exists. The error names the file.
 pub(crate) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
-    decode(blocking_fs::read_small(path), u32::MAX).map_err(|why| format!("{}: {why}", path.display()))
-}
-
-fn decode<T: DeserializeOwned>(read: io::Result<Option<Vec<u8>>>, known: u32) -> Result<Option<T>, String> {
-    let bytes = read.map_err(|error| error.to_string())?;
-    bytes.map(|bytes| checksummed::decode(&bytes, known)).transpose().map_err(|bad| bad.to_string())
+    read_within(path, blocking_fs::SMALL_FILE_BYTES_MAX, u32::MAX).map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// A file this large is not a settings or identity file.
-const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads an entire file, or returns `None` if it does not exist. A file above 1 MiB gives `InvalidData`. A pipe gives
 /// `InvalidInput`, because it would make startup wait for a writer. /dev/null reads as an empty file.
