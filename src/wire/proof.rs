@@ -100,6 +100,11 @@ impl Secret {
         Secret(self.begin(3).chain_update(binding).finalize().into_bytes()[..].into())
     }
 
+    /// Returns a hash of `bytes` that only those who know the secret can compute. It is no proof on any connection.
+    pub(super) fn keyed_hash(&self, bytes: &[u8]) -> Mac {
+        self.begin(4).chain_update(bytes).finalize().into_bytes().into()
+    }
+
     fn begin(&self, purpose: u8) -> Hmac<Sha256> {
         Hmac::<Sha256>::new_from_slice(&self.0)
             .expect("HMAC takes keys of any length")

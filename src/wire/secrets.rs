@@ -25,6 +25,11 @@ impl Secrets {
         &self.0[0]
     }
 
+    /// Returns a hash of `bytes` for each secret, keyed with it.
+    pub(crate) fn keyed_hashes(&self, bytes: &[u8]) -> impl Iterator<Item = Mac> {
+        self.0.iter().map(move |secret| secret.keyed_hash(bytes))
+    }
+
     /// Returns the secrets for one connection, bound to its TLS session if there is a `binding`.
     pub(crate) fn bound_to(&self, binding: Option<[u8; 32]>) -> Secrets {
         let Some(binding) = binding else { return self.clone() };

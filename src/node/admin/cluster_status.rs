@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::mixed_restore;
-use super::status::status_report;
+use super::{mixed_restore, token_sets};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::Map;
 use crate::base::member::NodeId;
@@ -29,7 +28,6 @@ use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::member_table::{MemberTable, Role};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
-use crate::node::shared::settings_report::SettingsReport;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
 
@@ -52,15 +50,9 @@ pub(crate) struct ClusterStatusQuery {
 
 impl ClusterStatusQuery {
     /// Continues a cluster status query once this node's own status has been collected.
-    pub(super) fn query_members(
-        &mut self,
-        core: &mut Core,
-        client: ReplyTo,
-        local: &NodeStatus,
-        settings: &SettingsReport,
-    ) {
+    pub(super) fn query_members(&mut self, core: &mut Core, client: ReplyTo, local: &NodeStatus, report: Value) {
         let now = core.shards.rt.now();
-        self.local = status_report(local, settings);
+        self.local = report;
         self.latencies.clone_from(&local.sum.peers);
         self.clients.push(client);
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)
@@ -157,6 +149,8 @@ impl ClusterStatusQuery {
             });
             Some(with_status_report(seen, report_of(node)))
         });
+        let mut all: Vec<Value> = all.collect();
+        token_sets::replace_hashes(&mut all);
         json!({
             "epoch": epoch.number,
             "me": config.own_name(),
@@ -171,7 +165,7 @@ impl ClusterStatusQuery {
             "restore_warning": restore_warning(member_table, |node| Some(report_of(node)?.1)),
             "last_change": epoch.what,
             "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),
-            "members": all.collect::<Value>(),
+            "members": all,
         })
     }
 }

@@ -9,6 +9,7 @@ mod node_status;
 mod settings;
 mod sizes;
 pub(super) mod status;
+mod token_sets;
 pub(super) mod top;
 
 use self::backup::Backups;
@@ -21,7 +22,7 @@ use super::core::Core;
 use super::messages::address::{AdminTag, AdminTicket, PeerRequestId, ReplyTo, RequestId};
 use super::messages::mesh::Reply;
 use super::messages::outcome::Outcome;
-use super::messages::status::StatusPurpose;
+use super::messages::status::{NodeStatus, StatusPurpose};
 use super::peer::link::state::PeerResponse;
 use super::shared::failure::Failure;
 use super::shared::settings_report::SettingsReport;
@@ -37,6 +38,8 @@ pub(crate) struct Admin {
     pub sizes: SizeLimits,
     /// The settings with which the node has started.
     settings: SettingsReport,
+    /// The digest of the tokens in force.
+    pub tokens_digest: [u8; 32],
 }
 
 impl Admin {
@@ -48,6 +51,7 @@ impl Admin {
             top: TopQueries::new(started),
             sizes: SizeLimits::new(),
             settings,
+            tokens_digest: [0; 32],
         }
     }
 
@@ -129,6 +133,15 @@ impl Admin {
         }
     }
 
+    /// Returns what this node reports about itself for `/cluster`.
+    fn report(&self, core: &Core, status: &NodeStatus) -> serde_json::Value {
+        let mut report = status_report(status, &self.settings);
+        if let Some(secrets) = core.members().and_then(|members| members.peers.secrets_for(None)) {
+            token_sets::add_hashes(&mut report, &secrets, &self.tokens_digest);
+        }
+        report
+    }
+
     fn deliver_status(&mut self, core: &mut Core, (recipient, status): Collected) {
         match recipient {
             StatusRecipient::Client(request_id, StatusPurpose::Repair) => {
@@ -139,10 +152,11 @@ impl Admin {
                 core.outbox.outcomes.push((request_id, Outcome::Status(purpose, Box::new(status))));
             }
             StatusRecipient::ClusterStatus(client) => {
-                self.cluster_status.query_members(core, client, &status, &self.settings)
+                let report = self.report(core, &status);
+                self.cluster_status.query_members(core, client, &status, report)
             }
             StatusRecipient::Member(peer_request) => {
-                let report = status_report(&status, &self.settings).to_string();
+                let report = self.report(core, &status).to_string();
                 core.reply(ReplyTo::Peer(peer_request), Reply::Json(report));
             }
         }

@@ -42,6 +42,7 @@ impl EventLoop<'_> {
             return;
         };
         self.counters.tokens.set_tokens(new.tokens.metric_names());
+        self.router.admin.tokens_digest = new.tokens.digest();
         self.clients.access_policy.tokens = new.tokens;
         // Open watches check their tokens when they are woken.
         self.router.core.outbox.writable.extend(self.clients.conns.keys());

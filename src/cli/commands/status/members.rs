@@ -25,6 +25,9 @@ pub(super) fn findings(cluster: &Value) -> Vec<String> {
     } else if let Some(groups) = differences(&members, "prefix_rules_hash") {
         report("the hash of their prefix rules", groups, "PREFIX_RULES_FILE");
     }
+    if let Some(groups) = differences(&members, "token_set") {
+        report("their set of tokens", groups, "tokens, with the same rights and prefixes");
+    }
     let needs_both = cluster["w"] == 2 || cluster["r"] == 2;
     if cluster["n"] == 2 && needs_both && cluster["local_quorum"]["default"] != true {
         findings.push(TWO_REPLICAS_ADVICE.to_owned());
@@ -114,12 +117,14 @@ mod tests {
                 Some("(1h on c; off on a, b): give all the same HISTORY"),
             ),
             (json!({"prefix_rules_hash": 7}), Some("the same PREFIX_RULES_FILE")),
+            (json!({"token_set": 2}), Some("set of tokens (1 on a, b; 2 on c)")),
+            (json!({"token_set": null}), None),
             (json!({"slow_peers": [slow("b")]}), Some("b is slow (40ms), so")),
             (json!({"zone": "west", "slow_peers": [slow("b")]}), Some("b is slow (40ms) for other zones")),
             (json!({"zone": "west", "slow_peers": [slow("a"), slow("b")]}), None),
         ] {
             let mut members = ["a", "b", "c"].map(|name| {
-                json!({"name": name, "state": "up", "consistency": "W=2 R=2", "history": "off", "prefix_rules_hash": 0})
+                json!({"name": name, "state": "up", "consistency": "W=2 R=2", "history": "off", "prefix_rules_hash": 0, "token_set": 1})
             });
             members[2].as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
             let found = findings(&json!({"members": members}));

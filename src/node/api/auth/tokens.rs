@@ -9,6 +9,7 @@
 //! come from another client.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use hmac::digest::CtOutput;
 use sha2::{Digest, Sha256};
@@ -141,6 +142,17 @@ impl Tokens {
         self.grants.iter().map(|grant| (!grant.name.is_empty() || grant.rate.is_some()).then_some(&*grant.name))
     }
 
+    /// Returns a digest of the tokens and of what each may do, whatever their order, names and rates. Guesses could be
+    /// tried against it, so it must not leave the process.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        let mut grants = BTreeSet::new();
+        for grant in &self.grants {
+            let prefixes = grant.scope.as_ref().map(|scope| BTreeSet::from_iter(&scope.prefixes));
+            grants.insert((hex::encode(grant.digest.into_bytes()), grant.right as u8, grant.may_back_up, prefixes));
+        }
+        Sha256::digest(serde_json::json!([self.is_required, grants]).to_string()).into()
+    }
+
     pub(in crate::node::api) fn is_required(&self) -> bool {
         self.is_required
     }
@@ -240,6 +252,23 @@ mod tests {
         let reader = format!("Bearer {READ}");
         assert_eq!(authorize(&reader, Right::Read), Ok(None));
         assert_eq!(authorize(&reader, Right::Write), Err(BadToken::ReadOnly));
+    }
+
+    #[test]
+    fn the_digest_depends_on_tokens_and_rights_but_not_on_their_order() {
+        let digest = |grants: &[(&str, Right, Option<&str>)]| {
+            let mut tokens = Tokens::default();
+            for (token, right, prefix) in grants {
+                tokens.add(token, *right, prefix.map(|prefix| Scope { prefixes: vec![prefix.to_owned()] }));
+            }
+            tokens.digest()
+        };
+        let [all, read] = [(ALL, Right::Write, None), (READ, Right::Read, None)];
+        assert_eq!(digest(&[all, read]), digest(&[read, all, read]));
+        for other in [all, ("other", Right::Read, None), (READ, Right::Write, None), (READ, Right::Read, Some("a/"))] {
+            assert_ne!(digest(&[all, read]), digest(&[all, other]), "{other:?}");
+        }
+        assert_ne!(digest(&[]), Tokens::required().digest());
     }
 
     #[test]
