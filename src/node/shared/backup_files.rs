@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::base::slices::Slices;
-pub(crate) use crate::data_dir::backup::BackupName;
+use crate::data_dir::backup::BackupName;
 use crate::data_dir::backup::archive::{Archive, BackupPart};
 use crate::data_dir::backup::folder::{BackupError, BackupInfo};
 

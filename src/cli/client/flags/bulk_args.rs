@@ -16,7 +16,7 @@ use crate::cli::client::import::{
     Address, Format, Import, InputOptions, Migration, Mode, RecordKey, SourceOptions, is_source_url,
 };
 use crate::cli::config::parse::integer;
-use crate::node::shared::backup_files::BackupName;
+use crate::data_dir::backup::BackupName;
 
 fn paths<'a>(raw: &'a RawFlags, name: &str) -> impl Iterator<Item = PathBuf> + use<'a> {
     raw.line.values(name).into_iter().map(PathBuf::from)
