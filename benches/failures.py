@@ -39,9 +39,8 @@ KEYS = 20_000
 SLOW_S = 0.3
 INTERVAL_S = 0.1
 LANGUAGES = ["python", "node", "go", "rust"]
-CALLS_PER_S = 200
 # One call in this many is the first of a new client.
-CALLS_PER_NEW_CLIENT = 50
+CALLS_PER_NEW_CLIENT = 25
 DEADLINE_S = 2
 # A member is frozen for this long, and then all run for as long.
 FREEZE_S = 5
@@ -92,8 +91,9 @@ async def send(member: int, line: str, body: str = "") -> tuple[str, str]:
 
 
 class Cluster:
-    def __init__(self, program: str, home: Path) -> None:
+    def __init__(self, program: str, home: Path, calls_per_s: int) -> None:
         self.program = program
+        self.calls_per_s = calls_per_s
         self.home = home
         self.settings = {"CLUSTER_CONSISTENCY": "quorum", "KVSTORE_CORES": "1", "MEMORY_LIMIT": "256MB"}
         self.timeout_s = 5.0
@@ -310,11 +310,11 @@ class Service:
         self.calls: list[Call] = []
         self.is_running = True
 
-    def run(self) -> None:
+    def run(self, calls_per_s: int) -> None:
         began = time.monotonic()
-        with ThreadPoolExecutor(CALLS_PER_S * FREEZE_S) as threads:
+        with ThreadPoolExecutor(calls_per_s * FREEZE_S) as threads:
             for number in count():
-                time.sleep(max(0, began + number / CALLS_PER_S - time.monotonic()))
+                time.sleep(max(0, began + number / calls_per_s - time.monotonic()))
                 if not self.is_running:
                     break
                 threads.submit(self.call, number)
@@ -372,7 +372,7 @@ def distance(offset_s: float) -> float:
 async def frozen_under(language: str, cluster: Cluster) -> None:
     await cluster.load()
     service = Service(language)
-    running = asyncio.create_task(asyncio.to_thread(service.run))
+    running = asyncio.create_task(asyncio.to_thread(service.run, cluster.calls_per_s))
     freezes = []
     try:
         await asyncio.sleep(DEADLINE_S)
@@ -411,10 +411,10 @@ CASES: dict[str, Callable[[Cluster], Awaitable[None]]] = {
 CASES |= {language: partial(frozen_under, language) for language in LANGUAGES}
 
 
-async def run_case(program: str, name: str) -> None:
+async def run_case(program: str, name: str, calls_per_s: int) -> None:
     print(f"== {name}")
     with tempfile.TemporaryDirectory() as home:
-        cluster = Cluster(program, Path(home))
+        cluster = Cluster(program, Path(home), calls_per_s)
         try:
             await CASES[name](cluster)
             await asyncio.sleep(3)
@@ -430,6 +430,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=os.path.abspath)
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{', '.join(CASES)}; by default all")
+    parser.add_argument("-rate", type=int, default=200, help="the calls a second of a client's case; by default 200")
     parser.add_argument("-inside", action="store_true", help=argparse.SUPPRESS)
     flags = parser.parse_args()
     if unknown := set(flags.cases) - set(CASES):
@@ -440,7 +441,7 @@ def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     nft(MARK_LINKS)
     for name in flags.cases or CASES:
-        asyncio.run(run_case(flags.program, name))
+        asyncio.run(run_case(flags.program, name, flags.rate))
 
 
 if __name__ == "__main__":
