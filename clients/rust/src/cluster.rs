@@ -179,12 +179,12 @@ impl Cluster {
             let probe = Request::probe();
             let reply = self.ask(node, &probe, timeout, || ()).await?;
             // A node that is not ready now ranks behind the others, which is all that the result is needed for.
-            reply.read(&probe).await.ok();
+            reply.into_answer(&probe).ok();
             node = self.best_node();
         }
         let reply = self.ask(node, request, timeout, release).await?;
         let node = Arc::clone(&reply.node);
-        let result = reply.read(request).await;
+        let result = reply.into_answer(request);
         self.limit_idle_connections(&node);
         result
     }
@@ -306,10 +306,8 @@ impl Probe {
     /// Returns true if the node is ready.
     async fn run(self, timeout: Duration) -> bool {
         let request = Request::probe();
-        match Arc::clone(&self.node).ask(&request, timeout).await {
-            Ok(reply) => reply.read(&request).await.is_ok(),
-            Err(_) => false,
-        }
+        let reply = Arc::clone(&self.node).ask(&request, timeout, || ()).await;
+        reply.and_then(|reply| reply.into_answer(&request)).is_ok()
     }
 }
 

@@ -22,7 +22,6 @@ use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, timeout};
 
 use crate::endpoint::Endpoint;
-use crate::request::Answer;
 use crate::tls::Tls;
 
 pub(crate) struct Connection {
@@ -89,13 +88,6 @@ impl Connection {
             buffer.extend_from_slice(data);
         }
         Ok(true)
-    }
-
-    pub(crate) async fn read_answer(&mut self, response: Response<Incoming>) -> io::Result<Answer> {
-        let (head, mut incoming) = response.into_parts();
-        let mut body = Vec::new();
-        while self.read(&mut incoming, &mut body).await? {}
-        Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
     }
 
     pub(crate) fn is_reusable(&mut self) -> bool {

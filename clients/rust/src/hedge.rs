@@ -1,6 +1,7 @@
-//! Waits for the head of a response, and sends a read to further nodes while it is overdue.
+//! Waits for a response, and sends a read to further nodes while it is overdue.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -12,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::node::{Node, Reply, lock};
 use crate::request::Request;
 
-/// A call is overdue if the head of its response has not come within this time, which includes connecting.
+/// A call is overdue if no part of its response has come for this time, which includes connecting.
 const OVERDUE_AFTER: Duration = Duration::from_millis(300);
 const HEDGE_BURST: f64 = 100.0;
 const HEDGES_PER_CALL: f64 = 0.02;
@@ -29,20 +30,25 @@ impl Cluster {
         timeout: Duration,
         mut release: impl FnMut(),
     ) -> Result<Reply, Error> {
+        let has_progressed = AtomicBool::new(false);
+        let on_progress = || has_progressed.store(true, Ordering::Relaxed);
         let mut attempts = Vec::new();
         let mut replies = FuturesUnordered::new();
         let mut next = Some(first);
         loop {
-            if let Some(node) = next {
+            if let Some(node) = next.take() {
                 let index = attempts.len();
                 attempts.push(Attempt::begin(self, &node));
-                replies.push(async move { (index, node.ask(request, timeout).await) });
+                replies.push(async move { (index, node.ask(request, timeout, on_progress).await) });
             }
             if let Ok(Some((index, result))) = tokio::time::timeout(OVERDUE_AFTER, replies.next()).await {
                 attempts[index].finish(result.is_ok());
                 if result.is_ok() || replies.is_empty() {
                     return result;
                 }
+            } else if has_progressed.swap(false, Ordering::Relaxed) {
+                // A hedge would only compete with a long response for the network.
+                continue;
             } else if !request.is_watch() {
                 for attempt in attempts.iter_mut().filter(|attempt| !attempt.is_finished) {
                     attempt.mark_overdue();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use hyper::HeaderMap;
 use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue};
-use hyper::{HeaderMap, Response};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -67,22 +67,19 @@ pub(crate) struct Node {
     pub(crate) pool: Pool,
 }
 
-/// The head of a response, and the connection on which its body follows.
+/// A response with its connection. It is complete, unless it is the stream of a watch.
 pub(crate) struct Reply {
     pub(crate) node: Arc<Node>,
     pub(crate) connection: Connection,
-    pub(crate) response: Response<Incoming>,
-    /// What is left of the request's timeout.
-    time_left: Duration,
+    pub(crate) answer: Answer,
+    /// The part of the body that has not been read.
+    pub(crate) rest: Incoming,
 }
 
 impl Reply {
-    /// Reads the body, and returns the connection to the pool. Any status but 200 is an error.
-    pub(crate) async fn read(self, request: &Request) -> Result<Answer, Error> {
-        let Reply { node, mut connection, response, time_left } = self;
-        let answers_before = node.health().answers;
-        let result = within(time_left, connection.read_answer(response)).await;
-        let answer = result.map_err(|cause| node.no_answer(cause, request.is_write, Some(answers_before)))?;
+    /// Returns the connection to the pool. Any status but 200 is an error.
+    pub(crate) fn into_answer(self, request: &Request) -> Result<Answer, Error> {
+        let Reply { node, connection, answer, .. } = self;
         node.pool.put(connection);
         if answer.status == 200 {
             return Ok(answer);
@@ -118,20 +115,34 @@ impl Node {
         lock(&self.health)
     }
 
-    /// Sends a request, and waits for the head of its response.
-    pub(crate) async fn ask(self: Arc<Self>, request: &Request, timeout: Duration) -> Result<Reply, Error> {
+    /// Sends a request, and reads its response. `on_progress` is called whenever a part of that arrives.
+    pub(crate) async fn ask(
+        self: Arc<Self>,
+        request: &Request,
+        timeout: Duration,
+        on_progress: impl Fn(),
+    ) -> Result<Reply, Error> {
         let http = request.to_http(&self.headers)?;
         let mut connection = match self.pool.take() {
             Some(connection) => connection,
             None => self.connect(timeout).await?,
         };
+        let exchange = async {
+            let (head, mut rest) = connection.send(http).await?.into_parts();
+            let mut answer = Answer { status: head.status.as_u16(), headers: head.headers, body: Vec::new() };
+            let is_stream = request.is_watch() && answer.status == 200;
+            on_progress();
+            while !is_stream && connection.read(&mut rest, &mut answer.body).await? {
+                on_progress();
+            }
+            Ok((answer, rest))
+        };
         let answers_before = self.health().answers;
-        let sent_at = Instant::now();
-        let result = within(timeout, connection.send(http)).await;
+        let result = within(timeout, exchange).await;
         let may_have_written = request.is_write && connection.has_open_request();
-        let response = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
+        let (answer, rest) = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
         self.health().record_answer();
-        Ok(Reply { node: self, connection, response, time_left: timeout.saturating_sub(sent_at.elapsed()) })
+        Ok(Reply { node: self, connection, answer, rest })
     }
 
     /// Ranks the node behind those that have failed before.

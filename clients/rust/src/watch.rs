@@ -149,11 +149,11 @@ impl Follower {
         }
         let request = self.request.clone().with("heartbeat", "1s");
         let reply = self.cluster.ask(self.cluster.best_node(), &request, SILENCE_MAX, || ()).await?;
-        if reply.response.status() != 200 {
-            return Err(reply.read(&request).await.err().expect("any other status is an error"));
+        if reply.answer.status != 200 {
+            return Err(reply.into_answer(&request).err().expect("any other status is an error"));
         }
-        let Reply { node, connection, response, .. } = reply;
-        Ok(Lines { node, connection, body: response.into_body(), buffer: Vec::new(), start: 0 })
+        let Reply { node, connection, rest, .. } = reply;
+        Ok(Lines { node, connection, body: rest, buffer: Vec::new(), start: 0 })
     }
 
     /// Connects if necessary, and drops the connection after an error.

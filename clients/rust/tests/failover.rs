@@ -151,6 +151,14 @@ async fn a_node_stays_overdue_after_its_read_has_lost() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_read_leaves_a_node_that_falls_silent_within_its_response() -> TestResult {
+    let cut = Stub::start(|_| Some("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut".to_owned())).await?;
+    let kv = client(&[&cut, &Stub::start(healthy).await?])?;
+    assert!(soon(kv.get("a")).await??.is_some());
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_connection_whose_caller_has_left_joins_the_pool() -> TestResult {
     let stub = Stub::start(healthy).await?;
     let kv = client(&[&stub])?;

@@ -621,8 +621,6 @@ def a_read_at_a_frozen_node_is_answered_by_another(Client, key):
 
 
 def a_read_whose_node_freezes_within_the_response_is_answered_by_another(Client, key):
-    if Client is RustClient:
-        return  # It hedges only until the head of a response arrives.
     first_to_answer = threading.Lock()
 
     def freeze(server):
