@@ -19,7 +19,7 @@ use self::sizes::SizeLimits;
 use self::status::status_report;
 use self::top::TopQueries;
 use super::core::Core;
-use super::messages::address::{AdminTag, AdminTicket, PeerRequestId, ReplyTo, RequestId};
+use super::messages::address::{AdminTag, AdminTicket, ReplyTo, RequestId};
 use super::messages::mesh::Reply;
 use super::messages::outcome::Outcome;
 use super::messages::status::{NodeStatus, StatusPurpose};
@@ -94,8 +94,8 @@ impl Admin {
     }
 
     /// Answers another member's request for the status of this node.
-    pub(super) fn send_status_to_peer(&mut self, core: &mut Core, peer_request: PeerRequestId) {
-        self.node_status.start(core, StatusRecipient::Member(peer_request));
+    pub(super) fn report_status(&mut self, core: &mut Core, reply_to: ReplyTo) {
+        self.node_status.start(core, StatusRecipient::Member(reply_to));
     }
 
     /// On core 0, queries the status of the cluster.
@@ -155,9 +155,9 @@ impl Admin {
                 let report = self.report(core, &status);
                 self.cluster_status.query_members(core, client, &status, report)
             }
-            StatusRecipient::Member(peer_request) => {
+            StatusRecipient::Member(reply_to) => {
                 let report = self.report(core, &status).to_string();
-                core.reply(ReplyTo::Peer(peer_request), Reply::Json(report));
+                core.reply(reply_to, Reply::Json(report));
             }
         }
     }

@@ -8,7 +8,7 @@ use super::settings::describe_consistency;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::node::core::Core;
-use crate::node::messages::address::{AdminTicket, PeerRequestId, ReplyTo, RequestId};
+use crate::node::messages::address::{AdminTicket, ReplyTo, RequestId};
 use crate::node::messages::mesh::CoreRequest;
 use crate::node::messages::status::{MembersStatus, NodeStatus, RestoreReport, StatusPurpose};
 use crate::node::shards::Shards;
@@ -26,7 +26,7 @@ pub(super) enum StatusRecipient {
     /// This node's cluster status query, on behalf of this client.
     ClusterStatus(ReplyTo),
     /// Another member's cluster status query.
-    Member(PeerRequestId),
+    Member(ReplyTo),
 }
 
 impl StatusRecipient {

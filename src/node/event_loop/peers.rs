@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use super::EventLoop;
 use crate::node::core::{ClusterState, Core};
-use crate::node::messages::address::ReplyTo;
 use crate::node::messages::epoch::DrainStep;
 use crate::node::messages::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
-use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext, StatusKind};
+use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext};
 use crate::node::router::Router;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::rt::net::Token;
@@ -83,50 +82,26 @@ impl EventLoop<'_> {
         token: Token,
         serve: impl FnOnce(&mut InboundLink, &mut LinkContext<'_>, &mut [u8]) -> Result<(), LinkClosed>,
     ) {
-        let link = self.inbound_links.get_mut(&token);
-        let cluster = &self.router.core.cluster;
-        let Some((link, cluster)) = link.zip(cluster.as_ref()) else {
+        let Core { shards, cluster, outbox, .. } = &mut self.router.core;
+        let Some((link, cluster)) = self.inbound_links.get_mut(&token).zip(cluster.as_ref()) else {
             return;
         };
-        let mut cas_requests = Vec::new();
-        let mut status_requests = Vec::new();
-        let mut epoch_rpcs = Vec::new();
-        let mut move_requests = Vec::new();
         let mut context = LinkContext {
-            move_requests: &mut move_requests,
-            epoch_rpcs: &mut epoch_rpcs,
-            min_epoch: self.router.reconfig.lowest_epoch(),
-            cas_requests: &mut cas_requests,
-            status_requests: &mut status_requests,
             net: &mut self.net,
-            shards: &mut self.router.core.shards,
+            shards,
             members: &cluster.members,
+            outbox,
+            min_epoch: self.router.reconfig.lowest_epoch(),
             is_stopping: self.shutdown.refuses_peers,
         };
         let result = serve(link, &mut context, &mut self.input);
-        for (request_id, partitioner, rpc) in epoch_rpcs {
-            self.router.reconfig.answer_rpc(&self.router.core.shards, ReplyTo::Peer(request_id), partitioner, rpc);
-        }
-        for (request_id, request) in move_requests {
-            self.router.reconfig.serve_move(&mut self.router.core.shards, ReplyTo::Peer(request_id), request);
-        }
         if link.is_link() {
             self.router.admin.backups.holds.on_request(link.name(), link.last_frame_at);
         }
         if let Err(reason) = result {
             self.close_inbound_link(token, &reason);
         }
-        let Router { core, coordinator, admin, .. } = &mut *self.router;
-        for (request_id, kind) in status_requests {
-            match kind {
-                StatusKind::Node => admin.send_status_to_peer(core, request_id),
-                StatusKind::Top => admin.top.answer_member(core, request_id),
-                StatusKind::Sizes(slices) => admin.sizes.answer(core, ReplyTo::Peer(request_id), slices),
-            }
-        }
-        for (request_id, cas) in cas_requests {
-            coordinator.start_cas(core, ReplyTo::Peer(request_id), cas);
-        }
+        self.router.deliver_handovers();
     }
 
     fn close_inbound_link(&mut self, token: Token, reason: &LinkClosed) {

@@ -108,7 +108,7 @@ pub(crate) enum MsgKind {
     Waits(Box<Waits>),
 }
 
-/// A request to another core, usually because that core owns the shard.
+/// A request to a part of a core. It usually comes from another core, because this one owns the shard.
 pub(crate) enum CoreRequest {
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
     /// core assigns the version. Only rows that are too large for a [`RequestBatch`] are sent in this way.
@@ -131,6 +131,12 @@ pub(crate) enum CoreRequest {
     Snapshot,
     /// Return the busiest keys and clients of the receiving core.
     Top,
+    /// For another member: return the status of this node.
+    NodeStatus,
+    /// For another member: return the busiest keys and clients of this node.
+    NodeTop,
+    /// To core 0: answer the membership RPC of a member that has this partitioner.
+    EpochRpc(Partitioner, Box<[u8]>),
     /// To core 0: report the sizes of the limited prefixes in these slices.
     Sizes(Box<Slices>),
     /// To core 0: describe the cluster.

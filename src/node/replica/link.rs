@@ -10,13 +10,12 @@
 use std::io;
 
 use super::requests::with_message;
-use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
-use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
-use crate::node::messages::address::PeerRequestId;
-use crate::node::messages::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
+use crate::node::core::outbox::{Handover, Outbox};
+use crate::node::messages::address::{PeerRequestId, ReplyTo};
+use crate::node::messages::mesh::{CoreRequest, InboundPeer, PromiseCheck, Reply};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::rt::net::{Net, Token};
@@ -24,7 +23,6 @@ use crate::wire::hello::Purpose;
 use crate::wire::proof::Mac;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
-use crate::wire::protocol::moving::MoveRequest;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -34,25 +32,11 @@ pub(crate) struct LinkContext<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
     pub members: &'a Membership,
-    /// Compare-and-set requests that members have forwarded. The event loop passes them to the coordinator.
-    pub cas_requests: &'a mut Vec<(PeerRequestId, CasRequest)>,
-    /// Requests for this node's status, which the event loop also passes on.
-    pub status_requests: &'a mut Vec<(PeerRequestId, StatusKind)>,
-    /// Membership RPCs, which the event loop also passes on.
-    pub epoch_rpcs: &'a mut Vec<(PeerRequestId, Partitioner, Box<[u8]>)>,
-    /// Requests of members that send or pull rows, which the event loop also passes on.
-    pub move_requests: &'a mut Vec<(PeerRequestId, Box<MoveRequest>)>,
+    pub outbox: &'a mut Outbox,
     /// The epoch fence: requests that were routed by an older epoch are refused.
     pub min_epoch: u64,
     /// True if the node is shutting down. This core then refuses new requests from peers, which store hints instead.
     pub is_stopping: bool,
-}
-
-/// What a member wants to know about this node.
-pub(crate) enum StatusKind {
-    Node,
-    Top,
-    Sizes(Box<Slices>),
 }
 
 impl LinkContext<'_> {
@@ -69,17 +53,22 @@ impl LinkContext<'_> {
 
     /// Serves a request for changes, or queues one for the status.
     fn serve_watch(&mut self, request_id: PeerRequestId, message: &WatchMessage<'_>) -> Result<(), RefusalReason> {
-        let kind = match message {
+        let request = match message {
             WatchMessage::FeedRequest(request) => {
                 return self.read_changes(request_id, request.clone());
             }
-            WatchMessage::StatusRequest => StatusKind::Node,
-            WatchMessage::TopRequest => StatusKind::Top,
-            WatchMessage::SizesRequest(slices) => StatusKind::Sizes(slices.clone()),
+            WatchMessage::StatusRequest => CoreRequest::NodeStatus,
+            WatchMessage::TopRequest => CoreRequest::NodeTop,
+            WatchMessage::SizesRequest(slices) => CoreRequest::Sizes(slices.clone()),
             _ => return Err(RefusalReason::Unsupported),
         };
-        self.status_requests.push((request_id, kind));
+        self.hand_over(request_id, request);
         Ok(())
+    }
+
+    /// Leaves a member's request for the part that serves it.
+    pub(super) fn hand_over(&mut self, request_id: PeerRequestId, request: CoreRequest) {
+        self.outbox.handovers.push_back(Handover::Request(ReplyTo::Peer(request_id), request));
     }
 }
 
@@ -390,7 +379,7 @@ impl InboundLink {
             }
             Message::Epoch(EpochMessage::RpcRequest(rpc)) if !self.is_link() => {
                 let request_id = self.reply_writer(id).request_id;
-                context.epoch_rpcs.push((request_id, self.peer.partitioner, rpc.into()));
+                context.hand_over(request_id, CoreRequest::EpochRpc(self.peer.partitioner, rpc.into()));
                 return Ok(());
             }
             _ if !self.is_link() => return Err(RefusalReason::Unsupported),
@@ -437,7 +426,7 @@ impl InboundLink {
             Message::TimelineRequest { shard } => context.report_timeline(writer.request_id, *shard),
             Message::History(message) => context.serve_history(writer.request_id, message),
             Message::Move(request) => {
-                context.move_requests.push((writer.request_id, request.clone()));
+                context.hand_over(writer.request_id, CoreRequest::Move(request.clone()));
                 Ok(())
             }
             Message::Watch(message) => context.serve_watch(writer.request_id, message),

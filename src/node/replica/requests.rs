@@ -133,7 +133,7 @@ impl LinkContext<'_> {
                     proposal,
                     forwarded_by: self.members.peers.member_table.find(writer.name),
                 };
-                self.cas_requests.push((writer.request_id, request));
+                self.hand_over(writer.request_id, CoreRequest::Cas(Box::new(request)));
                 Ok(())
             }
             PaxosMessage::VersionBound { .. } | PaxosMessage::Preempted { .. } | PaxosMessage::CasResult(_) => {

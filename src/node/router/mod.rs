@@ -52,6 +52,12 @@ impl Router {
                 admin.backups.execute(core, reply_to, *request, unsent);
             }
             CoreRequest::ClusterStatus => admin.query_cluster_status(core, reply_to),
+            CoreRequest::NodeStatus => admin.report_status(core, reply_to),
+            CoreRequest::NodeTop => {
+                if let Err(failure) = admin.top.start(core, reply_to, false) {
+                    core.reply(reply_to, Reply::Top(Err(failure)));
+                }
+            }
             CoreRequest::Top => admin.top.answer_core(core, reply_to),
             CoreRequest::Sizes(slices) => admin.sizes.answer(core, reply_to, slices),
             CoreRequest::Snapshot => {
@@ -71,6 +77,7 @@ impl Router {
                 reconfig.request_change(&core.shards, reply_to, change.map(|change| *change))
             }
             CoreRequest::CheckEpoch(number) => reconfig.check_epoch(&core.shards, reply_to, number),
+            CoreRequest::EpochRpc(theirs, rpc) => reconfig.answer_rpc(&core.shards, reply_to, theirs, rpc),
             CoreRequest::Move(request) => reconfig.serve_move(&mut core.shards, reply_to, request),
         }
     }

@@ -13,7 +13,7 @@ use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::node::core::Core;
-use crate::node::messages::address::{AdminTag, AdminTicket, PeerRequestId, ReplyTo, RequestTag};
+use crate::node::messages::address::{AdminTag, AdminTicket, ReplyTo, RequestTag};
 use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::messages::top::Top;
 use crate::node::peer::link::state::PeerResponse;
@@ -78,12 +78,6 @@ impl TopQueries {
     pub(crate) fn answer_core(&mut self, core: &mut Core, reply_to: ReplyTo) {
         let top = self.sampler.report(core.shards.rt.now());
         core.reply(reply_to, Reply::Top(Ok(Box::new(top))));
-    }
-
-    pub(crate) fn answer_member(&mut self, core: &mut Core, request: PeerRequestId) {
-        if let Err(failure) = self.start(core, ReplyTo::Peer(request), false) {
-            core.reply(ReplyTo::Peer(request), Reply::Top(Err(failure)));
-        }
     }
 
     /// Handles the samples of another core, or the end of [`MEMBER_TIMEOUT`].
