@@ -1,6 +1,7 @@
 //! Tests of a cluster that several teams share, and of the answers in docs/security.md.
 
 mod backup_token;
+mod other_tokens;
 mod rates;
 mod secrets;
 mod size_limits;
