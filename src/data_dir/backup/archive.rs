@@ -35,7 +35,7 @@ pub(crate) struct Archive {
     files: VecDeque<String>,
     /// The number of bytes of the first file that have been sent.
     sent: u64,
-    /// The last block that was read, which is sent with the next chunk. The program `tar` accepts an archive that is cut
+    /// The last block that was read, which is sent with the next chunk. `tar` accepts an archive that is cut
     /// off between two files, so no chunk may end there.
     withheld: Vec<u8>,
 }
