@@ -78,14 +78,6 @@ impl Frame {
         }
     }
 
-    /// Appends an error as text with a line end.
-    pub(crate) fn error(self, out: &mut Vec<u8>, date: &Date, status: Status, extra: &[(&str, &[u8])], text: &str) {
-        let mut body = Vec::with_capacity(text.len() + 1);
-        body.extend_from_slice(text.as_bytes());
-        body.push(b'\n');
-        self.answer(out, date, status, ContentType::Text, extra, &body);
-    }
-
     /// Starts an answer of unknown length. For HTTP/1.0 it ends with the connection, so the caller must close that.
     #[must_use]
     pub(crate) fn start(
@@ -283,10 +275,6 @@ mod tests {
         let none =
             text(|out, date| KEEP.answer(out, date, Status::NoContent, ContentType::Text, &[("Allow", b"GET")], b""));
         assert_eq!(none, "HTTP/1.1 204 No Content\r\n<common>\r\nAllow: GET\r\n\r\n");
-        let error = text(|out, date| {
-            Frame::CLOSE.error(out, date, Status::BadRequest, &[], "no");
-        });
-        assert!(error.starts_with("HTTP/1.1 400 ") && error.ends_with("Content-Length: 3\r\n\r\nno\n"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::base::limits::{
 };
 use crate::base::time::Instant;
 use crate::node::api::conn::Conn;
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::shared::connection_limit::ConnectionLimit;
@@ -145,11 +146,11 @@ impl EventLoop<'_> {
             return;
         }
         self.counters.count(Metric::ConnectionsRefused);
-        let mut response = Vec::new();
+        let mut response = ResponseBuffer::default();
         let why = ApiError::TooManyConnections(ConnectionLimit::PerCore);
         self.clients.encoder.error(&mut response, ResponseOptions::CLOSE, &why);
         // Best effort, without waiting: a client that cannot take these few bytes gets a plain close.
-        if self.net.write(token, &response).is_ok() {
+        if self.net.write(token, &response.bytes).is_ok() {
             self.net.shutdown_write(token);
         }
         self.net.close(token);

@@ -21,6 +21,7 @@ use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::conn::slot::Slot;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
 use crate::node::api::overload::Overload;
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::Encoder;
 use crate::node::messages::address::RequestId;
 use crate::node::messages::outcome::Outcome;
@@ -50,7 +51,7 @@ pub(super) struct Clients {
     /// When the connections are next checked for timeouts.
     pub sweep_at: Option<Instant>,
     /// The responses of the connection that is being served.
-    out: Vec<u8>,
+    out: ResponseBuffer,
     /// Empty pipeline queues, kept for reuse.
     spare_queues: Vec<VecDeque<Slot>>,
     /// Empty buffers for responses that are ready before their turn.
@@ -90,7 +91,7 @@ impl Clients {
             scan_queue: ScanQueue::default(),
             hold_timers: VecDeque::new(),
             sweep_at: None,
-            out: Vec::new(),
+            out: ResponseBuffer::default(),
             spare_queues: Vec::new(),
             spare_buffers,
             outcomes: Vec::new(),
@@ -101,8 +102,8 @@ impl Clients {
 
     /// Frees the shared output buffer if a large response has made it grow.
     pub(super) fn shrink_buffer(&mut self) {
-        if self.out.capacity() > OUT_BYTES_KEPT {
-            self.out = Vec::new();
+        if self.out.bytes.capacity() > OUT_BYTES_KEPT {
+            self.out.bytes = Vec::new();
         }
     }
 }
@@ -315,7 +316,7 @@ impl EventLoop<'_> {
             }
             ConnAction::Close => {
                 conn.abandon(&mut context);
-                self.clients.out.clear();
+                self.clients.out.bytes.clear();
                 self.clients.conns.remove(&token);
                 self.count_connections();
             }

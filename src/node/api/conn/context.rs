@@ -14,6 +14,7 @@ use crate::node::api::monitor::Monitor;
 use crate::node::api::overload::Overload;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::{DataOp, Op};
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::core::Core;
@@ -32,9 +33,9 @@ pub(crate) struct Context<'a> {
     pub watches: &'a mut Watches,
     pub field_cache: &'a mut FieldCache,
     pub encoder: &'a Encoder,
-    /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
+    /// The responses of the connection that is being served. The buffer is empty again before the next connection
     /// is served.
-    pub out: &'a mut Vec<u8>,
+    pub out: &'a mut ResponseBuffer,
     /// Empty buffers for responses that are ready before their turn.
     pub spare_buffers: &'a mut Spares<Vec<u8>>,
     pub monitor: &'a mut Monitor,

@@ -11,9 +11,12 @@ use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::cluster::change::{ChangeError, ChangeRequest};
 use crate::cluster::live_merge::Isolation;
+use crate::http::server::response::ContentType;
+use crate::http::server::status::Status;
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::collection;
 use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::openapi;
 use crate::node::api::endpoints::past::PastRead;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
@@ -26,6 +29,7 @@ use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
 use crate::node::api::request::write_options::check_expiry;
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
@@ -150,13 +154,23 @@ impl Responder {
                 node_status(context, request_id, purpose).map(|_| State::Admin(scope))
             }
             NodeOp::Ready => return self.ready(context, options),
-            NodeOp::OpenApi => return self.push_response(context, options, |out| encoder.openapi(out, options)),
+            NodeOp::OpenApi => {
+                let body = openapi::DESCRIPTION.as_bytes();
+                return self.push_response(context, options, |out| {
+                    encoder.answer(out, options.frame, Status::Ok, ContentType::Json, &[], body)
+                });
+            }
             NodeOp::Collection(prefix) => {
-                let encode = |out: &mut _| collection::encode(out, options.frame, &encoder.date, &prefix);
-                return self.push_response(context, options, encode);
+                let body = collection::describe(&prefix);
+                return self.push_response(context, options, |out| {
+                    encoder.answer(out, options.frame, Status::Multistatus, ContentType::Xml, &[], body.as_bytes())
+                });
             }
             NodeOp::Page(file) => {
-                return self.push_response(context, options, |out| file.encode(out, options.frame, &encoder.date));
+                let body = file.body.as_bytes();
+                return self.push_response(context, options, |out| {
+                    encoder.answer(out, options.frame, Status::Ok, file.kind, &[file.field], body)
+                });
             }
             NodeOp::Options { allow, requested_headers } => {
                 let encode = |out: &mut _| encoder.options(out, options, allow, &requested_headers);
@@ -238,7 +252,11 @@ impl Responder {
         let since = encoder.counters.should_time_read().then(|| context.core.now());
         let mut encoded = None;
         let found = context.coordinator.get(context.core, key, required, request_id, |entry| {
-            let out = if first { &mut *context.out } else { encoded.insert(context.spare_buffers.take()) };
+            let out = if first {
+                &mut *context.out
+            } else {
+                encoded.insert(ResponseBuffer::new(context.spare_buffers.take()))
+            };
             match &tags {
                 Some(tags) => encoder.found(out, tags.select(options, entry), entry),
                 None => encoder.found(out, options, entry),
@@ -252,7 +270,7 @@ impl Responder {
             (Some(Ok(())), Some(encoded)) => State::Ready(ReadyResponse::Encoded(encoded)),
             (Some(Err(failure)), _) => return Err(failure),
             (None, _) => {
-                if !first || !context.out.is_empty() {
+                if !first || !context.out.bytes.is_empty() {
                     self.hold_output_for(context, request_id);
                 }
                 tags.take().map_or(State::Read(since), State::ReadWithTagLists)

@@ -237,7 +237,7 @@ impl Conn {
         let has_memory = self.reserve_body_memory(context);
         if self.responder.needs_continue && self.responder.pipeline.is_empty() && has_memory {
             self.responder.needs_continue = false;
-            context.out.extend_from_slice(crate::http::server::response::CONTINUE);
+            context.out.bytes.extend_from_slice(crate::http::server::response::CONTINUE);
         }
         if context.closing && self.is_idle() {
             self.responder.close_after_responses();
@@ -436,7 +436,7 @@ impl Conn {
     /// Validates the upgrade request of a connecting peer. Returns true if it is accepted, in which case the connection
     /// must be transferred to become a link.
     fn accept_peer(&mut self, context: &mut Context<'_>, options: ResponseOptions, fields: &[u8], rest: &[u8]) -> bool {
-        if !self.responder.is_drained() || !context.out.is_empty() {
+        if !self.responder.is_drained() || !context.out.bytes.is_empty() {
             let reason = "requests came before the upgrade".to_owned();
             let error = HandshakeRejection::Mismatch(reason).into();
             self.responder.refuse(context, options, &error);

@@ -18,6 +18,7 @@ use crate::base::time::Instant;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::op::{Access, DataOp, Op};
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::messages::address::RequestId;
 use crate::node::messages::outcome::Outcome;
@@ -116,9 +117,9 @@ impl Pipeline {
         self.slots.push_back(slot);
     }
 
-    /// Puts encoded responses back before the first request.
+    /// Puts encoded responses back before the first request. Their traces have ended, so they need no status.
     pub(super) fn push_front(&mut self, encoded: Vec<u8>) {
-        let state = State::Ready(ReadyResponse::Encoded(encoded));
+        let state = State::Ready(ReadyResponse::Encoded(ResponseBuffer::new(encoded)));
         self.buffered_bytes += state.bytes();
         self.first = self.first.wrapping_sub(1);
         // The options have no effect on bytes that are already encoded.

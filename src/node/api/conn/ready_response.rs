@@ -2,6 +2,7 @@
 
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::messages::outcome::Outcome;
 use crate::node::shared::spares::Spares;
@@ -16,7 +17,7 @@ pub(crate) enum ReadyResponse {
         buffer: Vec<u8>,
     },
     /// A response that was known as soon as its request had started.
-    Encoded(Vec<u8>),
+    Encoded(ResponseBuffer),
 }
 
 impl ReadyResponse {
@@ -36,26 +37,29 @@ impl ReadyResponse {
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             ReadyResponse::Outcome(outcome) => outcome.value_bytes(),
-            ReadyResponse::Value { buffer, .. } | ReadyResponse::Encoded(buffer) => buffer.capacity(),
+            ReadyResponse::Value { buffer, .. } | ReadyResponse::Encoded(ResponseBuffer { bytes: buffer, .. }) => {
+                buffer.capacity()
+            }
         }
     }
 
     #[inline]
-    pub(super) fn encode(&self, encoder: &Encoder, out: &mut Vec<u8>, options: ResponseOptions) {
+    pub(super) fn encode(&self, encoder: &Encoder, out: &mut ResponseBuffer, options: ResponseOptions) {
         match self {
             ReadyResponse::Outcome(outcome) => encoder.encode_outcome(out, options, outcome),
             ReadyResponse::Value { version, text, buffer } => {
                 let state = State::Live { value: buffer, text: *text };
                 encoder.found(out, options, Some(Entry { version: *version, state }));
             }
-            ReadyResponse::Encoded(buffer) => out.extend_from_slice(buffer),
+            ReadyResponse::Encoded(buffer) => out.append(buffer),
         }
     }
 
     /// Drops a response that has been sent, and keeps its buffer for another.
     #[inline]
     pub(super) fn recycle(self, spares: &mut Spares<Vec<u8>>) {
-        if let ReadyResponse::Value { buffer, .. } | ReadyResponse::Encoded(buffer) = self {
+        if let ReadyResponse::Value { buffer, .. } | ReadyResponse::Encoded(ResponseBuffer { bytes: buffer, .. }) = self
+        {
             spares.put_back(buffer);
         }
     }

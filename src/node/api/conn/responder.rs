@@ -27,6 +27,7 @@ use crate::node::api::endpoints::mget::MultiGetStep;
 use crate::node::api::endpoints::scan::StreamProgress;
 use crate::node::api::prefix_rules::size_check::violated_limit;
 use crate::node::api::request::op::{DataOp, Op};
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::messages::address::RequestId;
@@ -151,7 +152,7 @@ impl Responder {
         !self.is_open()
             || self.pipeline.must_stay_last()
             || self.pipeline.len() + self.pipeline.waiting_keys() >= PIPELINE_REQUESTS_MAX
-            || self.held_bytes() + context.out.len() >= OUTPUT_BYTES_HIGH
+            || self.held_bytes() + context.out.bytes.len() >= OUTPUT_BYTES_HIGH
             || self.pipeline.reads() * self.read_estimate as usize >= OUTPUT_BYTES_HIGH
     }
 
@@ -266,12 +267,12 @@ impl Responder {
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
-        write: impl FnOnce(&mut Vec<u8>),
+        write: impl FnOnce(&mut ResponseBuffer),
     ) {
         if self.pipeline.is_empty() {
             write(context.out);
         } else {
-            let mut encoded = context.spare_buffers.take();
+            let mut encoded = ResponseBuffer::new(context.spare_buffers.take());
             write(&mut encoded);
             let state = State::Ready(ReadyResponse::Encoded(encoded));
             self.pipeline.push(Slot { options, state });
@@ -304,13 +305,13 @@ impl Responder {
     /// Moves the out buffer into the pipeline. Returns false if it should be sent instead, as a long one is.
     #[inline(never)]
     fn try_hold_output(&mut self, context: &mut Context<'_>) -> bool {
-        let is_short = context.out.len() <= REUSED_VALUE_BYTES_MAX && self.pipeline.begins_with_plain_response();
+        let is_short = context.out.bytes.len() <= REUSED_VALUE_BYTES_MAX && self.pipeline.begins_with_plain_response();
         if !is_short || context.stopping || context.is_memory_full {
             return false;
         }
-        if !context.out.is_empty() {
+        if !context.out.bytes.is_empty() {
             let mut encoded = context.spare_buffers.take();
-            encoded.append(context.out);
+            encoded.append(&mut context.out.bytes);
             self.pipeline.push_front(encoded);
         }
         true
@@ -335,12 +336,12 @@ impl Responder {
         while let Some(slot) = self.pipeline.front() {
             let options = slot.options;
             let bytes_max = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());
-            if slot.state.may_have_output() && context.out.len() >= bytes_max {
+            if slot.state.may_have_output() && context.out.bytes.len() >= bytes_max {
                 self.has_more = true;
                 return ConnAction::Keep;
             }
             let mut progress = StreamProgress::Done;
-            let from = context.out.len();
+            let from = context.out.bytes.len();
             match &mut slot.state {
                 State::Ready(response) => response.encode(context.encoder, context.out, options),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
@@ -371,7 +372,7 @@ impl Responder {
             if progress == StreamProgress::Done {
                 self.remove_first(context);
             }
-            if self.shedding.has_first() && context.out.len() > from {
+            if self.shedding.has_first() && context.out.bytes.len() > from {
                 self.on_first_response(context, from);
             }
             match progress {
@@ -389,7 +390,7 @@ impl Responder {
 
     /// Starts the next wave of the multi-get that is the only request.
     fn continue_mget(&mut self, context: &mut Context<'_>) {
-        let from = context.out.len();
+        let from = context.out.bytes.len();
         if let Some(Slot { options, state: State::MultiGet(mget) }) = self.pipeline.pop() {
             self.start_mget_wave(context, options, mget);
             self.end_trace_if_answered(context, options.trace, from);
@@ -415,20 +416,21 @@ impl Responder {
         has_memory: bool,
         watches_client: bool,
     ) -> ConnAction {
+        let out = &mut context.out.bytes;
         if self.output.is_empty() {
-            let written = if context.out.is_empty() { Ok(0) } else { context.net.write(self.token, context.out) };
+            let written = if out.is_empty() { Ok(0) } else { context.net.write(self.token, out) };
             match written {
-                Ok(written) if written == context.out.len() => {}
-                Ok(written) => self.output.tail().extend_from_slice(&context.out[written..]),
+                Ok(written) if written == out.len() => {}
+                Ok(written) => self.output.tail().extend_from_slice(&out[written..]),
                 Err(error) if ConnAction::after_error(&error) == ConnAction::Close => {
                     return ConnAction::Close;
                 }
-                Err(_) => self.output.tail().extend_from_slice(context.out),
+                Err(_) => self.output.tail().extend_from_slice(out),
             }
         } else {
-            self.output.tail().extend_from_slice(context.out);
+            self.output.tail().extend_from_slice(out);
         }
-        context.out.clear();
+        out.clear();
         if self.is_drained() {
             match self.conn_state {
                 ConnState::Open if self.eof && !stalled => return ConnAction::Close,

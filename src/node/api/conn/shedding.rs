@@ -13,6 +13,7 @@ use super::slot::State;
 use crate::base::limits::{BULK_BYTES_MIN, GIVE_UP_WAIT_MIN};
 use crate::base::time::{Instant, millis};
 use crate::http::server::parser::Phase;
+use crate::http::server::status::Status;
 use crate::node::api::auth::tokens::Grant;
 use crate::node::api::overload::class::{Class, Demand, Size};
 use crate::node::api::overload::{Client, Ending, QueueId, Waiter};
@@ -74,17 +75,11 @@ impl Shedding {
     }
 }
 
-/// True for an encoded refusal for overload.
-#[cold]
-fn is_overload(response: &[u8]) -> bool {
-    response.starts_with(b"HTTP/1.1 503") && memchr::memmem::find(response, b"\r\nRetry-After:").is_some()
-}
-
 impl Responder {
     /// Starts a request, unless a limit refuses it.
     #[inline(always)] // Saves a copy of the options.
     pub(super) fn start_within_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
-        let is_first = context.out.is_empty() && self.is_drained();
+        let is_first = context.out.bytes.is_empty() && self.is_drained();
         // Most gets are answered at once, so without a limit they are counted only if they turn out to wait.
         let unlimited_get = match op {
             Op::Data(DataOp::Get { level, .. }) if !context.overload.limits_gets() => Some(*level),
@@ -163,16 +158,16 @@ impl Responder {
     /// Ends the wait of the first request, whose response begins at `from` in the out buffer. A refusal has no slot any
     /// more, and may get a new one in which it is held back.
     pub(super) fn on_first_response(&mut self, context: &mut Context<'_>, from: usize) {
-        let response = &context.out[from..];
         match std::mem::take(&mut self.shedding.first) {
             First::Admitted(waiter) => {
                 let has_client_left = self.shedding.presence == Presence::Left;
-                let ending = Ending { has_failed: response.starts_with(b"HTTP/1.1 5"), has_client_left };
+                let has_failed = context.out.status >= Some(Status::InternalServerError);
+                let ending = Ending { has_failed, has_client_left };
                 if let Some(waited) = context.overload.end(context.now, self.token, waiter, ending) {
                     self.shedding.note_wait(waited);
                 }
             }
-            First::BeyondLimit(queue) if is_overload(response) => self.on_refusal(context, queue, from),
+            First::BeyondLimit(queue) if context.out.is_overload => self.on_refusal(context, queue, from),
             First::Probe(_, since) => self.shedding.note_wait(context.now.since(since)),
             First::BeyondLimit(_) | First::None => {}
         }
@@ -186,7 +181,7 @@ impl Responder {
             context.encoder.counters.uncount(Metric::ReadsFailed);
         }
         if !self.eof && self.pipeline.is_empty() && context.overload.try_probe(context.now, queue, self.token) {
-            self.pipeline.push_front(context.out.split_off(from));
+            self.pipeline.push_front(context.out.bytes.split_off(from));
             self.shedding.first = First::Probe(queue, context.now);
         }
     }

@@ -41,7 +41,7 @@ impl Responder {
             }
         };
         let trace = options.trace;
-        let from = context.out.len();
+        let from = context.out.bytes.len();
         self.start(context, options, op);
         match untraced_key {
             Some(_) if self.pipeline.is_empty() => {}
@@ -61,7 +61,7 @@ impl Responder {
         if let Some(id) = options.trace {
             context.monitor.note_hold(id, context.now);
         }
-        let from = context.out.len();
+        let from = context.out.bytes.len();
         self.execute(context, options, op);
         self.end_trace_if_answered(context, options.trace, from);
         self.end_first_if_answered(context, from);
@@ -102,7 +102,7 @@ impl Responder {
             is_pipelined: !self.pipeline.is_empty(),
         };
         let id = self.begin_trace(context, arrival, refused.name, &refused.key.unwrap_or_default());
-        let from = context.out.len();
+        let from = context.out.bytes.len();
         context.monitor.note_refusal(id, context.now, error, op, refused.prefix);
         options.trace = Some(id);
         self.refuse(context, options, error);
@@ -176,7 +176,7 @@ impl Context<'_> {
     #[inline]
     pub(super) fn trace_output(&mut self, trace: Option<TraceId>, from: usize, is_last: bool) {
         if let Some(id) = trace {
-            self.monitor.on_output(id, self.now, &self.out[from..]);
+            self.monitor.on_output(id, self.now, self.out.bytes.len() - from, self.out.status);
             if is_last {
                 self.monitor.end(id, self.now, true);
             }

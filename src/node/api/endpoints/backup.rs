@@ -59,15 +59,14 @@ impl BackupResponse {
             return StreamProgress::Waiting;
         };
         let out = &mut *context.out;
-        let date = &context.encoder.date;
         let frame = options.frame;
         let (kind, body) = match *report {
             Ok(BackupReply::Chunk(piece, rest)) => {
-                let start = || frame.start(out, date, Status::Ok, ContentType::Bytes, &[]);
+                let start = || context.encoder.begin_stream(out, frame, ContentType::Bytes, &[]);
                 let stream = *self.stream.get_or_insert_with(start);
-                stream.piece(out, &piece);
+                stream.piece(&mut out.bytes, &piece);
                 let Some(rest) = rest.filter(|_| !frame.head_only) else {
-                    stream.end(out);
+                    stream.end(&mut out.bytes);
                     return StreamProgress::Done;
                 };
                 let requested = self.request(context, BackupRequest::DownloadMore(rest));
@@ -90,7 +89,7 @@ impl BackupResponse {
                 return StreamProgress::Done;
             }
         };
-        frame.answer(out, date, Status::Ok, kind, &[], body.as_bytes());
+        context.encoder.answer(out, frame, Status::Ok, kind, &[], body.as_bytes());
         StreamProgress::Done
     }
 }

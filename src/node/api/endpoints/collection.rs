@@ -3,9 +3,6 @@
 //! A WebDAV client such as sccache checks that the directory of a file exists before it writes the file.
 
 use crate::http::client::put_query_value;
-use crate::http::date::Date;
-use crate::http::server::response::{ContentType, Frame};
-use crate::http::server::status::Status;
 
 const BEFORE_PREFIX: &str = r#"<?xml version="1.0" encoding="utf-8"?>
 <D:multistatus xmlns:D="DAV:"><D:response><D:href>/kv/"#;
@@ -16,10 +13,10 @@ const AFTER_PREFIX: &str = "</D:href><D:propstat><D:prop>\
     <D:getlastmodified>Thu, 01 Jan 1970 00:00:00 GMT</D:getlastmodified>\
     </D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat></D:response></D:multistatus>\n";
 
-pub(in crate::node::api) fn encode(out: &mut Vec<u8>, frame: Frame, date: &Date, prefix: &[u8]) {
+pub(in crate::node::api) fn describe(prefix: &[u8]) -> String {
     let mut body = String::from(BEFORE_PREFIX);
     // Percent-encoding leaves no character that has a meaning in XML.
     put_query_value(&mut body, prefix);
     body.push_str(AFTER_PREFIX);
-    frame.answer(out, date, Status::Multistatus, ContentType::Xml, &[], body.as_bytes());
+    body
 }

@@ -9,6 +9,7 @@ use crate::base::time::Instant;
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::key_list::KeyList;
+use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
@@ -177,7 +178,7 @@ impl MultiGet {
     pub(in crate::node::api) fn encode(
         &self,
         encoder: &Encoder,
-        out: &mut Vec<u8>,
+        out: &mut ResponseBuffer,
         options: ResponseOptions,
         time_ms: u64,
     ) {
@@ -198,7 +199,7 @@ impl MultiGet {
             }
         }
         (writer.end)(&mut body, rows, false);
-        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), &[("Vary", b"Accept")], &body);
+        encoder.answer(out, options.frame, Status::Ok, self.format.kind(), &[("Vary", b"Accept")], &body);
     }
 }
 

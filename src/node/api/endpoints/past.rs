@@ -81,7 +81,7 @@ impl PastRead {
         options: ResponseOptions,
         bytes_max: usize,
     ) -> StreamProgress {
-        let response_start = context.out.len();
+        let response_start = context.out.bytes.len();
         if self.scan.is_none() {
             if let (Some(Ok(_)), DataOp::Scan { tenant, .. }) = (&self.result, &self.request.read)
                 && !context.admit_scan(self.connection, *tenant)
@@ -96,17 +96,17 @@ impl PastRead {
             }
         }
         let progress = self.scan.as_mut().map(|scan| scan.write_ready(context, options, bytes_max));
-        if let Some(at) = self.unsent_time.take_if(|_| context.out.len() > response_start) {
-            insert_field(context.out, response_start, "X-KV-At", &show_read_time(at));
+        if let Some(at) = self.unsent_time.take_if(|_| context.out.bytes.len() > response_start) {
+            insert_field(&mut context.out.bytes, response_start, "X-KV-At", &show_read_time(at));
             // A thorough scan has a limit, so it has ended before its head is written.
             if let Some(skipped) = list_skipped(context, &self.readers) {
-                insert_field(context.out, response_start, "X-KV-Skipped", &skipped);
+                insert_field(&mut context.out.bytes, response_start, "X-KV-Skipped", &skipped);
             }
         }
-        if let Some(key) = self.next_window.take_if(|_| context.out.len() > response_start)
-            && context.out[response_start..].starts_with(b"HTTP/1.1 410")
+        if let Some(key) = self.next_window.take_if(|_| context.out.bytes.len() > response_start)
+            && context.out.status == Some(Status::Gone)
         {
-            insert_field(context.out, response_start, "X-KV-Next-Window", &key);
+            insert_field(&mut context.out.bytes, response_start, "X-KV-Next-Window", &key);
         }
         progress.unwrap_or(StreamProgress::Done)
     }
@@ -208,5 +208,5 @@ fn put_changes(context: &mut Context<'_>, options: ResponseOptions, format: RowF
     }
     let cursor = page.next.map(|at| scan_cursor::encode(b"", true, Some(at)));
     let extra = cursor.as_ref().map(|cursor| ("X-KV-Cursor", cursor.as_bytes()));
-    options.frame.answer(context.out, &context.encoder.date, Status::Ok, format.kind(), extra.as_slice(), &body);
+    context.encoder.answer(context.out, options.frame, Status::Ok, format.kind(), extra.as_slice(), &body);
 }

@@ -118,9 +118,8 @@ impl PrefixDeletion {
                 let deleted = self.deleted;
                 let more = self.next.is_some();
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
-                let date = &context.encoder.date;
                 let next = self.next.as_deref().map(|key| (key, super::scan_cursor::encode(key, false, None)));
-                put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next);
+                put_unchunked(context.encoder, context.out, (options, ContentType::Json), body.as_bytes(), next);
             }
             Ok(progress) => return progress,
             Err(cause) => {

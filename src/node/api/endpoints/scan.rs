@@ -11,11 +11,11 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
-use crate::http::date::Date;
-use crate::http::server::response::{ContentType, Stream, put_fields};
+use crate::http::server::response::{ContentType, Stream};
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
-use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::buffer::ResponseBuffer;
+use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::readers::Readers;
@@ -104,7 +104,7 @@ impl ScanResponse {
         bytes_max: usize,
     ) -> StreamProgress {
         let out = &mut *context.out;
-        let date = &context.encoder.date;
+        let encoder = context.encoder;
         let progress = loop {
             let chunk = context.coordinator.scans.next_chunk(context.core, self.ticket);
             if matches!(chunk, ScanChunk::Part(_) | ScanChunk::Last { .. })
@@ -115,29 +115,28 @@ impl ScanResponse {
             match chunk {
                 ScanChunk::Waiting => return StreamProgress::Waiting,
                 ScanChunk::Part(rows) => {
-                    let stream = *self.stream.get_or_insert_with(|| {
-                        let frame = options.frame;
-                        frame.start(out, date, Status::Ok, self.format.kind(), &[])
-                    });
+                    let stream = *self
+                        .stream
+                        .get_or_insert_with(|| encoder.begin_stream(out, options.frame, self.format.kind(), &[]));
                     if options.frame.head_only {
                         break StreamProgress::Done;
                     }
-                    stream.piece(out, rows);
-                    if out.len() >= bytes_max {
+                    stream.piece(&mut out.bytes, rows);
+                    if out.bytes.len() >= bytes_max {
                         return StreamProgress::OutputFull;
                     }
                 }
                 ScanChunk::Last { rows, next } => {
                     match self.stream {
                         Some(stream) => {
-                            stream.piece(out, rows);
-                            stream.end(out);
+                            stream.piece(&mut out.bytes, rows);
+                            stream.end(&mut out.bytes);
                         }
                         None => {
                             let next = next.map(|key| {
                                 (key, scan_cursor::encode(key, self.direction == Direction::Reverse, self.at))
                             });
-                            put_unchunked(out, date, (options, self.format.kind()), rows, next);
+                            put_unchunked(encoder, out, (options, self.format.kind()), rows, next);
                         }
                     }
                     break StreamProgress::Done;
@@ -162,17 +161,17 @@ impl ScanResponse {
 
 /// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor.
 pub(super) fn put_unchunked(
-    out: &mut Vec<u8>,
-    date: &Date,
+    encoder: &Encoder,
+    out: &mut ResponseBuffer,
     (options, kind): (ResponseOptions, ContentType),
     body: &[u8],
     next: Option<(&[u8], String)>,
 ) {
-    options.frame.begin_answer(out, date, Status::Ok, kind);
-    if let Some((key, cursor)) = next {
-        let mut encoded = String::new();
-        put_query_value(&mut encoded, key);
-        put_fields(out, &[("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())]);
-    }
-    options.frame.end_answer(out, Status::Ok, body);
+    let Some((key, cursor)) = next else {
+        return encoder.answer(out, options.frame, Status::Ok, kind, &[], body);
+    };
+    let mut encoded = String::new();
+    put_query_value(&mut encoded, key);
+    let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
+    encoder.answer(out, options.frame, Status::Ok, kind, &extra, body);
 }

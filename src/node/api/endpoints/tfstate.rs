@@ -105,7 +105,7 @@ impl StateChange {
                     Decision::Locked(holder) => {
                         encoder.counters.count(Metric::BadRequests);
                         let kind = ContentType::Json;
-                        options.frame.answer(context.out, &encoder.date, Status::Locked, kind, &[], holder);
+                        encoder.answer(context.out, options.frame, Status::Locked, kind, &[], holder);
                         return Ok(StreamProgress::Done);
                     }
                 }

@@ -11,7 +11,6 @@ use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::server::response::{ContentType, Stream};
-use crate::http::server::status::Status;
 use crate::node::api::auth::tokens::{Right, tenant_of};
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
@@ -108,7 +107,7 @@ impl WatchResponse {
             (_, WatchMode::LongPoll(poll)) => self.poll(context, options, poll, client_closed),
             _ if context.stopping => Err(Failure::Closed.into()),
             _ if client_closed || options.frame.head_only => {
-                self.ensure_started(context, options).end(context.out);
+                self.ensure_started(context, options).end(&mut context.out.bytes);
                 Ok(StreamProgress::Done)
             }
             _ => self.write_events(context, options, bytes_max),
@@ -143,9 +142,7 @@ impl WatchResponse {
         let kind = if self.is_sse() { ContentType::Events } else { ContentType::JsonLines };
         // Without `X-Accel-Buffering`, nginx holds lines back until its buffer is full.
         let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), ("X-Accel-Buffering", b"no")];
-        *self
-            .stream
-            .get_or_insert_with(|| options.frame.start(context.out, &context.encoder.date, Status::Ok, kind, &extra))
+        *self.stream.get_or_insert_with(|| context.encoder.begin_stream(context.out, options.frame, kind, &extra))
     }
 
     fn is_sse(&self) -> bool {
@@ -165,8 +162,8 @@ impl WatchResponse {
         let line = serde_json::json!({"error": problem.code, "message": problem.text});
         self.put(&mut text, |out| out.extend(format!("{line}\n").bytes()));
         let stream = self.ensure_started(context, options);
-        stream.piece(context.out, &text);
-        stream.end(context.out);
+        stream.piece(&mut context.out.bytes, &text);
+        stream.end(&mut context.out.bytes);
         StreamProgress::Done
     }
 
@@ -177,7 +174,7 @@ impl WatchResponse {
         options: ResponseOptions,
         bytes_max: usize,
     ) -> Result<StreamProgress, ApiError> {
-        while context.out.len() < bytes_max {
+        while context.out.bytes.len() < bytes_max {
             let event = self.next_event(context);
             if matches!(event, Some(WatchEvent::Next(_) | WatchEvent::Waiting(..))) {
                 // Heartbeats never fill the socket's buffer, and the kernel would resend them for a quarter of an hour.
@@ -213,7 +210,7 @@ impl WatchResponse {
                     text
                 }
             };
-            self.ensure_started(context, options).piece(context.out, &text);
+            self.ensure_started(context, options).piece(&mut context.out.bytes, &text);
         }
         Ok(StreamProgress::OutputFull)
     }

@@ -1,8 +1,8 @@
 //! Tells the operator who did what: the lines about requests in `node.log`, and `requests.log`.
 //!
-//! A request gets a trace when it has been decoded. The trace learns the status and the length from the bytes of the
-//! response, so an endpoint needs no code of its own. While a request is on its way to being slow, the event loop
-//! samples what all cores wait for, and the trace keeps the longest wait that concerns it.
+//! A request gets a trace when it has been decoded. The connection tells it the status and the length of the response,
+//! so an operation needs no code of its own. While a request is on its way to being slow, the event loop samples
+//! what all cores wait for, and the trace keeps the longest wait that concerns it.
 
 pub(crate) mod proxies;
 mod request_log;
@@ -21,6 +21,7 @@ use self::warnings::Warnings;
 use super::request::op::{DataOp, Op};
 use super::response::error::ApiError;
 use crate::base::time::{Instant, nanos};
+use crate::http::server::status::Status;
 use crate::node::messages::waits::{Cause, Wait, Waits};
 use crate::node::shared::logging::Logger;
 use crate::rt::log::rotating::RotatingLog;
@@ -236,13 +237,11 @@ impl Monitor {
 
     /// Records the next part of a response. A request is timed until the first, since the client sets the later pace.
     #[inline]
-    pub(super) fn on_output(&mut self, id: TraceId, now: Instant, bytes: &[u8]) {
+    pub(super) fn on_output(&mut self, id: TraceId, now: Instant, bytes: usize, status: Option<Status>) {
         let trace = &mut self.traces[id.index()];
-        trace.response_bytes += bytes.len() as u64;
-        if trace.status.is_none()
-            && let Some(&[.., a, b, c]) = bytes.first_chunk::<{ "HTTP/1.1 200".len() }>()
-        {
-            trace.status = Some([a, b, c]);
+        trace.response_bytes += bytes as u64;
+        if trace.status.is_none() && bytes > 0 {
+            trace.status = status;
             self.stop_timing(id, now);
         }
     }

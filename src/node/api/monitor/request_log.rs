@@ -110,8 +110,8 @@ fn end_line(out: &mut Vec<u8>, trace: &Trace, now: Instant, is_complete: bool) {
         put_number(out, b",\"body_bytes\":", trace.arrival.body_bytes as u64);
     }
     out.extend_from_slice(b",\"status\":");
-    match &trace.status {
-        Some(digits) => out.extend_from_slice(digits),
+    match trace.status {
+        Some(status) => put_decimal(out, status.code().into()),
         None => out.extend_from_slice(b"null"),
     }
     put_number(out, b",\"bytes\":", trace.response_bytes);

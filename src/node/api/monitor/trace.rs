@@ -9,6 +9,7 @@ use crate::base::history::read_time::show_ms;
 use crate::base::quote::quoted;
 use crate::base::time::Instant;
 use crate::base::units::show_duration;
+use crate::http::server::status::Status;
 use crate::node::messages::waits::{Cause, Wait, Waits};
 
 /// The most bytes of a key that the line of a slow request shows.
@@ -67,8 +68,8 @@ pub(super) struct Trace {
     pub key: Vec<u8>,
     /// The fields for `requests.log` that are known at the start, or nothing if the request gets no line there.
     pub fields: Vec<u8>,
-    /// The digits of the status, once the response has begun.
-    pub status: Option<[u8; 3]>,
+    /// The status, once the response has begun.
+    pub status: Option<Status>,
     pub response_bytes: u64,
     pub details: Option<Box<Details>>,
 }
@@ -158,7 +159,7 @@ impl Trace {
     /// True if the request has ended with a 4xx status, and has deleted nothing.
     pub(super) fn is_rejected(&self) -> bool {
         let deleted = self.details.as_ref().and_then(|details| details.deleted);
-        matches!(self.status, Some([b'4', ..])) && deleted.unwrap_or(0) == 0
+        matches!(self.status.map(Status::code), Some(400..500)) && deleted.unwrap_or(0) == 0
     }
 
     /// Returns the line of an audited request.
@@ -169,7 +170,7 @@ impl Trace {
             line += ", interrupted";
         }
         if let Some(count) = details.deleted {
-            let bound = if self.status == Some(*b"200") { "" } else { "at least " };
+            let bound = if self.status == Some(Status::Ok) { "" } else { "at least " };
             line += &format!(", {bound}{count} keys deleted");
         }
         if let Some(undo_ms) = details.undo_ms.filter(|_| !self.is_rejected()) {
@@ -186,8 +187,8 @@ impl Trace {
     }
 
     fn result(&self) -> String {
-        match &self.status {
-            Some(digits) => format!("status {}", digits.escape_ascii()),
+        match self.status {
+            Some(status) => format!("status {}", status.code()),
             None => "no response".to_owned(),
         }
     }

@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use super::error::ApiError;
+use super::buffer::ResponseBuffer;
+use super::error::{ApiError, Problem};
 use super::json;
 use super::row_format::put_rejected_items;
 use crate::base::condition::proposal::{Output, Verdict};
@@ -11,10 +12,10 @@ use crate::base::version::Version;
 use crate::http::date::Date;
 use crate::http::server::range::ByteRange;
 use crate::http::server::request::{Method, Request};
-use crate::http::server::response::{ContentType, Frame, put_fields};
+use crate::http::server::response::{ContentType, Frame, Stream, put_fields};
 use crate::http::server::status::Status;
 use crate::node::api::auth::access_policy;
-use crate::node::api::endpoints::{metrics, openapi};
+use crate::node::api::endpoints::metrics;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::prefix_rules::{PrefixRules, RuleId};
 use crate::node::api::request::{etags, routes};
@@ -139,8 +140,41 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
+    /// Appends a whole response.
+    pub(crate) fn answer(
+        &self,
+        out: &mut ResponseBuffer,
+        frame: Frame,
+        status: Status,
+        kind: ContentType,
+        extra: &[(&str, &[u8])],
+        body: &[u8],
+    ) {
+        out.begin(status);
+        frame.answer(&mut out.bytes, &self.date, status, kind, extra, body);
+    }
+
+    /// Appends the head of a successful response whose length is not known yet.
+    pub(crate) fn begin_stream(
+        &self,
+        out: &mut ResponseBuffer,
+        frame: Frame,
+        kind: ContentType,
+        extra: &[(&str, &[u8])],
+    ) -> Stream {
+        out.begin(Status::Ok);
+        frame.start(&mut out.bytes, &self.date, Status::Ok, kind, extra)
+    }
+
+    /// Appends the status line and the common fields. The caller adds its own, and calls [`Frame::end_answer`].
+    #[inline(always)] // Text of a constant length is copied without a call.
+    fn begin_answer(&self, out: &mut ResponseBuffer, frame: Frame, status: Status, kind: ContentType) {
+        out.begin(status);
+        frame.begin_answer(&mut out.bytes, &self.date, status, kind);
+    }
+
     /// Appends the response for `outcome` to `out`.
-    pub(crate) fn encode_outcome(&self, out: &mut Vec<u8>, options: ResponseOptions, outcome: &Outcome) {
+    pub(crate) fn encode_outcome(&self, out: &mut ResponseBuffer, options: ResponseOptions, outcome: &Outcome) {
         match outcome {
             Outcome::Found(entry) => {
                 self.found(out, options, entry.as_ref().map(OwnedEntry::as_entry));
@@ -158,13 +192,11 @@ impl Encoder {
                 let error = ApiError::PartialBatch((**partly).clone());
                 self.error(out, options, &error);
             }
-            Outcome::Json(json) => {
-                options.frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], json.as_bytes())
-            }
+            Outcome::Json(json) => self.answer(out, options.frame, Status::Ok, ContentType::Json, &[], json.as_bytes()),
             Outcome::Changed(changed) => match &**changed {
                 Ok((is_decided, json)) => {
                     let status = if *is_decided { Status::Accepted } else { Status::Ok };
-                    options.frame.answer(out, &self.date, status, ContentType::Json, &[], json.as_bytes());
+                    self.answer(out, options.frame, status, ContentType::Json, &[], json.as_bytes());
                 }
                 Err(declined) => self.error(out, options, &ApiError::Change(declined.clone())),
             },
@@ -179,7 +211,7 @@ impl Encoder {
         }
     }
 
-    fn metrics(&self, out: &mut Vec<u8>, options: ResponseOptions, purpose: StatusPurpose, status: &NodeStatus) {
+    fn metrics(&self, out: &mut ResponseBuffer, options: ResponseOptions, purpose: StatusPurpose, status: &NodeStatus) {
         let mut body = Vec::with_capacity(1024);
         let kind = if purpose == StatusPurpose::Prometheus {
             metrics::write_exposition(&mut body, status);
@@ -190,19 +222,23 @@ impl Encoder {
         };
         // Without `Vary`, a cache could serve one format to a client that wants the other.
         let extra: [(&str, &[u8]); 1] = [("Vary", b"Accept")];
-        let frame = options.frame;
-        let date = &self.date;
-        frame.answer(out, date, Status::Ok, kind, &extra, &body);
+        self.answer(out, options.frame, Status::Ok, kind, &extra, &body);
     }
 
     /// Writes the response to a read: the value, or the plain `Not Found` of the original Go program.
     #[inline]
-    pub(crate) fn found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
+    pub(crate) fn found(&self, out: &mut ResponseBuffer, options: ResponseOptions, entry: Option<Entry<'_>>) {
         self.found_at(out, options, entry, self.now_ms);
     }
 
     /// Like [`Encoder::found`], but judges expiry as of `time_ms`.
-    pub(crate) fn found_at(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>, time_ms: u64) {
+    pub(crate) fn found_at(
+        &self,
+        out: &mut ResponseBuffer,
+        options: ResponseOptions,
+        entry: Option<Entry<'_>>,
+        time_ms: u64,
+    ) {
         let (entry, expires_at_ms) = entry.map(|entry| entry.client_view(time_ms)).unzip();
         let live = entry.and_then(|entry| match entry.state {
             State::Live { value, text } => Some((entry.version, value, text)),
@@ -227,25 +263,25 @@ impl Encoder {
             Some(Some(part)) if !part.is_empty() => (Status::PartialContent, Some(part)),
             _ => (Status::Ok, None),
         };
-        options.frame.begin_answer(out, &self.date, status, kind);
+        self.begin_answer(out, options.frame, status, kind);
         if let Some(expiry_ms) = expires_at_ms.flatten() {
-            put_fields(out, &[(TTL_FIELD, seconds_between(time_ms, expiry_ms).as_bytes())]);
+            put_fields(&mut out.bytes, &[(TTL_FIELD, seconds_between(time_ms, expiry_ms).as_bytes())]);
         }
         let tag = ETag::of(version);
         let [version_field, tag_field] = tag.fields();
-        put_own_field(out, version_field);
+        put_own_field(&mut out.bytes, version_field);
         if options.has_etag {
-            put_own_field(out, ("Accept-Ranges", b"bytes"));
-            put_own_field(out, tag_field);
+            put_own_field(&mut out.bytes, ("Accept-Ranges", b"bytes"));
+            put_own_field(&mut out.bytes, tag_field);
         }
         if let Some(part) = &part {
             let positions = format!("bytes {}-{}/{}", part.start, part.end - 1, value.len());
-            put_fields(out, &[("Content-Range", positions.as_bytes())]);
+            put_fields(&mut out.bytes, &[("Content-Range", positions.as_bytes())]);
         }
-        options.frame.end_answer(out, status, part.map_or(value, |part| &value[part]));
+        options.frame.end_answer(&mut out.bytes, status, part.map_or(value, |part| &value[part]));
     }
 
-    fn not_found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
+    fn not_found(&self, out: &mut ResponseBuffer, options: ResponseOptions, entry: Option<Entry<'_>>) {
         let (kind, body): (_, &[u8]) = if options.json {
             (ContentType::Json, b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n")
         } else {
@@ -256,12 +292,10 @@ impl Encoder {
         let tombstone_version =
             entry.map(|entry| entry.version).filter(|version| *version > Version::ZERO).map(format_version);
         let extra = tombstone_version.as_ref().map(|text| (VERSION_FIELD, &text[..]));
-        let frame = options.frame;
-        let extra = extra.as_slice();
-        frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
+        self.answer(out, options.frame, Status::NotFound, kind, extra.as_slice(), body);
     }
 
-    fn verdict(&self, out: &mut Vec<u8>, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
+    fn verdict(&self, out: &mut ResponseBuffer, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
         let version = verdict.version;
         let expiry_ms = verdict.expiry_ms;
         match verdict.result {
@@ -272,28 +306,27 @@ impl Encoder {
                 let ttl = expiry_ms.map(|ms| seconds_between(self.now_ms, ms)).unwrap_or_default();
                 let extra = [(VERSION_FIELD, &version[..]), (TTL_FIELD, ttl.as_bytes())];
                 let extra = &extra[..1 + usize::from(expiry_ms.is_some())];
-                let frame = options.frame;
                 let kind = ContentType::Text;
-                frame.answer(out, &self.date, Status::Ok, kind, extra, body.as_bytes());
+                self.answer(out, options.frame, Status::Ok, kind, extra, body.as_bytes());
             }
             Err(why) => self.error(out, options, &ApiError::Rejected { why, version, expiry_ms }),
         }
     }
 
-    fn written(&self, out: &mut Vec<u8>, options: ResponseOptions, body: &[u8], version: Option<Version>) {
-        options.frame.begin_answer(out, &self.date, Status::Ok, ContentType::Text);
+    fn written(&self, out: &mut ResponseBuffer, options: ResponseOptions, body: &[u8], version: Option<Version>) {
+        self.begin_answer(out, options.frame, Status::Ok, ContentType::Text);
         if let Some(tag) = version.map(ETag::of) {
             let [version_field, tag_field] = tag.fields();
-            put_own_field(out, version_field);
+            put_own_field(&mut out.bytes, version_field);
             if options.has_etag {
-                put_own_field(out, tag_field);
+                put_own_field(&mut out.bytes, tag_field);
             }
         }
-        options.frame.end_answer(out, Status::Ok, body);
+        options.frame.end_answer(&mut out.bytes, Status::Ok, body);
     }
 
     /// Writes an error response, and counts it in the metrics.
-    pub(crate) fn error(&self, out: &mut Vec<u8>, options: ResponseOptions, error: &ApiError) {
+    pub(crate) fn error(&self, out: &mut ResponseBuffer, options: ResponseOptions, error: &ApiError) {
         let problem = self.problem(error, options.rule);
         self.report_failure(error, &problem);
         if problem.code != "not_found" {
@@ -329,36 +362,16 @@ impl Encoder {
         }
         let retry_after = error.retry_after();
         extra.extend(retry_after.as_ref().map(|seconds| ("Retry-After", seconds.as_bytes())));
-        let frame = options.frame;
-        let date = &self.date;
-        if !options.json {
-            frame.error(out, date, problem.status, &extra, &problem.text);
-            return;
-        }
-        let mut body = b"{\"error\":".to_vec();
-        json::put_text(&mut body, problem.code.as_bytes());
-        body.extend_from_slice(b",\"message\":");
-        json::put_text(&mut body, problem.text.as_bytes());
-        if let Some(outcome) = error.outcome() {
-            body.extend_from_slice(b",\"outcome\":");
-            json::put_text(&mut body, outcome.as_bytes());
-        }
-        if let Some(items) = error.failed_items() {
-            let indexes: Vec<String> = items.iter().map(u32::to_string).collect();
-            let list = format!(",\"failed_items\":[{}]", indexes.join(","));
-            body.extend_from_slice(list.as_bytes());
-        }
-        if let ApiError::Declined(declined) = error {
-            put_rejected_items(&mut body, declined);
-        }
-        if let ApiError::PartialDeletion { deleted, .. } = error {
-            body.extend(format!(",\"deleted\":{deleted}").bytes());
-        }
-        body.extend_from_slice(b"}\n");
-        frame.answer(out, date, problem.status, ContentType::Json, &extra, &body);
+        let (kind, body) = if options.json {
+            (ContentType::Json, json_error(error, &problem))
+        } else {
+            (ContentType::Text, format!("{}\n", problem.text).into_bytes())
+        };
+        self.answer(out, options.frame, problem.status, kind, &extra, &body);
+        out.is_overload = error.is_overload();
     }
 
-    fn health(&self, out: &mut Vec<u8>, options: ResponseOptions, node: &NodeStatus) {
+    fn health(&self, out: &mut ResponseBuffer, options: ResponseOptions, node: &NodeStatus) {
         let status = node.state_name();
         let version = env!("CARGO_PKG_VERSION");
         let mut body = format!("{{\"status\":\"{status}\",\"version\":\"{version}\"").into_bytes();
@@ -404,14 +417,12 @@ impl Encoder {
             _ => Status::Ok,
         };
         self.count(code);
-        let frame = options.frame;
-        let date = &self.date;
-        frame.answer(out, date, code, ContentType::Json, &[], &body);
+        self.answer(out, options.frame, code, ContentType::Json, &[], &body);
     }
 
     /// Writes the response of `/ready`. `reasons` lists why this node should get no requests, and is empty if it is
     /// ready.
-    pub(crate) fn ready(&self, out: &mut Vec<u8>, options: ResponseOptions, reasons: &[&str]) {
+    pub(crate) fn ready(&self, out: &mut ResponseBuffer, options: ResponseOptions, reasons: &[&str]) {
         let (code, status) = match reasons {
             [] => (Status::Ok, "ready"),
             _ => (Status::ServiceUnavailable, "not_ready"),
@@ -419,20 +430,18 @@ impl Encoder {
         let reasons: Vec<String> = reasons.iter().map(|why| format!("\"{why}\"")).collect();
         let body = format!("{{\"status\":\"{status}\",\"reasons\":[{}]}}\n", reasons.join(","));
         self.count(code);
-        let frame = options.frame;
-        let date = &self.date;
-        frame.answer(out, date, code, ContentType::Json, &[], body.as_bytes());
-    }
-
-    pub(crate) fn openapi(&self, out: &mut Vec<u8>, options: ResponseOptions) {
-        let frame = options.frame;
-        let body = openapi::DESCRIPTION.as_bytes();
-        frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], body);
+        self.answer(out, options.frame, code, ContentType::Json, &[], body.as_bytes());
     }
 
     /// Writes the response to `OPTIONS`. `requested_headers` lists the header fields that a cross-origin page wants to
     /// send.
-    pub(crate) fn options(&self, out: &mut Vec<u8>, options: ResponseOptions, allow: &str, requested_headers: &[u8]) {
+    pub(crate) fn options(
+        &self,
+        out: &mut ResponseBuffer,
+        options: ResponseOptions,
+        allow: &str,
+        requested_headers: &[u8],
+    ) {
         let extra: [(&str, &[u8]); 4] = [
             ("Allow", allow.as_bytes()),
             // The remaining fields answer the CORS preflight request for an allowed origin. Allowing header fields that
@@ -443,24 +452,20 @@ impl Encoder {
         ];
         let is_listed = options.frame.cors.is_some_and(access_policy::allows_reading);
         let included = if is_listed { &extra[..] } else { &extra[..1] };
-        let frame = options.frame;
-        let date = &self.date;
-        frame.answer(out, date, Status::NoContent, ContentType::Text, included, b"");
+        self.answer(out, options.frame, Status::NoContent, ContentType::Text, included, b"");
     }
 
     /// Writes the response to `GET /` for curl and load balancers, with a field that sends a browser on to the status
     /// page. `state` is the node's state, and `endpoints` is true if the client may see the list of endpoints.
-    fn root(&self, out: &mut Vec<u8>, options: ResponseOptions, state: &str, endpoints: bool) {
+    fn root(&self, out: &mut ResponseBuffer, options: ResponseOptions, state: &str, endpoints: bool) {
         let mut body = format!("kvstore {}: {state}\n", env!("CARGO_PKG_VERSION"));
         if endpoints {
             body.push('\n');
             body.push_str(routes::ENDPOINTS);
             body.push('\n');
         }
-        let frame = options.frame;
-        let date = &self.date;
         let body = body.as_bytes();
-        frame.answer(out, date, Status::Ok, ContentType::Text, &[ui::ROOT_REFRESH], body);
+        self.answer(out, options.frame, Status::Ok, ContentType::Text, &[ui::ROOT_REFRESH], body);
     }
 
     fn count(&self, status: Status) {
@@ -470,6 +475,31 @@ impl Encoder {
             _ => {}
         }
     }
+}
+
+/// Returns the body of an error response in its JSON form.
+fn json_error(error: &ApiError, problem: &Problem<'_>) -> Vec<u8> {
+    let mut body = b"{\"error\":".to_vec();
+    json::put_text(&mut body, problem.code.as_bytes());
+    body.extend_from_slice(b",\"message\":");
+    json::put_text(&mut body, problem.text.as_bytes());
+    if let Some(outcome) = error.outcome() {
+        body.extend_from_slice(b",\"outcome\":");
+        json::put_text(&mut body, outcome.as_bytes());
+    }
+    if let Some(items) = error.failed_items() {
+        let indexes: Vec<String> = items.iter().map(u32::to_string).collect();
+        let list = format!(",\"failed_items\":[{}]", indexes.join(","));
+        body.extend_from_slice(list.as_bytes());
+    }
+    if let ApiError::Declined(declined) = error {
+        put_rejected_items(&mut body, declined);
+    }
+    if let ApiError::PartialDeletion { deleted, .. } = error {
+        body.extend(format!(",\"deleted\":{deleted}").bytes());
+    }
+    body.extend_from_slice(b"}\n");
+    body
 }
 
 fn seconds_between(time_ms: u64, expiry_ms: u64) -> String {
@@ -535,9 +565,9 @@ mod tests {
     };
 
     fn text(outcome: &Outcome, options: ResponseOptions) -> String {
-        let mut out = Vec::new();
+        let mut out = ResponseBuffer::default();
         encoder().encode_outcome(&mut out, options, outcome);
-        String::from_utf8(out)
+        String::from_utf8(out.bytes)
             .expect("text")
             .replace("Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n", "")
     }
@@ -572,21 +602,35 @@ mod tests {
         assert!(plain.starts_with("HTTP/1.1 503 "), "{plain}");
         assert!(plain.contains("\r\nRetry-After: 1\r\n"), "{plain}");
         assert!(plain.ends_with("overloaded; nothing was done, try again\n"), "{plain}");
-        let mut out = Vec::new();
+        let mut out = ResponseBuffer::default();
         let options = ResponseOptions { json: true, ..OPTIONS };
         encoder().error(&mut out, options, &ApiError::UnknownPath);
-        let json = String::from_utf8(out).expect("text");
+        let json = String::from_utf8(out.bytes).expect("text");
         let body = json.split_once("\r\n\r\n").expect("a body").1;
         let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
         assert_eq!(body["error"], "no_such_endpoint");
     }
 
     #[test]
+    fn a_buffer_knows_the_status_of_its_last_response() {
+        let mut out = ResponseBuffer::default();
+        for (outcome, status, is_overload) in [
+            (Outcome::Failed(Failure::Busy), Status::ServiceUnavailable, true),
+            (Outcome::Written(WriteKind::Put, None), Status::Ok, false),
+            (Outcome::Failed(Failure::Closed), Status::ServiceUnavailable, false),
+            (Outcome::Found(None), Status::NotFound, false),
+        ] {
+            encoder().encode_outcome(&mut out, OPTIONS, &outcome);
+            assert_eq!((out.status, out.is_overload), (Some(status), is_overload));
+        }
+    }
+
+    #[test]
     fn binary_values_are_sent_as_octet_stream() {
-        let mut out = Vec::new();
+        let mut out = ResponseBuffer::default();
         let entry = Entry { version: Version::ZERO, state: State::Live { value: b"\xff", text: false } };
         encoder().found(&mut out, OPTIONS, Some(entry));
-        let head = String::from_utf8_lossy(&out);
+        let head = String::from_utf8_lossy(&out.bytes);
         assert!(head.contains("Content-Type: application/octet-stream\r\n"), "{head}");
     }
 }

@@ -1,5 +1,6 @@
 //! The encoding of responses: status lines, header fields, errors, JSON strings and row formats.
 
+pub(in crate::node) mod buffer;
 pub(in crate::node) mod encode;
 pub(in crate::node) mod error;
 mod failures;

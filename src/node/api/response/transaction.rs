@@ -1,5 +1,6 @@
 //! Pure. Encodes the response to `POST /txn`.
 
+use super::buffer::ResponseBuffer;
 use super::encode::{Encoder, ResponseOptions};
 use super::row_format::put_item_fields;
 use crate::base::condition::transaction::ItemResult;
@@ -10,7 +11,7 @@ impl Encoder {
     /// Writes the response to a transaction that has succeeded. `keys` holds the keys of its items.
     pub(in crate::node::api) fn transaction(
         &self,
-        out: &mut Vec<u8>,
+        out: &mut ResponseBuffer,
         options: ResponseOptions,
         keys: &[Box<str>],
         results: &[ItemResult],
@@ -23,8 +24,6 @@ impl Encoder {
             body.push(b'}');
         }
         body.extend_from_slice(b"]}\n");
-        let frame = options.frame;
-        let date = &self.date;
-        frame.answer(out, date, Status::Ok, ContentType::Json, &[], &body);
+        self.answer(out, options.frame, Status::Ok, ContentType::Json, &[], &body);
     }
 }

@@ -3,9 +3,7 @@
 //!
 //! All URLs in the files are relative, so the page also works behind a proxy that strips a path prefix.
 
-use crate::http::date::Date;
-use crate::http::server::response::{ContentType, Frame};
-use crate::http::server::status::Status;
+use crate::http::server::response::ContentType;
 
 /// The Content Security Policy. The page may load and run only these files, may connect only to this node, and may not
 /// be framed.
@@ -24,9 +22,9 @@ pub(super) const ROOT_REFRESH: (&str, &[u8]) = ("Refresh", b"0; url=ui");
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct File {
     path: &'static str,
-    kind: ContentType,
-    field: (&'static str, &'static [u8]),
-    body: &'static str,
+    pub kind: ContentType,
+    pub field: (&'static str, &'static [u8]),
+    pub body: &'static str,
 }
 
 const ICON: &str = include_str!("icon.svg");
@@ -61,11 +59,6 @@ const fn file(path: &'static str, kind: ContentType, body: &'static str) -> File
 impl File {
     pub(super) fn at(path: &[u8]) -> Option<&'static File> {
         FILES.iter().chain(DEFERRED_FILES).find(|file| file.path.as_bytes() == path)
-    }
-
-    pub(super) fn encode(&self, out: &mut Vec<u8>, frame: Frame, date: &Date) {
-        let body = self.body.as_bytes();
-        frame.answer(out, date, Status::Ok, self.kind, &[self.field], body);
     }
 }
 
