@@ -9,7 +9,7 @@
 //! | `node/api/request/routes.rs` | path, parameters and right |
 //! | `node/api/request/mod.rs` | method and limit of the body |
 //! | `node/api/request/update_query.rs` | decoding of the query |
-//! | `node/api/endpoints/openapi.json` | description |
+//! | `node/api/response/openapi.json` | description |
 //! | `base/condition/proposal.rs` | its `Effect`, and any new `Rejection` |
 //! | `cluster/cas/current_row.rs` | when it applies, and the new value |
 //! | `cluster/cas/queue.rs` | the row and the result |

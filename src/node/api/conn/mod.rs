@@ -1,8 +1,8 @@
-//! One HTTP connection as a state machine. It parses requests, passes them to the coordinator, and sends the responses
-//! in order.
+//! One HTTP connection as a state machine. It parses requests, passes them to `operations`, and sends the responses in
+//! order.
 //!
 //! ```text
-//!  socket ─read─▶ core's buffer ─▶ parser ─▶ coordinator ─┬─ at once ──▶ core's out buffer ─write─▶ socket
+//!  socket ─read─▶ core's buffer ─▶ parser ─▶ operations ──┬─ at once ──▶ core's out buffer ─write─▶ socket
 //!                     │ unparsed                          └─ later ──▶ pipeline slot ──────┘     │
 //!                     ▼                                                                   unsent ▼
 //!                  leftover                                                                   output
@@ -23,13 +23,12 @@
 
 mod body_reservation;
 pub(in crate::node) mod context;
-mod dispatch;
 mod lookahead;
 pub(in crate::node) mod output_hold;
 pub(in crate::node) mod pipeline;
 mod rate;
-mod read_hold;
-mod ready_response;
+pub(super) mod read_hold;
+pub(super) mod ready_response;
 mod responder;
 pub(in crate::node) mod scan_queue;
 mod shedding;
@@ -42,7 +41,6 @@ use self::output_hold::OutputHold;
 use self::pipeline::Pipeline;
 use self::responder::{Responder, Stage};
 use super::auth::access_policy;
-use super::endpoints::backup::DOWNLOAD_TIMEOUT;
 use super::request;
 use super::request::op::{DataOp, NodeOp, Op};
 use super::response::encode::ResponseOptions;
@@ -69,6 +67,11 @@ use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// How long a connection that downloads a backup may make no progress. This is the longest `-timeout` of a command,
+/// which waits that long for the program that reads its output.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The state of one accepted client connection. The core that serves the socket owns it.
 pub(crate) struct Conn {
@@ -272,14 +275,11 @@ impl Conn {
         self.advance(context)
     }
 
-    /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
+    /// Closes the socket, and ends the connection's operations.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
         self.responder.shed_after_close(context);
-        for ticket in self.responder.pipeline.scans() {
-            context.coordinator.scans.end(context.core, ticket);
-        }
-        if let Some(watch) = self.responder.pipeline.watch() {
-            watch.end(context);
+        for running in self.responder.pipeline.running() {
+            running.abandon(context);
         }
         if !self.responder.pipeline.is_empty() {
             context.scan_queue.remove(self.responder.token);

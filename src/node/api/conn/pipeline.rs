@@ -15,14 +15,13 @@ use super::ready_response::ReadyResponse;
 use super::slot::{KeyBarrier, Slot, State};
 use crate::base::record::{Entry, OwnedEntry};
 use crate::base::time::Instant;
-use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
+use crate::node::api::operations::running::Running;
 use crate::node::api::request::op::{Access, DataOp, Op};
 use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::messages::address::RequestId;
 use crate::node::messages::outcome::Outcome;
-use crate::node::shared::failure::Failure;
 use crate::node::shared::spares::Spares;
 
 /// The request queue of one connection. Between requests it is empty and holds no memory.
@@ -36,7 +35,7 @@ pub(crate) struct Pipeline {
     /// The number of unanswered reads and scans. Writes wait for them, because a read could otherwise see a later
     /// write.
     reads: u32,
-    /// The number of keys for which multi-gets wait.
+    /// The number of keys for which operations wait.
     waiting_keys: u16,
     /// True if one of the unanswered writes may have a [`KeyBarrier`].
     has_barrier: bool,
@@ -58,13 +57,17 @@ impl Pipeline {
         self.reads as usize
     }
 
-    /// Returns the number of keys for which multi-gets wait. Each may bring a value, like a request of its own.
+    /// Returns the number of keys for which operations wait; see [`Running::waiting_keys`].
     pub(crate) fn waiting_keys(&self) -> usize {
         self.waiting_keys.into()
     }
 
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
+    }
+
+    pub(crate) fn first_seq(&self) -> u32 {
+        self.first
     }
 
     /// Returns the sequence number that the next request will get.
@@ -105,13 +108,15 @@ impl Pipeline {
     #[inline(always)] // Most callers know the kind of the slot.
     pub(crate) fn push(&mut self, slot: Slot) {
         self.has_barrier = self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
-        self.writes += u32::from(matches!(slot.state, State::Write(..)) || slot.state.is_exclusive());
-        self.reads += u32::from(
-            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_))
-                || slot.state.is_read_until_removed(),
-        );
-        if let State::MultiGet(mget) = &slot.state {
-            self.waiting_keys += mget.waiting();
+        match &slot.state {
+            State::Write(..) => self.writes += 1,
+            State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) => self.reads += 1,
+            State::Running(running) => {
+                self.reads += 1;
+                self.writes += u32::from(running.is_exclusive());
+                self.waiting_keys += running.waiting_keys();
+            }
+            State::Held(_) | State::Ready(_) => {}
         }
         self.buffered_bytes += slot.state.bytes();
         self.slots.push_back(slot);
@@ -140,8 +145,7 @@ impl Pipeline {
         match self.slots.get(index)?.state {
             State::Write(since, _) => Some(since),
             State::Read(since) => since,
-            State::Transaction(ref transaction) => transaction.writes_since,
-            State::Terraform(ref change) => change.transaction.writes_since,
+            State::Running(ref running) => running.writes_since(),
             _ => None,
         }
     }
@@ -167,35 +171,11 @@ impl Pipeline {
                     slot.options = tags.select(slot.options, found.as_ref().map(OwnedEntry::as_entry));
                 }
             }
-            State::MultiGet(_) => {
-                return match &outcome {
-                    Outcome::Found(found) => self.fill_key(id, Ok(found.as_ref().map(OwnedEntry::as_entry))),
-                    Outcome::Failed(failure) => self.fill_key(id, Err(*failure)),
-                    _ => false,
-                };
-            }
-            _ => return self.fill_intermediate(index, outcome),
+            State::Running(_) => return self.update(id.seq, |running| running.on_outcome(id.part, outcome)).is_some(),
+            State::Held(_) | State::Ready(_) => return false,
         }
         slot.state = State::Ready(ReadyResponse::Outcome(outcome));
         self.buffered_bytes += slot.state.bytes();
-        true
-    }
-
-    /// Like [`Pipeline::fill`], for an outcome that is only a part of what its request waits for.
-    fn fill_intermediate(&mut self, index: usize, outcome: Outcome) -> bool {
-        match (&mut self.slots[index].state, outcome) {
-            (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
-            (State::Past(read), Outcome::Past(result)) => read.result = Some(*result),
-            (State::Watch(response), outcome) => response.outcome = Some(outcome),
-            (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
-            (State::Shrinking(write), outcome) => write.outcome = Some(outcome),
-            (State::Terraform(change), outcome) => change.transaction.outcome = Some(outcome),
-            (State::Transaction(transaction), outcome) => {
-                self.buffered_bytes += outcome.value_bytes();
-                transaction.outcome = Some(outcome);
-            }
-            _ => return false,
-        }
         true
     }
 
@@ -210,38 +190,25 @@ impl Pipeline {
                 *state = State::Ready(response);
                 true
             }
-            Some(Slot { state: State::MultiGet(_), .. }) => self.fill_key(id, Ok(entry)),
+            Some(Slot { state: State::Running(_), .. }) => {
+                self.update(id.seq, |running| running.on_entry(id.part, entry)).is_some()
+            }
             _ => self.fill(id, Outcome::Found(entry.map(|entry| entry.to_owned()))),
         }
     }
 
-    /// Passes the result for one key to its multi-get. Returns false if no such request is waiting.
+    /// Calls `change` if request `seq` is a running operation, and accounts for what that holds and awaits afterwards.
     #[inline(always)] // Lets the caller's search for the slot be reused.
-    fn fill_key(&mut self, id: RequestId, result: Result<Option<Entry<'_>>, Failure>) -> bool {
-        let index = id.seq.wrapping_sub(self.first) as usize;
-        let Some(Slot { state: State::MultiGet(mget), .. }) = self.slots.get_mut(index) else {
-            return false;
+    pub(super) fn update<R>(&mut self, seq: u32, change: impl FnOnce(&mut Running) -> R) -> Option<R> {
+        let State::Running(running) = &mut self.slots.get_mut(seq.wrapping_sub(self.first) as usize)?.state else {
+            return None;
         };
-        self.waiting_keys -= 1;
-        self.buffered_bytes -= mget.entry_bytes();
-        mget.on_read(id.part as usize, result);
-        self.buffered_bytes += mget.entry_bytes();
-        true
-    }
-
-    /// Lets the first request fail as overloaded, if it is held or is a multi-get with unread keys.
-    pub(super) fn cancel_first(&mut self) {
-        match self.slots.front_mut().map(|slot| &mut slot.state) {
-            Some(state @ State::Held(_)) => {
-                *state = State::Ready(ReadyResponse::Outcome(Outcome::Failed(Failure::Busy)))
-            }
-            Some(State::MultiGet(mget)) if mget.has_unread() => {
-                self.buffered_bytes -= mget.entry_bytes();
-                mget.fail(Failure::Busy.into());
-                self.buffered_bytes += mget.entry_bytes();
-            }
-            _ => {}
-        }
+        self.buffered_bytes -= running.bytes();
+        self.waiting_keys -= running.waiting_keys();
+        let result = change(running);
+        self.buffered_bytes += running.bytes();
+        self.waiting_keys += running.waiting_keys();
+        Some(result)
     }
 
     pub(crate) fn front(&mut self) -> Option<&mut Slot> {
@@ -251,20 +218,20 @@ impl Pipeline {
     #[inline(always)] // Saves a copy of the slot.
     pub(crate) fn pop(&mut self) -> Option<Slot> {
         let state = &self.slots.front()?.state;
-        if state.is_read_until_removed() {
+        if let State::Running(running) = state {
             self.reads -= 1;
-            self.writes -= u32::from(state.is_exclusive());
+            self.writes -= u32::from(running.is_exclusive());
         }
         self.buffered_bytes -= state.bytes();
         self.first = self.first.wrapping_add(1);
         self.slots.pop_front()
     }
 
-    /// Returns true if no request may follow the last one yet, because that is held or has unread keys.
+    /// Returns true if no request may follow the last one yet.
     pub(crate) fn must_stay_last(&self) -> bool {
         self.slots.back().is_some_and(|slot| match &slot.state {
             State::Held(_) => true,
-            State::MultiGet(mget) => mget.has_unread(),
+            State::Running(running) => running.must_stay_last(),
             _ => false,
         })
     }
@@ -306,36 +273,19 @@ impl Pipeline {
         }
     }
 
-    /// Returns the tickets of the scans that must be ended when the connection closes.
-    pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &Running> {
         self.slots.iter().filter_map(|slot| match &slot.state {
-            State::Scan(scan) => Some(scan.ticket),
-            State::Past(read) => read.scan.as_ref().map(|scan| scan.ticket),
-            State::PrefixDeletion(deletion) => deletion.scan(),
+            State::Running(running) => Some(&**running),
             _ => None,
         })
-    }
-
-    /// Returns true if a request ends early when its client disconnects: a watch, or the deletion of a prefix.
-    pub(crate) fn ends_with_client(&self) -> bool {
-        let mut states = self.slots.iter().map(|slot| &slot.state);
-        states.any(|state| matches!(state, State::Watch(_) | State::PrefixDeletion(_)))
     }
 
     /// Returns true if a request for keys has started and will end by itself, so that a leaving node waits for it.
     pub(crate) fn delays_drain(&self) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            State::Admin(_) | State::Backup(_) | State::Held(_) | State::Ready(_) => false,
-            State::Watch(watch) => watch.is_long_poll(),
-            _ => true,
-        })
-    }
-
-    /// Returns the connection's watch. There is at most one.
-    pub(crate) fn watch(&self) -> Option<&WatchResponse> {
-        self.slots.iter().find_map(|slot| match &slot.state {
-            State::Watch(response) => Some(&**response),
-            _ => None,
+            State::Admin(_) | State::Held(_) | State::Ready(_) => false,
+            State::Running(running) => running.delays_drain(),
+            State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) => true,
         })
     }
 
@@ -368,7 +318,8 @@ mod tests {
     use crate::base::record;
     use crate::base::scan::Direction;
     use crate::base::version::Version;
-    use crate::node::api::endpoints::scan::ScanResponse;
+    use crate::node::api::operations::running::Operation;
+    use crate::node::api::operations::scan::ScanResponse;
     use crate::node::api::request::op::NodeOp;
     use crate::node::api::response::row_format::RowFormat;
     use crate::node::coordinator::batch::Content;
@@ -421,7 +372,7 @@ mod tests {
         let read = pipeline.next_seq();
         pipeline.push(slot(State::Read(None)));
         let scan = ScanResponse::new(9, RowFormat::Object, Direction::Forward);
-        pipeline.push(slot(State::Scan(scan)));
+        pipeline.push(slot(State::running(Operation::Scan(scan))));
         let key = Cow::Owned(b"k".to_vec());
         let write_options = Default::default();
         let delete = Op::write(key, Content::Deleted, write_options);

@@ -13,25 +13,21 @@
 //! ```
 //!
 //! While `Queued`, a GET is a `State::Held` that `Conn::advance` does not start. A multi-get keeps its own slot, and
-//! `Responder::drain` does not start its next wave.
+//! does not start its next wave.
 
 use std::time::Duration;
 
 use super::Conn;
 use super::context::{ConnAction, Context};
-use super::responder::Responder;
-use super::slot::{Slot, State};
 use crate::base::limits::STALL_DELAY_MAX;
-use crate::node::api::request::op::Op;
-use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::waiting_reads::HeldRead;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
-use crate::rt::net::Unread;
+use crate::rt::net::{Token, Unread};
 
 /// How the reads of a connection have been held since it last had no unread requests.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ReadHold {
+pub(in crate::node::api) struct ReadHold {
     stage: HoldStage,
     /// The sum of the waits. Every request that has arrived meanwhile may have waited that long.
     waited_ms: u16,
@@ -51,47 +47,32 @@ enum HoldStage {
 
 impl ReadHold {
     #[inline]
-    pub(super) fn is_queued(self) -> bool {
+    pub(in crate::node::api) fn is_queued(self) -> bool {
         self.stage == HoldStage::Queued
     }
 
-    pub(super) fn has_had_turn(self) -> bool {
+    pub(in crate::node::api) fn has_had_turn(self) -> bool {
         self.stage == HoldStage::Resumed
     }
-}
 
-impl Responder {
     /// Queues the connection for its turn if a read has failed for lack of room. Returns true if it has, and the caller
     /// must then keep the read for another attempt.
     #[cold]
-    pub(super) fn try_hold_read(&mut self, context: &mut Context<'_>, failure: Failure) -> bool {
-        if failure != Failure::Busy
-            || !context.coordinator.waiting_reads.is_full()
-            || self.read_hold.stage == HoldStage::TimedOut
+    pub(in crate::node::api) fn try_hold(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: Token,
+        failure: Failure,
+    ) -> bool {
+        if failure != Failure::Busy || !context.coordinator.waiting_reads.is_full() || self.stage == HoldStage::TimedOut
         {
             return false;
         }
         let deadline = context.now + context.core.replicas().timeout();
-        context.coordinator.waiting_reads.hold(HeldRead { connection: self.token, since: context.now, deadline });
+        context.coordinator.waiting_reads.hold(HeldRead { connection, since: context.now, deadline });
         context.encoder.counters.uncount(Metric::Reads);
-        self.read_hold.stage = HoldStage::Queued;
+        self.stage = HoldStage::Queued;
         true
-    }
-
-    /// Holds or refuses the read of one key that could not start.
-    #[cold]
-    pub(super) fn on_read_failure(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        op: &mut Op<'_>,
-        failure: Failure,
-    ) {
-        if self.try_hold_read(context, failure) {
-            self.pipeline.push(Slot { options, state: State::held(op) });
-        } else {
-            self.refuse(context, options, &failure.into());
-        }
     }
 }
 

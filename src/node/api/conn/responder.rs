@@ -13,7 +13,6 @@ use super::context::{ConnAction, Context};
 use super::output_hold::{HoldTimer, OutputHold};
 use super::pipeline::Pipeline;
 use super::read_hold::ReadHold;
-use super::ready_response::ReadyResponse;
 use super::shedding::Shedding;
 use super::slot::{Slot, State};
 use crate::base::limits::{
@@ -23,17 +22,22 @@ use crate::base::limits::{
 use crate::base::record::{Entry, OwnedEntry};
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
-use crate::node::api::endpoints::mget::MultiGetStep;
-use crate::node::api::endpoints::scan::StreamProgress;
+use crate::node::api::operations::call::{Call, Progress};
+use crate::node::api::operations::running::Running;
+use crate::node::api::operations::{self, get, write};
 use crate::node::api::prefix_rules::size_check::violated_limit;
 use crate::node::api::request::op::{DataOp, Op};
-use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::read::ReadOptions;
+use crate::node::core::admission::Denied;
 use crate::node::messages::address::RequestId;
 use crate::node::messages::outcome::Outcome;
+use crate::node::peer::membership::serving_state::NotServing;
+use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::failure::Failure;
 use crate::node::shared::send_buffer::SendBuffer;
-use crate::rt::net::Token;
+use crate::rt::net::{Token, Unread};
 
 /// The minimum assumed response size of a waiting read. Without it, one small value would let a burst of reads of large
 /// values through.
@@ -217,6 +221,89 @@ impl Responder {
         self.execute(context, options, op);
     }
 
+    /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
+    ///
+    /// An `Op` is large, so the read and the write of one key use it in place.
+    pub(super) fn execute(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
+        let request_id = RequestId { token: self.token, seq: self.pipeline.next_seq(), part: 0 };
+        let waiting = match *op {
+            Op::Data(_) if context.connectivity == Connectivity::Pending => Err(Failure::Closed.into()),
+            Op::Data(ref op) if context.is_leaving() => Err(leaving_error(op)),
+            Op::Data(ref op) if self.has_waited_in_stall && self.is_abandoned(context, op) => Err(ApiError::Abandoned),
+            Op::Data(DataOp::Get { ref key, level, after, ref mut tags }) => {
+                match context.core.admission().read_quorum(level) {
+                    Ok(needed) => {
+                        let is_first = self.pipeline.is_empty();
+                        let is_memory_only = self.shedding.is_memory_only() && is_first;
+                        let required = ReadOptions { needed, after, is_memory_only };
+                        return match get::start(context, options, request_id, is_first, key, required, tags) {
+                            Ok(None) => {}
+                            Ok(Some(state)) => self.push_read(context, request_id, Slot { options, state }),
+                            Err(failure) => self.on_read_failure(context, options, op, failure),
+                        };
+                    }
+                    Err(denied) => Err(denied.into()),
+                }
+            }
+            Op::Data(DataOp::Write(ref mut request)) => write::start(context, request_id, request),
+            _ => return self.execute_other(context, options, op.take()),
+        };
+        match waiting {
+            Ok(state) => self.pipeline.push(Slot { options, state }),
+            Err(error) => self.refuse(context, options, &error),
+        }
+    }
+
+    #[inline(never)]
+    fn execute_other(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: Op<'_>) {
+        let call = self.call(self.pipeline.next_seq(), options);
+        match operations::start(context, call, &mut self.read_hold, op) {
+            Ok(None) => {}
+            Ok(Some(state)) => self.pipeline.push(Slot { options, state }),
+            Err(error) => self.refuse(context, options, &error),
+        }
+    }
+
+    /// Describes request `seq` and the connection for its operation.
+    fn call(&self, seq: u32, options: ResponseOptions) -> Call {
+        let is_first = seq == self.pipeline.first_seq();
+        Call {
+            id: RequestId { token: self.token, seq, part: 0 },
+            options,
+            is_first,
+            is_memory_only: is_first && self.shedding.is_memory_only(),
+            has_client_closed: self.eof,
+            bytes_max: self.output_room(),
+        }
+    }
+
+    /// Returns the length that the out buffer may reach before further responses wait for the client to read.
+    fn output_room(&self) -> usize {
+        OUTPUT_BYTES_HIGH.saturating_sub(self.output.len())
+    }
+
+    /// True for a write whose client has closed the connection, and so has probably given up.
+    #[cold]
+    fn is_abandoned(&self, context: &mut Context<'_>, op: &DataOp<'_>) -> bool {
+        op.writes() && (self.eof || context.net.unread(self.token) == Unread::End)
+    }
+
+    /// Holds or refuses the read of one key that could not start.
+    #[cold]
+    fn on_read_failure(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        op: &mut Op<'_>,
+        failure: Failure,
+    ) {
+        if self.read_hold.try_hold(context, self.token, failure) {
+            self.pipeline.push(Slot { options, state: State::held(op) });
+        } else {
+            self.refuse(context, options, &failure.into());
+        }
+    }
+
     /// Refuses an operation that a size limit forbids. Returns true if it has.
     #[cold]
     fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &DataOp<'_>) -> bool {
@@ -234,7 +321,11 @@ impl Responder {
             self.conn_state = ConnState::Closing;
         }
         let encoder = context.encoder;
-        self.push_response(context, options, |out| encoder.error(out, options, error));
+        if let Some(state) =
+            operations::respond(context, self.pipeline.is_empty(), |out| encoder.error(out, options, error))
+        {
+            self.pipeline.push(Slot { options, state });
+        }
     }
 
     /// Responds with an error to a request that could not be read, and closes the connection, because further input
@@ -261,24 +352,6 @@ impl Responder {
         self.needs_continue = false;
     }
 
-    /// Appends a response that is known immediately. It goes to the out buffer, or into a slot if earlier requests are
-    /// still in progress.
-    pub(super) fn push_response(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        write: impl FnOnce(&mut ResponseBuffer),
-    ) {
-        if self.pipeline.is_empty() {
-            write(context.out);
-        } else {
-            let mut encoded = ResponseBuffer::new(context.spare_buffers.take());
-            write(&mut encoded);
-            let state = State::Ready(ReadyResponse::Encoded(encoded));
-            self.pipeline.push(Slot { options, state });
-        }
-    }
-
     /// Stops reading requests, and makes the last response carry `Connection: close`.
     pub(crate) fn close_after_responses(&mut self) {
         if self.is_open() {
@@ -288,18 +361,19 @@ impl Responder {
         }
     }
 
-    /// Holds the earlier responses back if the read that has just started travels to another core in a batch.
-    #[inline]
-    pub(super) fn hold_output_for(&mut self, context: &mut Context<'_>, read: RequestId) {
-        if context.core.shards.await_batch_of(read)
+    /// Gives a read its slot. The earlier responses are held back if it travels to another core in a batch.
+    #[inline(always)] // Saves a copy of the slot.
+    fn push_read(&mut self, context: &mut Context<'_>, read: RequestId, slot: Slot) {
+        let follows_others = !self.pipeline.is_empty() || !context.out.bytes.is_empty();
+        if follows_others
+            && !matches!(slot.state, State::Ready(_))
+            && context.core.shards.await_batch_of(read)
             && let Some(number) = self.output_hold.add_batch()
         {
-            context.hold_timers.push_back(HoldTimer {
-                at: context.now + OUTPUT_HOLD_MAX,
-                connection: self.token,
-                number,
-            });
+            let at = context.now + OUTPUT_HOLD_MAX;
+            context.hold_timers.push_back(HoldTimer { at, connection: self.token, number });
         }
+        self.pipeline.push(slot);
     }
 
     /// Moves the out buffer into the pipeline. Returns false if it should be sent instead, as a long one is.
@@ -333,54 +407,34 @@ impl Responder {
         if self.is_probed(context) || self.output_hold.is_active() && self.try_hold_output(context) {
             return ConnAction::Keep;
         }
+        let bytes_max = self.output_room();
         while let Some(slot) = self.pipeline.front() {
             let options = slot.options;
-            let bytes_max = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());
-            if slot.state.may_have_output() && context.out.bytes.len() >= bytes_max {
-                self.has_more = true;
-                return ConnAction::Keep;
-            }
-            let mut progress = StreamProgress::Done;
             let from = context.out.bytes.len();
-            match &mut slot.state {
-                State::Ready(response) => response.encode(context.encoder, context.out, options),
-                State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
-                State::Past(read) => progress = read.write_ready(context, options, bytes_max),
-                State::Transaction(transaction) => progress = transaction.write_ready(context, options),
-                State::Terraform(change) => progress = change.write_ready(context, options),
-                State::Shrinking(write) => progress = write.write_ready(context, options),
-                State::Backup(response) => {
-                    progress = response.write_ready(context, options);
-                    self.has_download |= response.is_download();
-                }
-                State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
-                State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
-                State::MultiGet(mget) => match mget.step() {
-                    MultiGetStep::Waiting => progress = StreamProgress::Waiting,
-                    MultiGetStep::Complete => mget.finish(context, options),
-                    MultiGetStep::NextWave if self.read_hold.is_queued() => return ConnAction::Keep,
-                    MultiGetStep::NextWave => {
-                        self.continue_mget(context);
-                        continue;
-                    }
-                },
+            let progress = match &slot.state {
                 State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) | State::Held(_) => {
                     return ConnAction::Keep;
                 }
-            }
-            context.trace_output(options.trace, from, progress == StreamProgress::Done);
-            if progress == StreamProgress::Done {
+                _ if from >= bytes_max => Progress::OutputFull,
+                State::Ready(response) => {
+                    response.encode(context.encoder, context.out, options);
+                    Progress::Done
+                }
+                State::Running(_) => self.advance_first(context, options),
+            };
+            context.trace_output(options.trace, from, progress == Progress::Done);
+            if progress == Progress::Done {
                 self.remove_first(context);
             }
             if self.shedding.has_first() && context.out.bytes.len() > from {
                 self.on_first_response(context, from);
             }
             match progress {
-                StreamProgress::Done if self.is_probed(context) => return ConnAction::Keep,
-                StreamProgress::Done => {}
-                StreamProgress::Aborted => return ConnAction::Close,
-                StreamProgress::Waiting | StreamProgress::OutputFull => {
-                    self.has_more = progress == StreamProgress::OutputFull;
+                Progress::Done if self.is_probed(context) => return ConnAction::Keep,
+                Progress::Done => {}
+                Progress::Aborted => return ConnAction::Close,
+                Progress::Waiting | Progress::OutputFull => {
+                    self.has_more = progress == Progress::OutputFull;
                     return ConnAction::Keep;
                 }
             }
@@ -388,14 +442,16 @@ impl Responder {
         ConnAction::Keep
     }
 
-    /// Starts the next wave of the multi-get that is the only request.
-    fn continue_mget(&mut self, context: &mut Context<'_>) {
-        let from = context.out.bytes.len();
-        if let Some(Slot { options, state: State::MultiGet(mget) }) = self.pipeline.pop() {
-            self.start_mget_wave(context, options, mget);
-            self.end_trace_if_answered(context, options.trace, from);
-            self.end_first_if_answered(context, from);
-        }
+    /// Advances the running operation that is the first request.
+    #[inline(never)]
+    fn advance_first(&mut self, context: &mut Context<'_>, options: ResponseOptions) -> Progress {
+        let call = self.call(self.pipeline.first_seq(), options);
+        let progress = self.pipeline.update(call.id.seq, |running| {
+            let progress = running.advance(context, call, &mut self.read_hold);
+            self.has_download |= running.is_download();
+            progress
+        });
+        progress.expect("the first request is running")
     }
 
     /// Removes the first request after its response has been written, and keeps its buffer for another.
@@ -446,7 +502,9 @@ impl Responder {
         let readable = match self.conn_state {
             ConnState::Open => !self.eof && has_memory && (watches_client || !self.is_blocked(context)),
             // Only a read reveals that the client has disconnected.
-            ConnState::Closing => !self.eof && (watches_client || self.pipeline.ends_with_client()),
+            ConnState::Closing => {
+                !self.eof && (watches_client || self.pipeline.running().any(Running::ends_with_client))
+            }
             ConnState::Lingering { .. } => true,
         };
         // Stalled requests that can now be parsed need a writability event too, because there may be no unsent output
@@ -492,4 +550,10 @@ impl Responder {
             ConnState::Open | ConnState::Closing => ConnAction::Keep,
         }
     }
+}
+
+/// Returns the error for a request that arrives while the node is being drained.
+#[cold]
+fn leaving_error(op: &DataOp<'_>) -> ApiError {
+    Denied::NotServing { why: NotServing::leaving(), write: op.writes() }.into()
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Conn;
 use super::context::Context;
+use super::ready_response::ReadyResponse;
 use super::responder::Responder;
 use super::slot::State;
 use crate::base::limits::{BULK_BYTES_MIN, GIVE_UP_WAIT_MIN};
@@ -19,6 +20,7 @@ use crate::node::api::overload::class::{Class, Demand, Size};
 use crate::node::api::overload::{Client, Ending, QueueId, Waiter};
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::encode::ResponseOptions;
+use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 use crate::node::shared::request_kind::RequestKind;
@@ -68,6 +70,12 @@ impl Shedding {
     #[inline]
     pub(super) fn has_first(&self) -> bool {
         !matches!(self.first, First::None)
+    }
+
+    /// True if the first request is beyond its limit, and so may be answered only from memory.
+    #[inline]
+    pub(super) fn is_memory_only(&self) -> bool {
+        matches!(self.first, First::BeyondLimit(_))
     }
 
     fn note_wait(&mut self, waited: Duration) {
@@ -141,12 +149,6 @@ impl Responder {
         self.refuse(context, options, &Failure::Busy.into());
     }
 
-    /// True if the read that is about to start is beyond its limit, and so may be answered only from memory.
-    #[inline]
-    pub(super) fn is_memory_only(&self) -> bool {
-        matches!(self.shedding.first, First::BeyondLimit(_)) && self.pipeline.is_empty()
-    }
-
     /// Calls [`Responder::on_first_response`] if the request that was just executed got no slot.
     #[inline]
     pub(super) fn end_first_if_answered(&mut self, context: &mut Context<'_>, from: usize) {
@@ -217,8 +219,7 @@ impl Responder {
         }
         let awaited_outcomes = self.pipeline.front().map_or(0, |slot| match &slot.state {
             State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) => 1,
-            State::MultiGet(mget) => mget.waiting(),
-            State::Transaction(transaction) => u16::from(transaction.outcome.is_none()),
+            State::Running(running) => running.awaited_outcomes(),
             _ => 0,
         });
         if awaited_outcomes > 0 {
@@ -249,20 +250,11 @@ impl Responder {
     /// Lets the first request fail instead of beginning further work. The writes behind it are refused as abandoned.
     fn cancel_first(&mut self, context: &mut Context<'_>) {
         self.has_waited_in_stall = true;
-        let Some(slot) = self.pipeline.front() else { return };
-        let scan = match &mut slot.state {
-            State::Scan(scan) => Some(scan.ticket),
-            State::Past(read) => read.scan.as_ref().map(|scan| scan.ticket),
-            State::Transaction(transaction) => return transaction.cancel(),
-            State::Terraform(change) => return change.transaction.cancel(),
-            State::Held(_) | State::MultiGet(_) => {
-                context.scan_queue.remove(self.token);
-                return self.pipeline.cancel_first();
-            }
-            _ => None,
-        };
-        if let Some(ticket) = scan {
-            context.coordinator.scans.cancel(context.core, ticket);
+        if let Some(state @ State::Held(_)) = self.pipeline.front().map(|slot| &mut slot.state) {
+            context.scan_queue.remove(self.token);
+            *state = State::Ready(ReadyResponse::Outcome(Outcome::Failed(Failure::Busy)));
+        } else {
+            self.pipeline.update(self.pipeline.first_seq(), |running| running.cancel(context));
         }
     }
 }

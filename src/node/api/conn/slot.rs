@@ -4,19 +4,10 @@ use super::ready_response::ReadyResponse;
 use crate::base::hash::KeyHash;
 use crate::base::time::Instant;
 use crate::node::api::auth::scope::Scope;
-use crate::node::api::endpoints::backup::BackupResponse;
-use crate::node::api::endpoints::mget::MultiGet;
-use crate::node::api::endpoints::past::PastRead;
-use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
-use crate::node::api::endpoints::scan::ScanResponse;
-use crate::node::api::endpoints::shrink::ShrinkingWrite;
-use crate::node::api::endpoints::tfstate::StateChange;
-use crate::node::api::endpoints::transaction::PendingTransaction;
-use crate::node::api::endpoints::watch::WatchResponse;
+use crate::node::api::operations::running::{Operation, Running};
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;
-use crate::node::messages::outcome::Outcome;
 
 /// One request in the pipeline. It is moved for every request that waits, so its large states are boxed.
 pub(crate) struct Slot {
@@ -54,29 +45,17 @@ pub(crate) enum State {
     /// A request that has not started: a read behind writes, a write behind reads, a read beyond `READS_WAITING_MAX`,
     /// or a request to a node that has not reached its peers yet. It is always the last slot.
     Held(Box<Op<'static>>),
-    /// A scan. It sends its response in pieces once it is the first slot.
-    Scan(ScanResponse),
-    /// A read of the past. It writes its response once it is the first slot.
-    Past(Box<PastRead>),
-    /// The deletion of a prefix. It runs once it is the first slot, and counts as both a read and a write.
-    PrefixDeletion(Box<PrefixDeletion>),
-    /// A transaction. It counts as both a read and a write until its slot is removed, so nothing else runs beside it.
-    Transaction(Box<PendingTransaction>),
-    /// A change of a Terraform state or its lock, which is a series of transactions.
-    Terraform(Box<StateChange>),
-    /// A write that must first read its key, because its prefix is beyond its size limit.
-    Shrinking(Box<ShrinkingWrite>),
-    /// A backup request. It sends its response in pieces once it is the first slot.
-    Backup(Box<BackupResponse>),
-    /// A watch or a long poll. It sends its response in pieces once it is the first slot.
-    Watch(Box<WatchResponse>),
-    /// A multi-get. While it has unread keys it is the last slot, because it is pushed again for each wave of reads.
-    MultiGet(Box<MultiGet>),
+    /// An operation of several steps. It writes its own response once it is the first slot.
+    Running(Box<Running>),
     /// A finished request whose response waits for the slots in front of it.
     Ready(ReadyResponse),
 }
 
 impl State {
+    pub(in crate::node::api) fn running(operation: Operation) -> State {
+        State::Running(Box::new(Running::new(operation)))
+    }
+
     pub(super) fn held(op: &mut Op<'_>) -> State {
         State::Held(Box::new(op.take().into_owned()))
     }
@@ -86,48 +65,8 @@ impl State {
     pub(super) fn bytes(&self) -> usize {
         match self {
             State::Ready(response) => response.memory_bytes(),
-            State::MultiGet(mget) => mget.memory_bytes(),
-            State::Transaction(transaction) => transaction.outcome.as_ref().map_or(0, Outcome::value_bytes),
-            State::Write(..)
-            | State::Read(_)
-            | State::ReadWithTagLists(_)
-            | State::Admin(_)
-            | State::Held(_)
-            | State::Scan(_)
-            | State::Past(_)
-            | State::PrefixDeletion(_)
-            | State::Backup(_)
-            | State::Watch(_)
-            | State::Terraform(_)
-            | State::Shrinking(_) => 0,
+            State::Running(running) => running.bytes(),
+            State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) | State::Held(_) => 0,
         }
-    }
-
-    /// Returns true if the request has its response, or writes it on its own once it is the first slot.
-    pub(super) fn may_have_output(&self) -> bool {
-        matches!(
-            self,
-            State::Ready(_)
-                | State::Scan(_)
-                | State::Past(_)
-                | State::PrefixDeletion(_)
-                | State::MultiGet(_)
-                | State::Backup(_)
-                | State::Watch(_)
-                | State::Transaction(_)
-                | State::Terraform(_)
-                | State::Shrinking(_)
-        )
-    }
-
-    /// Returns true if the request counts as an unanswered read until its slot is removed.
-    pub(super) fn is_read_until_removed(&self) -> bool {
-        matches!(self, State::Scan(_) | State::Past(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_))
-            || self.is_exclusive()
-    }
-
-    /// Returns true if the request counts as both a read and a write until its slot is removed.
-    pub(super) fn is_exclusive(&self) -> bool {
-        matches!(self, State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_) | State::Shrinking(_))
     }
 }

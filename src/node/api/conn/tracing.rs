@@ -112,7 +112,7 @@ impl Responder {
     /// Ends the trace of the request that was just executed if it got no slot. Its response is then in the out buffer,
     /// at `from`.
     #[inline]
-    pub(super) fn end_trace_if_answered(&self, context: &mut Context<'_>, trace: Option<TraceId>, from: usize) {
+    fn end_trace_if_answered(&self, context: &mut Context<'_>, trace: Option<TraceId>, from: usize) {
         if self.pipeline.is_empty() {
             context.trace_output(trace, from, true);
         }

@@ -9,8 +9,8 @@ use crate::base::limits::{KEY_BYTES_MAX, PREFIX_DELETE_KEYS_DEFAULT};
 use crate::http::server::request::Request;
 use crate::http::{fields, query};
 use crate::node::api::auth::tokens::tenant_of;
-use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
+use crate::node::api::response::scan_cursor;
 
 /// Decodes a request with any of the parameters `prefix`, `limit`, `cursor`, `start` and `end`. Whatever would narrow
 /// the deletion and cannot be honoured is refused, because more keys would be deleted than the client meant.

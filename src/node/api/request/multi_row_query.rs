@@ -15,9 +15,9 @@ use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
 use crate::http::server::request::{Accept, Request};
 use crate::node::api::auth::tokens::tenant_of;
-use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
+use crate::node::api::response::scan_cursor;
 use crate::node::coordinator::scan::merge::listing::Delimiter;
 
 /// Decodes a request to `/scan`. `start` and `end` are both inclusive, and the range is intersected with `prefix`.

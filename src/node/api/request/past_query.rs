@@ -12,8 +12,8 @@ use crate::base::limits::HISTORY_PAGE_ENTRIES_MAX;
 use crate::base::version::Version;
 use crate::http::server::request::Request;
 use crate::node::api::auth::tokens::tenant_of;
-use crate::node::api::endpoints::scan_cursor::{self, BAD_CURSOR};
 use crate::node::api::response::error::ApiError;
+use crate::node::api::response::scan_cursor::{self, BAD_CURSOR};
 
 /// Turns a read into one of the past, if it has a time.
 pub(super) fn read_at<'a>(request: &Request<'_>, read: DataOp<'a>, time: Option<ReadTime>) -> Op<'a> {

@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use super::buffer::ResponseBuffer;
 use super::error::{ApiError, Problem};
-use super::json;
 use super::row_format::put_rejected_items;
+use super::{json, metrics};
 use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
@@ -15,7 +15,6 @@ use crate::http::server::request::{Method, Request};
 use crate::http::server::response::{ContentType, Frame, Stream, put_fields};
 use crate::http::server::status::Status;
 use crate::node::api::auth::access_policy;
-use crate::node::api::endpoints::metrics;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::prefix_rules::{PrefixRules, RuleId};
 use crate::node::api::request::{etags, routes};

@@ -224,7 +224,7 @@ pub(super) fn put_rejected_items(out: &mut Vec<u8>, declined: &Declined) {
 }
 
 /// Appends the key of a transaction's item, and what was found or written there.
-pub(super) fn put_item_fields(out: &mut Vec<u8>, key: &[u8], result: &ItemResult) {
+pub(crate) fn put_item_fields(out: &mut Vec<u8>, key: &[u8], result: &ItemResult) {
     out.extend_from_slice(b"\"key\":");
     json::put_line_text(out, key);
     if let Some(value) = &result.value {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scan::StreamProgress;
+use super::call::{Call, Progress};
 use super::transaction::PendingTransaction;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::Effect;
@@ -21,7 +21,6 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{StateAction, StateLock, StateRequest, TransactionItem, TransactionRequest};
 use crate::node::api::request::tfstate::Holder;
 use crate::node::api::request::write_options::WriteOptions;
-use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
 use crate::node::messages::address::RequestId;
@@ -37,7 +36,6 @@ const HOLDER_BYTES_SHOWN: usize = 256;
 /// A change of a state or its lock that is in progress.
 pub(crate) struct StateChange {
     request: StateRequest,
-    request_id: RequestId,
     attempts: u32,
     /// The read of the locks, or the write that depends on them.
     pub transaction: PendingTransaction,
@@ -54,40 +52,27 @@ enum Decision<'a> {
 }
 
 impl StateChange {
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
         request: StateRequest,
     ) -> Result<StateChange, ApiError> {
         let transaction = start(context, request_id, request.tenant, reads(&request))?;
-        Ok(StateChange { request, request_id, attempts: 1, transaction })
+        Ok(StateChange { request, attempts: 1, transaction })
     }
 
-    /// Starts the next transaction or writes the response, if the current transaction has ended.
-    pub(in crate::node::api) fn write_ready(
+    /// Starts the next transaction or writes the response, after the current transaction has ended.
+    pub(super) fn advance(
         &mut self,
         context: &mut Context<'_>,
-        options: ResponseOptions,
-    ) -> StreamProgress {
-        let Some(outcome) = self.transaction.outcome.take() else {
-            return StreamProgress::Waiting;
-        };
-        self.advance(context, options, outcome).unwrap_or_else(|error| {
-            context.encoder.error(context.out, options, &error);
-            StreamProgress::Done
-        })
-    }
-
-    fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
+        call: Call,
         outcome: Outcome,
-    ) -> Result<StreamProgress, ApiError> {
+    ) -> Result<Progress, ApiError> {
+        let options = call.options;
         let encoder = context.encoder;
         let mut answer = |outcome| {
             encoder.encode_outcome(context.out, options, &outcome);
-            Ok(StreamProgress::Done)
+            Ok(Progress::Done)
         };
         let items = match outcome {
             Outcome::Transaction(Ok(_)) if self.transaction.writes_since.is_some() => {
@@ -106,7 +91,7 @@ impl StateChange {
                         encoder.counters.count(Metric::BadRequests);
                         let kind = ContentType::Json;
                         encoder.answer(context.out, options.frame, Status::Locked, kind, &[], holder);
-                        return Ok(StreamProgress::Done);
+                        return Ok(Progress::Done);
                     }
                 }
             }
@@ -117,8 +102,8 @@ impl StateChange {
             Outcome::Transaction(Err(_)) => return answer(Outcome::Failed(Failure::Contended)),
             failed => return answer(failed),
         };
-        self.transaction = start(context, self.request_id, self.request.tenant, items)?;
-        Ok(StreamProgress::Waiting)
+        self.transaction = start(context, call.id, self.request.tenant, items)?;
+        Ok(Progress::Waiting)
     }
 }
 

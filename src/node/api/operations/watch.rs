@@ -4,7 +4,7 @@
 //! replica has an older version than the client, either the replica is stale or the data was restored from a backup. A
 //! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
 
-use super::scan::StreamProgress;
+use super::call::{Call, Progress};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::UNACKNOWLEDGED_TIMEOUT;
 use crate::base::record::OwnedEntry;
@@ -30,7 +30,6 @@ pub(crate) struct WatchResponse {
     /// The id of the watch among those of the core.
     id: u64,
     request: WatchRequest,
-    request_id: RequestId,
     /// Set once the response head has been written.
     stream: Option<Stream>,
     /// The deadline of a long poll.
@@ -41,8 +40,6 @@ pub(crate) struct WatchResponse {
     missing: Option<Version>,
     /// For a long poll: the read that is in progress.
     reading: Option<Read>,
-    /// For a long poll: the outcome of that read, once it has arrived.
-    pub outcome: Option<Outcome>,
 }
 
 /// A read that a long poll performs.
@@ -58,7 +55,7 @@ enum Read {
 }
 
 impl WatchResponse {
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
         mut request: WatchRequest,
@@ -83,37 +80,29 @@ impl WatchResponse {
         Ok(WatchResponse {
             id: id.ok_or(ApiError::TooManyWatches)?,
             request,
-            request_id,
             stream: None,
             deadline,
             has_key_state: false,
             missing: None,
             reading: None,
-            outcome: None,
         })
     }
 
-    /// Like [`ScanResponse::write_ready`](super::scan::ScanResponse::write_ready), for a watch. `client_closed` is true
-    /// if the client has closed its sending side.
-    pub(in crate::node::api) fn write_ready(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        bytes_max: usize,
-        client_closed: bool,
-    ) -> StreamProgress {
+    /// Appends what is ready of the response. `outcome` is that of a long poll's read.
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Option<Outcome>) -> Progress {
+        let options = call.options;
         let progress = match (self.authorize(context), self.request.mode) {
             (Err(error), _) => Err(error),
-            (_, WatchMode::LongPoll(poll)) => self.poll(context, options, poll, client_closed),
+            (_, WatchMode::LongPoll(poll)) => self.poll(context, call, poll, outcome),
             _ if context.stopping => Err(Failure::Closed.into()),
-            _ if client_closed || options.frame.head_only => {
+            _ if call.has_client_closed || options.frame.head_only => {
                 self.ensure_started(context, options).end(&mut context.out.bytes);
-                Ok(StreamProgress::Done)
+                Ok(Progress::Done)
             }
-            _ => self.write_events(context, options, bytes_max),
+            _ => self.write_events(context, call),
         };
         let progress = progress.unwrap_or_else(|error| self.refuse(context, options, &error));
-        if progress == StreamProgress::Done {
+        if progress == Progress::Done {
             self.end(context);
         }
         progress
@@ -129,7 +118,7 @@ impl WatchResponse {
     }
 
     /// Removes the watch from the core, if it still exists.
-    pub(in crate::node::api) fn end(&self, context: &mut Context<'_>) {
+    pub(super) fn end(&self, context: &mut Context<'_>) {
         context.watches.end(context.core, self.id);
     }
 
@@ -151,11 +140,11 @@ impl WatchResponse {
 
     /// Ends the watch with an error, which is sent inside the stream if that has begun or consists of server-sent
     /// events.
-    fn refuse(&mut self, context: &mut Context<'_>, options: ResponseOptions, error: &ApiError) -> StreamProgress {
+    fn refuse(&mut self, context: &mut Context<'_>, options: ResponseOptions, error: &ApiError) -> Progress {
         // An `EventSource` never reconnects after a status other than 200.
         if self.stream.is_none() && !self.is_sse() {
             context.encoder.error(context.out, options, error);
-            return StreamProgress::Done;
+            return Progress::Done;
         }
         let problem = error.problem();
         let mut text = Vec::new();
@@ -164,24 +153,19 @@ impl WatchResponse {
         let stream = self.ensure_started(context, options);
         stream.piece(&mut context.out.bytes, &text);
         stream.end(&mut context.out.bytes);
-        StreamProgress::Done
+        Progress::Done
     }
 
     /// Writes the pending events of the watch to the out buffer, until it holds `bytes_max` bytes.
-    fn write_events(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        bytes_max: usize,
-    ) -> Result<StreamProgress, ApiError> {
-        while context.out.bytes.len() < bytes_max {
+    fn write_events(&mut self, context: &mut Context<'_>, call: Call) -> Result<Progress, ApiError> {
+        while context.out.bytes.len() < call.bytes_max {
             let event = self.next_event(context);
             if matches!(event, Some(WatchEvent::Next(_) | WatchEvent::Waiting(..))) {
                 // Heartbeats never fill the socket's buffer, and the kernel would resend them for a quarter of an hour.
-                context.net.end_if_unacknowledged(self.request_id.token, UNACKNOWLEDGED_TIMEOUT);
+                context.net.end_if_unacknowledged(call.id.token, UNACKNOWLEDGED_TIMEOUT);
             }
             let text = match event {
-                None => return Ok(StreamProgress::Waiting),
+                None => return Ok(Progress::Waiting),
                 Some(WatchEvent::Failed(failure)) => {
                     return Err(failure_to_error(context, failure));
                 }
@@ -210,9 +194,9 @@ impl WatchResponse {
                     text
                 }
             };
-            self.ensure_started(context, options).piece(&mut context.out.bytes, &text);
+            self.ensure_started(context, call.options).piece(&mut context.out.bytes, &text);
         }
-        Ok(StreamProgress::OutputFull)
+        Ok(Progress::OutputFull)
     }
 
     /// Returns a line with the JSON members `fields` and the resume token `next`.
@@ -235,7 +219,7 @@ impl WatchResponse {
         out.push(b'\n');
     }
 
-    pub(in crate::node::api) fn is_long_poll(&self) -> bool {
+    pub(super) fn is_long_poll(&self) -> bool {
         matches!(self.request.mode, WatchMode::LongPoll(_))
     }
 
@@ -243,26 +227,27 @@ impl WatchResponse {
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-        options: ResponseOptions,
+        call: Call,
         poll: LongPoll,
-        client_closed: bool,
-    ) -> Result<StreamProgress, ApiError> {
+        mut outcome: Option<Outcome>,
+    ) -> Result<Progress, ApiError> {
         let encoder = context.encoder;
-        let known = options.if_none_match;
-        let is_over = client_closed || context.stopping || context.is_leaving() || self.deadline <= Some(context.now);
+        let known = call.options.if_none_match;
+        let is_over =
+            call.has_client_closed || context.stopping || context.is_leaving() || self.deadline <= Some(context.now);
         loop {
-            self.reading = match (self.reading, self.outcome.take()) {
-                (Some(_), None) => return Ok(StreamProgress::Waiting),
+            self.reading = match (self.reading, outcome.take()) {
+                (Some(_), None) => return Ok(Progress::Waiting),
                 (Some(read), Some(outcome)) if ends_poll(read, &outcome, known, encoder.now_ms) => {
-                    encoder.encode_outcome(context.out, options, &outcome);
-                    return Ok(StreamProgress::Done);
+                    encoder.encode_outcome(context.out, call.options, &outcome);
+                    return Ok(Progress::Done);
                 }
                 _ if is_over => Some(Read::Final(Version::ZERO)),
                 (Some(Read::Search(_)), Some(Outcome::Failed(Failure::Stale))) => Some(Read::Quorum),
                 _ => self.next_read(context, known)?,
             };
             let Some(read) = self.reading else {
-                return Ok(StreamProgress::Waiting);
+                return Ok(Progress::Waiting);
             };
             if matches!(read, Read::Final(_)) {
                 self.end(context);
@@ -283,8 +268,8 @@ impl WatchResponse {
             let required = ReadOptions { after, ..ReadOptions::any_version(needed) };
             let found = context
                 .coordinator
-                .get(context.core, key, required, self.request_id, |entry| entry.map(|entry| entry.to_owned()));
-            self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
+                .get(context.core, key, required, call.id, |entry| entry.map(|entry| entry.to_owned()));
+            outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
         }
     }
 

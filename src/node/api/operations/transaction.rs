@@ -1,16 +1,18 @@
 //! `POST /txn`: admits a transaction, passes it to the coordinator, and answers it.
 
-use super::scan::StreamProgress;
+use super::call::{Call, Progress};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::{Item, ItemWrite};
 use crate::base::time::Instant;
+use crate::http::server::response::ContentType;
+use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::op::{TransactionItem, TransactionRequest};
 use crate::node::api::request::write_options::check_expiry;
-use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::api::response::row_format::put_item_fields;
 use crate::node::messages::address::RequestId;
 use crate::node::messages::mesh;
 use crate::node::messages::outcome::Outcome;
@@ -18,18 +20,17 @@ use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 use crate::rt::stop::Stop;
 
-/// What a connection keeps of a transaction in progress.
+/// A transaction in progress.
 pub(crate) struct PendingTransaction {
     /// The keys of the items, which the response repeats.
     keys: Vec<Box<str>>,
     /// The start time, or `None` if the transaction only reads.
     pub writes_since: Option<Instant>,
-    pub outcome: Option<Outcome>,
     cancellation: Stop,
 }
 
 impl PendingTransaction {
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
         request: TransactionRequest<'_>,
@@ -58,28 +59,30 @@ impl PendingTransaction {
         };
         context.coordinator.start_transaction(context.core, request_id, request.tenant, transaction);
         let writes_since = writes.then_some(context.now);
-        Ok(PendingTransaction { keys, writes_since, outcome: None, cancellation })
+        Ok(PendingTransaction { keys, writes_since, cancellation })
     }
 
     /// Lets the transaction fail instead of making a further attempt.
-    pub(in crate::node::api) fn cancel(&self) {
+    pub(super) fn cancel(&self) {
         self.cancellation.raise();
     }
 
-    /// Writes the response if the outcome has arrived.
-    pub(in crate::node::api) fn write_ready(
-        &self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-    ) -> StreamProgress {
-        let encoder = context.encoder;
-        let out = &mut *context.out;
-        match &self.outcome {
-            None => return StreamProgress::Waiting,
-            Some(Outcome::Transaction(Ok(results))) => encoder.transaction(out, options, &self.keys, results),
-            Some(outcome) => encoder.encode_outcome(out, options, outcome),
+    /// Writes the response.
+    pub(super) fn finish(&self, context: &mut Context<'_>, call: Call, outcome: &Outcome) -> Progress {
+        let Outcome::Transaction(Ok(results)) = outcome else {
+            context.encoder.encode_outcome(context.out, call.options, outcome);
+            return Progress::Done;
+        };
+        let mut body = b"{\"items\":".to_vec();
+        for (at, (key, result)) in self.keys.iter().zip(results).enumerate() {
+            body.push(if at == 0 { b'[' } else { b',' });
+            body.push(b'{');
+            put_item_fields(&mut body, key.as_bytes(), result);
+            body.push(b'}');
         }
-        StreamProgress::Done
+        body.extend_from_slice(b"]}\n");
+        context.encoder.answer(context.out, call.options.frame, Status::Ok, ContentType::Json, &[], &body);
+        Progress::Done
     }
 }
 

@@ -3,14 +3,13 @@
 //!
 //! The value is read first. It cannot change unnoticed before the write, whose condition names its version.
 
-use super::scan::StreamProgress;
+use super::call::{Call, Progress};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, Proposal};
 use crate::base::consistency::ConsistencyLevel;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::etags::NO_VERSION;
-use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::messages::address::{CoordinatorTicket, RequestId};
@@ -21,17 +20,16 @@ use crate::node::shared::failure::Failure;
 use crate::node::shared::prefix_usage::PrefixUsage;
 
 pub(crate) struct ShrinkingWrite {
-    request_id: RequestId,
     limit: PrefixUsage,
     /// The write, until it has been started.
     unsent: Option<CasRequest>,
-    /// The outcome of the read, and later that of the write.
-    pub outcome: Option<Outcome>,
+    /// The outcome of the read, if that was known at once.
+    read: Option<Outcome>,
 }
 
 impl ShrinkingWrite {
     #[cold]
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
         key: &[u8],
@@ -42,38 +40,38 @@ impl ShrinkingWrite {
         let found = context.coordinator.get(context.core, key, ReadOptions::any_version(needed), request_id, |entry| {
             Outcome::Found(entry.map(|entry| entry.to_owned()))
         });
-        let outcome = found.map(|found| found.unwrap_or_else(Outcome::Failed));
-        Ok(ShrinkingWrite { request_id, limit, unsent: Some(CasRequest::new(key.into(), proposal)), outcome })
+        let read = found.map(|found| found.unwrap_or_else(Outcome::Failed));
+        Ok(ShrinkingWrite { limit, unsent: Some(CasRequest::new(key.into(), proposal)), read })
     }
 
     /// Starts the write or writes the response, if the current step has ended.
     #[cold]
-    pub(in crate::node::api) fn write_ready(
+    pub(super) fn advance(
         &mut self,
         context: &mut Context<'_>,
-        options: ResponseOptions,
-    ) -> StreamProgress {
-        let Some(outcome) = self.outcome.take() else {
-            return StreamProgress::Waiting;
+        call: Call,
+        outcome: Option<Outcome>,
+    ) -> Result<Progress, ApiError> {
+        let Some(outcome) = outcome.or(self.read.take()) else {
+            return Ok(Progress::Waiting);
         };
         let Some(request) = self.unsent.take() else {
-            context.encoder.encode_outcome(context.out, options, &outcome);
-            return StreamProgress::Done;
+            context.encoder.encode_outcome(context.out, call.options, &outcome);
+            return Ok(Progress::Done);
         };
         if let Outcome::Failed(failure) = outcome {
             // Only the read has failed, so the client must not be told that its write may have had an effect.
             let failure = if failure.may_have_applied() { Failure::Busy } else { failure };
-            context.encoder.encode_outcome(context.out, options, &Outcome::Failed(failure));
-            return StreamProgress::Done;
+            context.encoder.encode_outcome(context.out, call.options, &Outcome::Failed(failure));
+            return Ok(Progress::Done);
         }
         let Some(request) = admit(request, &outcome, context.encoder.now_ms) else {
-            context.encoder.error(context.out, options, &ApiError::QuotaExceeded(Box::new(self.limit.clone())));
-            return StreamProgress::Done;
+            return Err(ApiError::QuotaExceeded(Box::new(self.limit.clone())));
         };
         context.encoder.counters.count(Metric::Writes);
-        let client = CoordinatorTicket::WritingClient { request_id: self.request_id, written: WriteKind::Put }.into();
+        let client = CoordinatorTicket::WritingClient { request_id: call.id, written: WriteKind::Put }.into();
         context.coordinator.start_cas_any_of(context.core, client, request, Vec::new());
-        StreamProgress::Waiting
+        Ok(Progress::Waiting)
     }
 }
 

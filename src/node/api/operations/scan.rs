@@ -5,19 +5,21 @@
 
 use std::borrow::Cow;
 
-use super::scan_cursor;
+use super::call::{Call, Progress};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::scan::Direction;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
-use crate::http::server::response::{ContentType, Stream};
+use crate::http::server::response::{ContentType, Frame, Stream};
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::buffer::ResponseBuffer;
-use crate::node::api::response::encode::{Encoder, ResponseOptions};
+use crate::node::api::response::encode::Encoder;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
+use crate::node::api::response::scan_cursor;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
@@ -42,21 +44,8 @@ pub(crate) struct ScanResponse {
     started_at: Option<Instant>,
 }
 
-/// The state of a streamed response after a call such as [`ScanResponse::write_ready`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node::api) enum StreamProgress {
-    /// More data is on its way. The connection is woken when it arrives.
-    Waiting,
-    /// The output limit is reached. Call again after the client has read.
-    OutputFull,
-    /// The response is complete.
-    Done,
-    /// A part of the response has been sent and the rest has failed, so the connection must be closed.
-    Aborted,
-}
-
 /// Returns the query for the parameters of a request to `/scan`.
-pub(in crate::node::api) fn scan_query(
+pub(super) fn scan_query(
     bounds: [Option<Cow<'_, [u8]>>; 2],
     rows_max: Option<u64>,
     format: RowFormat,
@@ -80,8 +69,23 @@ impl ScanResponse {
         ScanResponse { ticket, format, stream: None, direction, at: None, started_at: None }
     }
 
+    /// Starts a scan of the present.
+    pub(super) fn of_present(
+        context: &mut Context<'_>,
+        client: (Token, Tenant),
+        query: (ScanQuery, RowFormat),
+        level: ConsistencyLevel,
+    ) -> Result<ScanResponse, ApiError> {
+        let needed = context.core.admission().read_quorum(level)?;
+        // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
+        let waits_for_intents =
+            needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
+        let isolation = Isolation::of_present(waits_for_intents);
+        Ok(ScanResponse::start(context, client, query, Readers::fewest(needed), isolation)?)
+    }
+
     /// Starts the scan of a connection.
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         (connection, tenant): (Token, Tenant),
         (query, format): (ScanQuery, RowFormat),
@@ -95,14 +99,9 @@ impl ScanResponse {
         Ok(ScanResponse { at: isolation.at(), started_at, ..ScanResponse::new(ticket, format, direction) })
     }
 
-    /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
-    /// must be called only for the first request in a connection's pipeline.
-    pub(in crate::node::api) fn write_ready(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        bytes_max: usize,
-    ) -> StreamProgress {
+    /// Appends the part of the response that is ready to the out buffer, until the buffer is full.
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call) -> Progress {
+        let frame = call.options.frame;
         let out = &mut *context.out;
         let encoder = context.encoder;
         let progress = loop {
@@ -110,20 +109,19 @@ impl ScanResponse {
             if matches!(chunk, ScanChunk::Part(_) | ScanChunk::Last { .. })
                 && let Some(started_at) = self.started_at.take()
             {
-                context.encoder.counters.add_read(ReadKind::Scan, context.core.now().since(started_at));
+                encoder.counters.add_read(ReadKind::Scan, context.core.now().since(started_at));
             }
             match chunk {
-                ScanChunk::Waiting => return StreamProgress::Waiting,
+                ScanChunk::Waiting => return Progress::Waiting,
                 ScanChunk::Part(rows) => {
-                    let stream = *self
-                        .stream
-                        .get_or_insert_with(|| encoder.begin_stream(out, options.frame, self.format.kind(), &[]));
-                    if options.frame.head_only {
-                        break StreamProgress::Done;
+                    let stream =
+                        *self.stream.get_or_insert_with(|| encoder.begin_stream(out, frame, self.format.kind(), &[]));
+                    if frame.head_only {
+                        break Progress::Done;
                     }
                     stream.piece(&mut out.bytes, rows);
-                    if out.bytes.len() >= bytes_max {
-                        return StreamProgress::OutputFull;
+                    if out.bytes.len() >= call.bytes_max {
+                        return Progress::OutputFull;
                     }
                 }
                 ScanChunk::Last { rows, next } => {
@@ -136,21 +134,21 @@ impl ScanResponse {
                             let next = next.map(|key| {
                                 (key, scan_cursor::encode(key, self.direction == Direction::Reverse, self.at))
                             });
-                            put_unchunked(encoder, out, (options, self.format.kind()), rows, next);
+                            put_unchunked(encoder, out, frame, self.format.kind(), rows, next);
                         }
                     }
-                    break StreamProgress::Done;
+                    break Progress::Done;
                 }
                 ScanChunk::Failed(failure) if self.stream.is_some() => {
                     let error = failure.into();
-                    context.encoder.report_failure(&error, &error.problem());
-                    context.encoder.counters.count(Metric::ReadsFailed);
-                    break StreamProgress::Aborted;
+                    encoder.report_failure(&error, &error.problem());
+                    encoder.counters.count(Metric::ReadsFailed);
+                    break Progress::Aborted;
                 }
                 ScanChunk::Failed(failure) => {
                     let key = context.coordinator.scans.locked_key(self.ticket).unwrap_or_default();
-                    context.encoder.error(out, options, &ApiError::from(PastFailure::of_key(failure, key)));
-                    break StreamProgress::Done;
+                    encoder.error(out, call.options, &ApiError::from(PastFailure::of_key(failure, key)));
+                    break Progress::Done;
                 }
             }
         };
@@ -163,15 +161,16 @@ impl ScanResponse {
 pub(super) fn put_unchunked(
     encoder: &Encoder,
     out: &mut ResponseBuffer,
-    (options, kind): (ResponseOptions, ContentType),
+    frame: Frame,
+    kind: ContentType,
     body: &[u8],
     next: Option<(&[u8], String)>,
 ) {
     let Some((key, cursor)) = next else {
-        return encoder.answer(out, options.frame, Status::Ok, kind, &[], body);
+        return encoder.answer(out, frame, Status::Ok, kind, &[], body);
     };
     let mut encoded = String::new();
     put_query_value(&mut encoded, key);
     let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
-    encoder.answer(out, options.frame, Status::Ok, kind, &extra, body);
+    encoder.answer(out, frame, Status::Ok, kind, &extra, body);
 }

@@ -27,7 +27,7 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
 }
 
 /// The cursor of a scan whose next page begins at `key`, inclusive.
-pub(super) fn encode(key: &[u8], reverse: bool, at: Option<Version>) -> String {
+pub(in crate::node::api) fn encode(key: &[u8], reverse: bool, at: Option<Version>) -> String {
     let mut bytes = vec![if reverse { REVERSE } else { FORWARD }];
     if let Some(at) = at {
         bytes[0] |= HAS_TIME;

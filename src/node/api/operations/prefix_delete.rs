@@ -10,7 +10,8 @@
 
 use std::borrow::Cow;
 
-use super::scan::{StreamProgress, put_unchunked};
+use super::call::{Call, Progress};
+use super::scan::put_unchunked;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_TIME_MAX};
 use crate::base::scan::{Direction, Projection};
@@ -20,14 +21,13 @@ use crate::cluster::quorum::Required;
 use crate::http::server::response::ContentType;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::PrefixDeleteRequest;
-use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
+use crate::node::api::response::scan_cursor;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::{RowWriter, ScanQuery};
 use crate::node::core::admission::{Admission, Denied};
-use crate::node::messages::address::RequestId;
 use crate::node::messages::outcome::Outcome;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
@@ -46,7 +46,6 @@ const KEY_WRITER: RowWriter = RowWriter {
 /// The state of the deletion of a prefix.
 pub(crate) struct PrefixDeletion {
     request: PrefixDeleteRequest,
-    request_id: RequestId,
     /// The time from which no further round begins.
     deadline: Instant,
     step: Step,
@@ -56,8 +55,6 @@ pub(crate) struct PrefixDeletion {
     is_at_limit: bool,
     /// The number of keys whose deletion is durable.
     deleted: u64,
-    /// The outcome of the round's batch, once it has arrived.
-    pub outcome: Option<Outcome>,
 }
 
 /// What the current round waits for.
@@ -72,87 +69,91 @@ enum Step {
 }
 
 impl PrefixDeletion {
-    /// Validates the request. The first round begins with [`PrefixDeletion::write_ready`].
-    pub(in crate::node::api) fn start(
-        context: &Context<'_>,
-        request_id: RequestId,
-        mut request: PrefixDeleteRequest,
-    ) -> Result<PrefixDeletion, ApiError> {
+    /// Validates the request. The first round begins with [`PrefixDeletion::advance`].
+    pub(super) fn start(context: &Context<'_>, mut request: PrefixDeleteRequest) -> Result<PrefixDeletion, ApiError> {
         write_quorum(context.core.admission(), request.level)?;
         context.encoder.counters.count(Metric::Deletes);
         Ok(PrefixDeletion {
             next: Some(std::mem::take(&mut request.from)),
             request,
-            request_id,
             deadline: context.now + PREFIX_DELETE_TIME_MAX,
             step: Step::Idle { is_first: true },
             is_at_limit: false,
             deleted: 0,
-            outcome: None,
         })
     }
 
     /// The ticket of the scan that must be ended if the connection closes.
-    pub(in crate::node::api) fn scan(&self) -> Option<u64> {
+    pub(super) fn scan_ticket(&self) -> Option<u64> {
         match self.step {
             Step::Listing(ticket) => Some(ticket),
             Step::Idle { .. } | Step::Deleting(_) => None,
         }
     }
 
-    /// Runs the rounds as far as possible, and writes the response after the last. It must be called only for the first
-    /// request in a connection's pipeline. `OutputFull` asks for another call as bulk work.
-    pub(in crate::node::api) fn write_ready(
+    /// Runs the rounds as far as possible, and writes the response after the last. `outcome` is that of the round's
+    /// batch. `OutputFull` asks for another call as bulk work.
+    pub(super) fn advance(
         &mut self,
         context: &mut Context<'_>,
-        options: ResponseOptions,
-        client_closed: bool,
-    ) -> StreamProgress {
-        let must_end = client_closed || context.stopping || context.is_leaving() || context.now >= self.deadline;
-        let progress = self.advance(context, must_end);
-        if let Some(id) = options.trace {
-            context.monitor.note_deleted(id, self.deleted);
+        call: Call,
+        outcome: Option<Outcome>,
+    ) -> Result<Progress, ApiError> {
+        let progress = self.run_rounds(context, call, outcome);
+        let deleted = self.deleted;
+        if let Some(id) = call.options.trace {
+            context.monitor.note_deleted(id, deleted);
         }
         match progress {
-            Ok(StreamProgress::Done) => {
-                let deleted = self.deleted;
+            Ok(Progress::Done) => {
                 let more = self.next.is_some();
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
-                let next = self.next.as_deref().map(|key| (key, super::scan_cursor::encode(key, false, None)));
-                put_unchunked(context.encoder, context.out, (options, ContentType::Json), body.as_bytes(), next);
+                let next = self.next.as_deref().map(|key| (key, scan_cursor::encode(key, false, None)));
+                put_unchunked(
+                    context.encoder,
+                    context.out,
+                    call.options.frame,
+                    ContentType::Json,
+                    body.as_bytes(),
+                    next,
+                );
+                Ok(Progress::Done)
             }
-            Ok(progress) => return progress,
+            Ok(progress) => Ok(progress),
             Err(cause) => {
-                let deleted = self.deleted;
-                let cause = Box::new(cause);
-                if *cause != ApiError::Store(Failure::NoLocalReplica) {
+                if cause != ApiError::Store(Failure::NoLocalReplica) {
                     context.encoder.counters.count(Metric::WritesFailed);
                 }
-                let error = ApiError::PartialDeletion { deleted, cause };
-                context.encoder.error(context.out, options, &error);
+                Err(ApiError::PartialDeletion { deleted, cause: Box::new(cause) })
             }
         }
-        StreamProgress::Done
     }
 
-    fn advance(&mut self, context: &mut Context<'_>, must_end: bool) -> Result<StreamProgress, ApiError> {
+    fn run_rounds(
+        &mut self,
+        context: &mut Context<'_>,
+        call: Call,
+        mut outcome: Option<Outcome>,
+    ) -> Result<Progress, ApiError> {
+        let must_end =
+            call.has_client_closed || context.stopping || context.is_leaving() || context.now >= self.deadline;
         loop {
             self.step = match self.step {
                 Step::Idle { is_first: false } if must_end => {
-                    context.scan_queue.remove(self.request_id.token);
-                    return Ok(StreamProgress::Done);
+                    context.scan_queue.remove(call.id.token);
+                    return Ok(Progress::Done);
                 }
                 Step::Idle { .. } => {
-                    if !context.admit_scan(self.request_id.token, self.request.tenant) {
-                        return Ok(StreamProgress::Waiting);
+                    if !context.admit_scan(call.id.token, self.request.tenant) {
+                        return Ok(Progress::Waiting);
                     }
-                    Step::Listing(self.start_listing(context)?)
+                    Step::Listing(self.start_listing(context, call)?)
                 }
                 Step::Listing(ticket) => {
                     let listed = match context.coordinator.scans.next_chunk(context.core, ticket) {
-                        ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
+                        ScanChunk::Waiting => return Ok(Progress::Waiting),
                         ScanChunk::Last { rows, .. } if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step => {
-                            return Ok(StreamProgress::OutputFull);
+                            return Ok(Progress::OutputFull);
                         }
                         ScanChunk::Last { rows, next } => {
                             self.next = next.map(<[u8]>::to_vec);
@@ -162,15 +163,15 @@ impl PrefixDeletion {
                         ScanChunk::Part(_) => unreachable!("a scan with a limit has one chunk"),
                     };
                     context.coordinator.scans.end(context.core, ticket);
-                    Step::Deleting(self.start_batch(context, &listed?)?)
+                    Step::Deleting(self.start_batch(context, call, &listed?)?)
                 }
                 Step::Deleting(keys) => {
-                    let Some(outcome) = self.outcome.take() else {
-                        return Ok(StreamProgress::Waiting);
+                    let Some(outcome) = outcome.take() else {
+                        return Ok(Progress::Waiting);
                     };
                     self.count(keys, outcome)?;
                     if self.next.is_none() || self.is_at_limit {
-                        return Ok(StreamProgress::Done);
+                        return Ok(Progress::Done);
                     }
                     Step::Idle { is_first: false }
                 }
@@ -183,7 +184,7 @@ impl PrefixDeletion {
     }
 
     /// Starts the scan of a round. One key beyond the limit shows whether more remain.
-    fn start_listing(&self, context: &mut Context<'_>) -> Result<u64, ApiError> {
+    fn start_listing(&self, context: &mut Context<'_>, call: Call) -> Result<u64, ApiError> {
         let round_keys = context.core.shards.shared.tunables.prefix_delete_round_keys;
         let query = ScanQuery {
             from: self.next.as_deref().map(Box::from),
@@ -199,25 +200,26 @@ impl PrefixDeletion {
             _ => context.core.admission().read_quorum(ConsistencyLevel::Quorum)?,
         };
         let isolation = Isolation::of_present(needed.is_majority());
+        let readers = Readers::fewest(needed);
         Ok(context.coordinator.scans.start(
             context.core,
-            self.request_id.token,
+            call.id.token,
             self.request.tenant,
             query,
-            Readers::fewest(needed),
+            readers,
             isolation,
         )?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.
-    fn start_batch(&mut self, context: &mut Context<'_>, listed: &[u8]) -> Result<usize, ApiError> {
+    fn start_batch(&mut self, context: &mut Context<'_>, call: Call, listed: &[u8]) -> Result<usize, ApiError> {
         let mut items = deletions(listed)?;
         if items.len() as u64 > self.keys_left() {
             self.is_at_limit = true;
             self.next = items.pop().map(|beyond| beyond.key.as_bytes().to_vec());
         }
         let needed = write_quorum(context.core.admission(), self.request.level)?;
-        context.coordinator.write_batch(context.core, &items, needed, self.request_id);
+        context.coordinator.write_batch(context.core, &items, needed, call.id);
         Ok(items.len())
     }
 

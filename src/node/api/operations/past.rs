@@ -1,8 +1,8 @@
 //! The responses to reads with `at=`, and to `/history`.
 
+use super::call::{Call, Progress};
 use super::mget::MultiGet;
-use super::scan::{ScanResponse, StreamProgress, scan_query};
-use super::scan_cursor;
+use super::scan::{ScanResponse, scan_query};
 use crate::base::history::read_time::show_read_time;
 use crate::base::record::{OwnedEntry, is_reserved_key};
 use crate::base::version::Version;
@@ -14,18 +14,17 @@ use crate::node::api::request::op::{DataOp, PastRequest};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
+use crate::node::api::response::scan_cursor;
 use crate::node::coordinator::past::PastQuery;
 use crate::node::coordinator::readers::{Readers, SkipReason};
 use crate::node::messages::address::RequestId;
-use crate::node::messages::outcome::{PastFailure, PastRows};
+use crate::node::messages::outcome::{Outcome, PastFailure, PastRows};
 use crate::node::shared::counters::Metric;
-use crate::rt::net::Token;
 
 pub(crate) struct PastRead {
-    connection: Token,
     request: PastRequest,
     readers: Readers,
-    pub result: Option<Result<PastRows, PastFailure>>,
+    result: Option<Result<PastRows, PastFailure>>,
     pub scan: Option<ScanResponse>,
     /// The time of the read, from when it is known until the head of the response has been written.
     unsent_time: Option<Version>,
@@ -34,7 +33,7 @@ pub(crate) struct PastRead {
 }
 
 impl PastRead {
-    pub(in crate::node::api) fn start(
+    pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
         request: PastRequest,
@@ -62,40 +61,29 @@ impl PastRead {
         let next_window = next_window(context, &query);
         let refusal =
             context.coordinator.read_past(context.core, request_id, request.tenant, query, request.time, needed).err();
-        Ok(PastRead {
-            connection: request_id.token,
-            request,
-            readers,
-            result: refusal.map(Err),
-            next_window,
-            scan: None,
-            unsent_time: None,
-        })
+        Ok(PastRead { request, readers, result: refusal.map(Err), next_window, scan: None, unsent_time: None })
     }
 
-    /// Appends what is ready of the response. It must be called only for the first request in a pipeline.
-    #[inline(never)]
-    pub(in crate::node::api) fn write_ready(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        bytes_max: usize,
-    ) -> StreamProgress {
+    /// Appends what is ready of the response.
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Option<Outcome>) -> Progress {
+        if let Some(Outcome::Past(result)) = outcome {
+            self.result = Some(*result);
+        }
         let response_start = context.out.bytes.len();
         if self.scan.is_none() {
             if let (Some(Ok(_)), DataOp::Scan { tenant, .. }) = (&self.result, &self.request.read)
-                && !context.admit_scan(self.connection, *tenant)
+                && !context.admit_scan(call.id.token, *tenant)
             {
-                return StreamProgress::Waiting;
+                return Progress::Waiting;
             }
             let Some(result) = self.result.take() else {
-                return StreamProgress::Waiting;
+                return Progress::Waiting;
             };
-            if let Err(failure) = result.and_then(|found| self.answer(context, options, found)) {
-                context.encoder.error(context.out, options, &failure.into());
+            if let Err(failure) = result.and_then(|found| self.answer(context, call, found)) {
+                context.encoder.error(context.out, call.options, &failure.into());
             }
         }
-        let progress = self.scan.as_mut().map(|scan| scan.write_ready(context, options, bytes_max));
+        let progress = self.scan.as_mut().map(|scan| scan.advance(context, call));
         if let Some(at) = self.unsent_time.take_if(|_| context.out.bytes.len() > response_start) {
             insert_field(&mut context.out.bytes, response_start, "X-KV-At", &show_read_time(at));
             // A thorough scan has a limit, so it has ended before its head is written.
@@ -108,16 +96,12 @@ impl PastRead {
         {
             insert_field(&mut context.out.bytes, response_start, "X-KV-Next-Window", &key);
         }
-        progress.unwrap_or(StreamProgress::Done)
+        progress.unwrap_or(Progress::Done)
     }
 
     /// Writes the response, or starts the scan that will.
-    fn answer(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        found: PastRows,
-    ) -> Result<(), PastFailure> {
+    fn answer(&mut self, context: &mut Context<'_>, call: Call, found: PastRows) -> Result<(), PastFailure> {
+        let options = call.options;
         if let Some(page) = self.request.changes {
             put_changes(context, options, page.row_format, &found);
             return Ok(());
@@ -140,7 +124,7 @@ impl PastRead {
             DataOp::Scan { from, to, rows_max, row_format, reverse, delimiter, tenant, .. } => {
                 let bounds = [from.take(), to.take()];
                 let query = (scan_query(bounds, *rows_max, *row_format, *reverse, delimiter.take()), *row_format);
-                let client = (self.connection, *tenant);
+                let client = (call.id.token, *tenant);
                 let readers = self.readers.clone();
                 self.scan = Some(ScanResponse::start(context, client, query, readers, Isolation::Snapshot(at))?);
             }
