@@ -122,7 +122,7 @@ impl EventLoop<'_> {
             };
             for at in indexes {
                 let (request_id, entry) = batch.answers.get(at);
-                if let Some(since) = conn.since(request_id.seq) {
+                if let Some(since) = conn.pipeline().since(request_id.seq) {
                     self.counters.add_read(ReadKind::Get, self.rt.now().since(since));
                 }
                 conn.fill_entry(request_id, entry, &mut self.clients.spare_buffers);
@@ -200,7 +200,7 @@ impl EventLoop<'_> {
             return self.clients.overload.on_orphan_outcome(self.now, request_id.token, has_failed);
         };
         let mut has_written = false;
-        match (&outcome, conn.since(request_id.seq)) {
+        match (&outcome, conn.pipeline().since(request_id.seq)) {
             (Outcome::Written(written, _), Some(since)) => self.counters.add_write(*written, self.now.since(since)),
             (Outcome::Verdict(written, verdict), Some(since)) if verdict.result.is_ok() => {
                 self.counters.add_write(*written, self.now.since(since));
@@ -279,7 +279,6 @@ impl EventLoop<'_> {
             encoder: &self.clients.encoder,
             monitor: &mut self.clients.monitor,
             policy: &self.clients.access_policy,
-            prefix_rules: self.clients.encoder.prefix_rules.as_ref(),
             overload: &mut self.clients.overload,
             scan_queue: &mut self.clients.scan_queue,
             hold_timers: &mut self.clients.hold_timers,

@@ -12,7 +12,6 @@ use crate::node::admin::Admin;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::Monitor;
 use crate::node::api::overload::Overload;
-use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::{DataOp, Op};
 use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::Encoder;
@@ -40,7 +39,6 @@ pub(crate) struct Context<'a> {
     pub spare_buffers: &'a mut Spares<Vec<u8>>,
     pub monitor: &'a mut Monitor,
     pub policy: &'a AccessPolicy,
-    pub prefix_rules: Option<&'a PrefixRules>,
     pub overload: &'a mut Overload,
     pub scan_queue: &'a mut ScanQueue,
     pub hold_timers: &'a mut VecDeque<HoldTimer>,

@@ -49,7 +49,7 @@ use crate::base::limits::{
     BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT,
     RESERVED_CONNECTION_TIMEOUT, WRITE_TIMEOUT,
 };
-use crate::base::record::Entry;
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};
 use crate::http::server::refused::RefusedHead;
@@ -172,11 +172,6 @@ impl Conn {
             || self.begins_large_batch(input) && !(context.is_bulk_step || context.stopping || context.is_memory_full)
     }
 
-    /// Returns when request `seq` started; see [`Pipeline::since`].
-    pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
-        self.responder.pipeline.since(seq)
-    }
-
     /// The connection's requests in progress.
     pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
         &mut self.responder.pipeline
@@ -188,7 +183,10 @@ impl Conn {
 
     /// Records the outcome of a request. [`Conn::advance`] sends its response after all earlier ones.
     pub(crate) fn fill(&mut self, id: RequestId, outcome: Outcome) {
-        self.responder.fill(id, outcome);
+        if let Outcome::Found(found) = &outcome {
+            self.responder.note_found(found.as_ref().map(OwnedEntry::as_entry));
+        }
+        self.responder.pipeline.fill(id, outcome);
     }
 
     /// Like [`Conn::fill`], for a read whose entry is borrowed.

@@ -19,7 +19,7 @@ use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, OUTPUT_HOLD_MAX, PIPELINE_REQUESTS_MAX,
     READ_BYTES_GUESS, REUSED_VALUE_BYTES_MAX,
 };
-use crate::base::record::{Entry, OwnedEntry};
+use crate::base::record::Entry;
 use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::operations::call::{Call, Progress};
@@ -32,7 +32,6 @@ use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::core::admission::Denied;
 use crate::node::messages::address::RequestId;
-use crate::node::messages::outcome::Outcome;
 use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::failure::Failure;
@@ -165,14 +164,6 @@ impl Responder {
         self.output.len() + self.pipeline.buffered_bytes()
     }
 
-    /// Records the outcome of a request.
-    pub(crate) fn fill(&mut self, id: RequestId, outcome: Outcome) {
-        if let Outcome::Found(found) = &outcome {
-            self.note_found(found.as_ref().map(OwnedEntry::as_entry));
-        }
-        self.pipeline.fill(id, outcome);
-    }
-
     /// Updates `read_estimate` from the entry that a waiting read has found.
     #[inline]
     pub(super) fn note_found(&mut self, entry: Option<Entry<'_>>) {
@@ -193,7 +184,7 @@ impl Responder {
     /// Applies the prefix rules to a newly parsed request, and starts it.
     #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
-        if let Some(rules) = context.prefix_rules
+        if let Some(rules) = &context.encoder.prefix_rules
             && let Op::Data(op) = op
         {
             if !context.admin.sizes.exceeded.is_empty() && self.refuse_beyond_limit(context, options, op) {

@@ -1,7 +1,7 @@
 //! The responses of `/backup`. An archive is streamed in pieces, as fast as the client reads it. If a piece cannot be
 //! read, the connection is closed without the final chunk, so that the archive does not look complete.
 
-use super::call::{Call, Progress};
+use super::call::{Advanced, Call, Progress};
 use crate::http::server::response::{ContentType, Stream};
 use crate::http::server::status::Status;
 use crate::node::admin;
@@ -31,12 +31,7 @@ impl BackupResponse {
     }
 
     /// Appends the result or the piece of an archive that has arrived, and asks for the next piece.
-    pub(super) fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        call: Call,
-        outcome: Outcome,
-    ) -> Result<Progress, ApiError> {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Outcome) -> Advanced {
         let Outcome::Backup(report) = outcome else { unreachable!("a backup request has no other outcome") };
         let out = &mut *context.out;
         let frame = call.options.frame;

@@ -1,6 +1,7 @@
 //! Pure. What a connection tells an operation, and what it learns from it.
 
 use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
 use crate::node::messages::address::RequestId;
 
 /// A request and the present state of its connection.
@@ -31,3 +32,6 @@ pub(in crate::node::api) enum Progress {
     /// A part of the response has been sent and the rest has failed, so the connection must be closed.
     Aborted,
 }
+
+/// After an error, nothing of the response has been written, and the error becomes the response.
+pub(super) type Advanced = Result<Progress, ApiError>;

@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 
-use super::call::{Call, Progress};
+use super::call::{Advanced, Call, Progress};
 use super::scan::put_unchunked;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_TIME_MAX};
@@ -93,12 +93,7 @@ impl PrefixDeletion {
 
     /// Runs the rounds as far as possible, and writes the response after the last. `outcome` is that of the round's
     /// batch. `OutputFull` asks for another call as bulk work.
-    pub(super) fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        call: Call,
-        outcome: Option<Outcome>,
-    ) -> Result<Progress, ApiError> {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Option<Outcome>) -> Advanced {
         let progress = self.run_rounds(context, call, outcome);
         let deleted = self.deleted;
         if let Some(id) = call.options.trace {
@@ -129,12 +124,7 @@ impl PrefixDeletion {
         }
     }
 
-    fn run_rounds(
-        &mut self,
-        context: &mut Context<'_>,
-        call: Call,
-        mut outcome: Option<Outcome>,
-    ) -> Result<Progress, ApiError> {
+    fn run_rounds(&mut self, context: &mut Context<'_>, call: Call, mut outcome: Option<Outcome>) -> Advanced {
         let must_end =
             call.has_client_closed || context.stopping || context.is_leaving() || context.now >= self.deadline;
         loop {

@@ -3,7 +3,7 @@
 //!
 //! The value is read first. It cannot change unnoticed before the write, whose condition names its version.
 
-use super::call::{Call, Progress};
+use super::call::{Advanced, Call, Progress};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, Proposal};
 use crate::base::consistency::ConsistencyLevel;
@@ -46,12 +46,7 @@ impl ShrinkingWrite {
 
     /// Starts the write or writes the response, if the current step has ended.
     #[cold]
-    pub(super) fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        call: Call,
-        outcome: Option<Outcome>,
-    ) -> Result<Progress, ApiError> {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Option<Outcome>) -> Advanced {
         let Some(outcome) = outcome.or(self.read.take()) else {
             return Ok(Progress::Waiting);
         };

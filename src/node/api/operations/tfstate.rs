@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::call::{Call, Progress};
+use super::call::{Advanced, Call, Progress};
 use super::transaction::PendingTransaction;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::Effect;
@@ -62,12 +62,7 @@ impl StateChange {
     }
 
     /// Starts the next transaction or writes the response, after the current transaction has ended.
-    pub(super) fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        call: Call,
-        outcome: Outcome,
-    ) -> Result<Progress, ApiError> {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, call: Call, outcome: Outcome) -> Advanced {
         let options = call.options;
         let encoder = context.encoder;
         let mut answer = |outcome| {

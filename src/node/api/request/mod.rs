@@ -369,25 +369,23 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 
 /// Decodes a request to one of the less frequently used endpoints.
 fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
+    let without_parameters = |op| parameters(request, &[]).map(|[]| Op::Node(op));
     let op = match (route.target, request.method) {
         (Target::Metrics, Method::Get | Method::Head) => {
             Op::Node(NodeOp::Metrics { prometheus: wants_prometheus(request)?, scope: None })
         }
         (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
-        (Target::Config, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Config))?,
-        (Target::Cluster, Method::Get | Method::Head) => {
-            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Cluster))?
-        }
+        (Target::Config, Method::Get | Method::Head) => without_parameters(NodeOp::Config)?,
+        (Target::Cluster, Method::Get | Method::Head) => without_parameters(NodeOp::Cluster)?,
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
         }
-        (Target::Cluster, Method::Delete) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Reconfigure(None)))?,
+        (Target::Cluster, Method::Delete) => without_parameters(NodeOp::Reconfigure(None))?,
         (Target::Compact, Method::Get | Method::Head | Method::Post) => {
-            let starts = request.method == Method::Post;
-            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Compaction { starts }))?
+            without_parameters(NodeOp::Compaction { starts: request.method == Method::Post })?
         }
         (Target::Repair, Method::Get | Method::Head | Method::Post) => {
-            parameters(request, &[]).map(|[]| Op::Node(NodeOp::Repair { starts: request.method == Method::Post }))?
+            without_parameters(NodeOp::Repair { starts: request.method == Method::Post })?
         }
         (Target::Bytes, Method::Propfind) => collection(request)?,
         (Target::Top, Method::Get | Method::Head) => {
@@ -401,14 +399,12 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
             return Ok(DecodedHead::TerraformState(Box::new(head)));
         }
         (Target::Peer, Method::Get) => Op::Node(NodeOp::Peer),
-        (Target::Health, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Health))?,
-        (Target::Ready, Method::Get | Method::Head) => parameters(request, &[]).map(|[]| Op::Node(NodeOp::Ready))?,
+        (Target::Health, Method::Get | Method::Head) => without_parameters(NodeOp::Health)?,
+        (Target::Ready, Method::Get | Method::Head) => without_parameters(NodeOp::Ready)?,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::BackupDownload, Method::Post) => backup_query::report(request)?,
-        (Target::OpenApi, Method::Get | Method::Head) => {
-            parameters(request, &[]).map(|[]| Op::Node(NodeOp::OpenApi))?
-        }
+        (Target::OpenApi, Method::Get | Method::Head) => without_parameters(NodeOp::OpenApi)?,
         (Target::Page, Method::Get | Method::Head) => {
             Op::Node(NodeOp::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?))
         }

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use serde_json::json;
+
 use super::buffer::ResponseBuffer;
 use super::error::{ApiError, Problem};
 use super::row_format::put_rejected_items;
@@ -165,13 +167,6 @@ impl Encoder {
         frame.start(&mut out.bytes, &self.date, Status::Ok, kind, extra)
     }
 
-    /// Appends the status line and the common fields. The caller adds its own, and calls [`Frame::end_answer`].
-    #[inline(always)] // Text of a constant length is copied without a call.
-    fn begin_answer(&self, out: &mut ResponseBuffer, frame: Frame, status: Status, kind: ContentType) {
-        out.begin(status);
-        frame.begin_answer(&mut out.bytes, &self.date, status, kind);
-    }
-
     /// Appends the response for `outcome` to `out`.
     pub(crate) fn encode_outcome(&self, out: &mut ResponseBuffer, options: ResponseOptions, outcome: &Outcome) {
         match outcome {
@@ -200,8 +195,8 @@ impl Encoder {
                 Err(declined) => self.error(out, options, &ApiError::Change(declined.clone())),
             },
             Outcome::Transaction(Err(declined)) => self.error(out, options, &ApiError::Declined(declined.clone())),
-            Outcome::Transaction(Ok(_)) => unreachable!("the slot of a transaction adds the keys"),
-            Outcome::Backup(_) | Outcome::Past(_) => unreachable!("its slot encodes its own response"),
+            Outcome::Transaction(Ok(_)) => unreachable!("the operation adds the keys"),
+            Outcome::Backup(_) | Outcome::Past(_) => unreachable!("the operation encodes its own response"),
             Outcome::Status(StatusPurpose::Health, status) => self.health(out, options, status),
             Outcome::Status(StatusPurpose::FrontPage { endpoints }, status) => {
                 self.root(out, options, status.state_name(), *endpoints);
@@ -262,7 +257,8 @@ impl Encoder {
             Some(Some(part)) if !part.is_empty() => (Status::PartialContent, Some(part)),
             _ => (Status::Ok, None),
         };
-        self.begin_answer(out, options.frame, status, kind);
+        out.begin(status);
+        options.frame.begin_answer(&mut out.bytes, &self.date, status, kind);
         if let Some(expiry_ms) = expires_at_ms.flatten() {
             put_fields(&mut out.bytes, &[(TTL_FIELD, seconds_between(time_ms, expiry_ms).as_bytes())]);
         }
@@ -313,7 +309,8 @@ impl Encoder {
     }
 
     fn written(&self, out: &mut ResponseBuffer, options: ResponseOptions, body: &[u8], version: Option<Version>) {
-        self.begin_answer(out, options.frame, Status::Ok, ContentType::Text);
+        out.begin(Status::Ok);
+        options.frame.begin_answer(&mut out.bytes, &self.date, Status::Ok, ContentType::Text);
         if let Some(tag) = version.map(ETag::of) {
             let [version_field, tag_field] = tag.fields();
             put_own_field(&mut out.bytes, version_field);
@@ -331,24 +328,25 @@ impl Encoder {
         if problem.code != "not_found" {
             self.count(problem.status);
         }
-        let current = error.current_version().map(ETag::of);
-        let extra = current.iter().flat_map(ETag::fields);
-        let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
-        let ttl = match error {
-            ApiError::Rejected { expiry_ms, .. } => expiry_ms.map(|ms| seconds_between(self.now_ms, ms)),
-            _ => None,
-        };
-        extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
-        let range = error.content_range();
-        extra.extend(range.as_ref().map(|range| ("Content-Range", range.as_bytes())));
-        if let Some(allow) = error.allow() {
-            extra.push(("Allow", allow.as_bytes()));
-        }
-        if let Some(challenge) = error.challenge() {
-            extra.push(("WWW-Authenticate", challenge.as_bytes()));
+        let mut extra: Vec<(&str, Vec<u8>)> = Vec::new();
+        match error {
+            ApiError::Rejected { version, expiry_ms, .. } => {
+                if *version > Version::ZERO {
+                    let fields = ETag::of(*version).fields().map(|(name, value)| (name, value.to_vec()));
+                    extra.extend(fields.into_iter().take(1 + usize::from(options.has_etag)));
+                }
+                extra.extend(expiry_ms.map(|ms| (TTL_FIELD, seconds_between(self.now_ms, ms).into())));
+            }
+            ApiError::BeyondValue { length } => extra.push(("Content-Range", format!("bytes */{length}").into())),
+            ApiError::Method { allow } => extra.push(("Allow", allow.as_bytes().into())),
+            ApiError::Token(bad) => {
+                extra.extend(bad.challenge().map(|challenge| ("WWW-Authenticate", challenge.into())))
+            }
+            ApiError::RateLimited { seconds, .. } => extra.push(("Retry-After", seconds.to_string().into())),
+            _ => {}
         }
         if problem.status == Status::UnsupportedMediaType {
-            extra.push(("Accept-Encoding", b"identity"));
+            extra.push(("Accept-Encoding", "identity".into()));
         }
         if options.is_read
             && problem.status != Status::Gone
@@ -358,9 +356,9 @@ impl Encoder {
         }
         if error.is_overload() {
             self.counters.count(Metric::RejectedOverload);
+            extra.push(("Retry-After", "1".into()));
         }
-        let retry_after = error.retry_after();
-        extra.extend(retry_after.as_ref().map(|seconds| ("Retry-After", seconds.as_bytes())));
+        let extra: Vec<_> = extra.iter().map(|(name, value)| (*name, &value[..])).collect();
         let (kind, body) = if options.json {
             (ContentType::Json, json_error(error, &problem))
         } else {
@@ -387,26 +385,17 @@ impl Encoder {
                 body.extend_from_slice(format!(",\"state\":\"{state}\"}}").as_bytes());
             }
             body.push(b']');
-            if let Some(warning) = &members.upgrade_warning {
-                body.extend_from_slice(b",\"upgrade_warning\":");
-                json::put_text(&mut body, warning.as_bytes());
+        }
+        for (name, value) in [
+            ("upgrade_warning", json!(node.members.as_ref().and_then(|members| members.upgrade_warning.as_ref()))),
+            ("tombstone_note", json!(node.tombstone_note())),
+            ("purge_warning", json!(node.purge_warning())),
+            ("connection_warning", json!(node.sum.connection_limit.map(|limit| limit.warning()))),
+            ("overload_warning", json!(node.overload_warning())),
+        ] {
+            if !value.is_null() {
+                body.extend(format!(",\"{name}\":{value}").bytes());
             }
-        }
-        if let Some(note) = node.tombstone_note() {
-            let note = serde_json::Value::from(note);
-            body.extend_from_slice(format!(",\"tombstone_note\":{note}").as_bytes());
-        }
-        if let Some(warning) = node.purge_warning() {
-            let warning = serde_json::json!(warning);
-            body.extend_from_slice(format!(",\"purge_warning\":{warning}").as_bytes());
-        }
-        if let Some(limit) = node.sum.connection_limit {
-            body.extend_from_slice(b",\"connection_warning\":");
-            json::put_text(&mut body, limit.warning().as_bytes());
-        }
-        if let Some(warning) = node.overload_warning() {
-            body.extend_from_slice(b",\"overload_warning\":");
-            json::put_text(&mut body, warning.as_bytes());
         }
         body.extend_from_slice(b"}\n");
         let code = match status {
@@ -551,17 +540,8 @@ mod tests {
         }
     }
 
-    const OPTIONS: ResponseOptions = ResponseOptions {
-        frame: Frame { keep_alive: true, http10: false, head_only: false, cors: None },
-        json: false,
-        is_read: true,
-        has_etag: false,
-        if_match: None,
-        if_none_match: None,
-        range: None,
-        trace: None,
-        rule: None,
-    };
+    const OPTIONS: ResponseOptions =
+        ResponseOptions { frame: Frame { keep_alive: true, ..Frame::CLOSE }, is_read: true, ..ResponseOptions::CLOSE };
 
     fn text(outcome: &Outcome, options: ResponseOptions) -> String {
         let mut out = ResponseBuffer::default();

@@ -635,38 +635,6 @@ impl ApiError {
         Problem { status, code, text }
     }
 
-    /// Returns the value of the `WWW-Authenticate` field, if the response has one.
-    pub(crate) fn challenge(&self) -> Option<&'static str> {
-        match self {
-            ApiError::Token(bad) => bad.challenge(),
-            _ => None,
-        }
-    }
-
-    /// Returns the key's current version after a false condition or a rejected update, if the key has a version.
-    pub(crate) fn current_version(&self) -> Option<Version> {
-        match self {
-            ApiError::Rejected { version, .. } if *version > Version::ZERO => Some(*version),
-            _ => None,
-        }
-    }
-
-    /// Returns the value of the `Content-Range` field of a 416 response.
-    pub(crate) fn content_range(&self) -> Option<String> {
-        match self {
-            ApiError::BeyondValue { length } => Some(format!("bytes */{length}")),
-            _ => None,
-        }
-    }
-
-    /// Returns the value of the `Allow` field of a 405 response.
-    pub(crate) fn allow(&self) -> Option<&'static str> {
-        match self {
-            ApiError::Method { allow } => Some(allow),
-            _ => None,
-        }
-    }
-
     /// Returns the outcome of the write: `not_applied` or `unknown`. A read that fails in the store has `not_applied`
     /// too. `None` means that the status is sufficient.
     pub(crate) fn outcome(&self) -> Option<&'static str> {
@@ -694,14 +662,6 @@ impl ApiError {
             ApiError::PartialBatch(partly) => Some(partly.failed.clone()),
             ApiError::Declined(Declined::Rejected { item, .. }) => Some(vec![*item as u32]),
             _ => None,
-        }
-    }
-
-    /// Returns the value of the `Retry-After` field, if the response has one.
-    pub(crate) fn retry_after(&self) -> Option<Cow<'static, str>> {
-        match self {
-            ApiError::RateLimited { seconds, .. } => Some(seconds.to_string().into()),
-            _ => self.is_overload().then_some("1".into()),
         }
     }
 

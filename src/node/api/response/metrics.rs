@@ -113,8 +113,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
 }
 
 fn put_limits(out: &mut Vec<u8>, sum: &Snapshot) {
-    let labels = RequestKind::ALL.map(|kind| label("kind", kind.name()));
-    let limits = || labels.iter().map(String::as_str).zip(sum.limits);
+    let limits = || RequestKind::ALL.iter().map(|kind| label("kind", kind.name())).zip(sum.limits);
     let help = "Requests of this kind that all cores together admit at once, or 0 without a limit.";
     put(out, "kvstore_overload_limit", help, limits().map(|(label, limit)| (label, f64::from(limit.requests))));
     let help = "The timeout that the limit of this kind has learned from its clients, or 0 without a limit.";
@@ -123,9 +122,7 @@ fn put_limits(out: &mut Vec<u8>, sum: &Snapshot) {
 }
 
 fn put_busy(out: &mut Vec<u8>, sum: &Snapshot) {
-    let labels = WORK_NAMES.map(|class| label("class", class));
-    let samples = labels.iter().zip(sum.busy);
-    let samples = samples.map(|(label, time)| (&**label, time.as_secs_f64()));
+    let samples = WORK_NAMES.iter().zip(sum.busy).map(|(class, time)| (label("class", class), time.as_secs_f64()));
     let help = "Time that the cores have spent on each class of work.";
     put(out, "kvstore_busy_seconds_total", help, samples);
 }
@@ -174,9 +171,8 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
     gauge("kvstore_shards", "Shards of the data directory.", shards);
     put(out, "kvstore_build_info", "The running program.", [(&*version, 1.0)]);
     if let Some(backend) = status.backend {
-        let backend = label("backend", &backend.to_string());
         let help = "The I/O backend that the node runs on.";
-        put(out, "kvstore_io_backend_info", help, [(&*backend, 1.0)]);
+        put(out, "kvstore_io_backend_info", help, [(label("backend", &backend.to_string()), 1.0)]);
     }
 }
 
@@ -210,8 +206,6 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
         let up = members.view.of(*node) <= PeerStatus::Suspect;
         (label("peer", name), f64::from(u8::from(up)))
     });
-    let peers: Vec<(String, f64)> = peers.collect();
-    let peers = peers.iter().map(|(label, up)| (&**label, *up));
     let help = "1 while this member is up or suspect.";
     put(out, "kvstore_peer_up", help, peers);
 }
@@ -236,8 +230,6 @@ fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
         let labels = move |name: &String| format!("{},{reason}", label("member", name));
         warning.members.iter().map(move |name| (labels(name), seconds))
     });
-    let held: Vec<(String, f64)> = held.collect();
-    let held = held.iter().map(|(label, seconds)| (&**label, *seconds));
     let help = "For how long this member has held up the purging of tombstones. Other members have no series.";
     put(out, "kvstore_purge_held_seconds", help, held);
     let help = "1 while purging has been held up for longer than GC_GRACE.";
@@ -251,7 +243,7 @@ fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
 fn put_repair(out: &mut Vec<u8>, repair: &RepairStatus) {
     let ended = repair.ended_at().map(|(kind, ended_at)| (label("kind", kind), ended_at as f64));
     let help = "When the last complete anti-entropy pass of this kind ended, or 0.";
-    put(out, "kvstore_repair_ended_timestamp_seconds", help, ended.iter().map(|(label, at)| (&**label, *at)));
+    put(out, "kvstore_repair_ended_timestamp_seconds", help, ended);
     let help = "Estimated bytes that the full anti-entropy pass has yet to compare.";
     put(out, "kvstore_repair_remaining_bytes", help, [("", repair.remaining_bytes as f64)]);
     let help = "Estimated bytes that the routine anti-entropy pass has yet to compare.";
@@ -279,11 +271,11 @@ fn put_process(out: &mut Vec<u8>, usage: &Usage) {
 }
 
 /// Writes one family; a name that ends in `_total` is a counter, any other a gauge.
-fn put<'a>(out: &mut Vec<u8>, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a str, f64)>) {
+fn put(out: &mut Vec<u8>, name: &str, help: &str, samples: impl IntoIterator<Item = (impl AsRef<str>, f64)>) {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
     head(out, name, help, kind);
     for (label, value) in samples {
-        sample(out, name, label, value);
+        sample(out, name, label.as_ref(), value);
     }
 }
 

@@ -5,10 +5,9 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::{
     BodyError, FieldError, Fields, FromJson, Skip, Value, keeps_expiry, missing_value, object, parse_content,
-    parse_expiry, parse_flag, parse_options, plain_items, read_fields, skip_array, validate_key,
+    parse_expiry, parse_flag, parse_options, plain_items, read_fields, read_items, validate_key,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
-use crate::http::server::status::Status;
 use crate::node::api::request::write_options::{KEEP_IN_BATCH, WriteOptions};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
@@ -75,31 +74,12 @@ impl<'a> RawItem<'a> {
     }
 }
 
-/// The validated items, or the first error. Each item is validated as it is parsed, so that only the data to be written
-/// is kept from a body of up to 64 MiB.
+/// The validated items, or the first error.
 struct Items<'a>(Result<Vec<BatchItem<'a>>, BodyError>);
 
 impl<'de> FromJson<'de> for Items<'de> {
-    fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut items = Vec::new();
-        while let Some(value) = seq.next_element::<Value<'de, RawItem<'de>>>()? {
-            let index = items.len();
-            let item = match value {
-                _ if index >= BATCH_ITEMS_MAX => Err(BodyError {
-                    status: Status::ContentTooLarge,
-                    text: format!("more than {BATCH_ITEMS_MAX} items; send several batches"),
-                }),
-                Value::Parsed(item) => item.validate().map_err(|error| error.in_item(index)),
-                other => Err(other.not_an_item(index)),
-            };
-            match item {
-                Ok(item) => items.push(item),
-                Err(bad) => {
-                    skip_array(seq)?;
-                    return Ok(Value::Parsed(Items(Err(bad))));
-                }
-            }
-        }
-        Ok(Value::Parsed(Items(Ok(items))))
+    fn array<A: SeqAccess<'de>>(seq: A) -> Result<Value<'de, Self>, A::Error> {
+        let too_many = || format!("more than {BATCH_ITEMS_MAX} items; send several batches");
+        Ok(Value::Parsed(Items(read_items(seq, BATCH_ITEMS_MAX, too_many, RawItem::validate)?)))
     }
 }

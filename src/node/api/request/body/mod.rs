@@ -191,12 +191,6 @@ impl<T> Value<'_, T> {
             Value::Other(kind) => kind,
         }
     }
-
-    /// Returns the error for this value as an element of `items`.
-    fn not_an_item(&self, index: usize) -> BodyError {
-        let kind = self.kind();
-        BodyError::new(format!("items[{index}] must be a JSON object (got {kind})"))
-    }
 }
 
 /// Parses a `T` from a JSON object or array. [`Value`] handles all other JSON types.
@@ -257,6 +251,37 @@ impl<'de, T: FromJson<'de>> Visitor<'de> for ValueVisitor<T> {
 struct Skip;
 
 impl<'de> FromJson<'de> for Skip {}
+
+/// Parses the array `items`, or returns the error for its first bad item. Each item is validated as it is parsed, so
+/// that only the data to be written is kept from a body of up to 64 MiB.
+fn read_items<'de, A: SeqAccess<'de>, R: FromJson<'de>, T>(
+    mut seq: A,
+    items_max: usize,
+    too_many: impl FnOnce() -> String,
+    validate: impl Fn(R) -> Result<T, FieldError>,
+) -> Result<Result<Vec<T>, BodyError>, A::Error> {
+    let mut items = Vec::new();
+    let error = loop {
+        let index = items.len();
+        match seq.next_element::<Value<'de, R>>()? {
+            None => return Ok(Ok(items)),
+            Some(_) if index == items_max => break too_large(too_many()),
+            Some(Value::Parsed(item)) => match validate(item) {
+                Ok(item) => items.push(item),
+                Err(error) => break error.in_item(index),
+            },
+            Some(other) => {
+                break BodyError::new(format!("items[{index}] must be a JSON object (got {})", other.kind()));
+            }
+        }
+    };
+    skip_array(seq)?;
+    Ok(Err(error))
+}
+
+fn too_large(text: String) -> BodyError {
+    BodyError { status: Status::ContentTooLarge, text }
+}
 
 fn skip_object<'de, A: MapAccess<'de>>(mut map: A) -> Result<(), A::Error> {
     while map.next_key::<Value<'de, Skip>>()?.is_some() {
@@ -408,10 +433,7 @@ fn validate_length(field: &'static str, bytes: usize) -> Result<(), FieldError> 
     if bytes <= VALUE_BYTES_MAX {
         return Ok(());
     }
-    let bad = BodyError {
-        status: Status::ContentTooLarge,
-        text: format!("value is too long: {bytes} bytes, at most {VALUE_BYTES_MAX}"),
-    };
+    let bad = too_large(format!("value is too long: {bytes} bytes, at most {VALUE_BYTES_MAX}"));
     Err(FieldError { field, bad })
 }
 

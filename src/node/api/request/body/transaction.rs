@@ -6,12 +6,11 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::{
     BodyError, Content, FieldError, Fields, FromJson, Skip, Value, number, object, parse_content, parse_flag,
-    parse_options, read_fields, skip_array, validate_key,
+    parse_options, read_fields, read_items, too_large, validate_key,
 };
 use crate::base::condition::proposal::{Effect, parse_integer};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{TRANSACTION_ITEMS_MAX, TRANSACTION_WRITE_BYTES_MAX};
-use crate::http::server::status::Status;
 use crate::node::api::request::op::TransactionItem;
 use crate::node::api::request::write_options::{KEEP_AND_EXPIRY, WriteOptions};
 
@@ -57,11 +56,6 @@ fn check_items(items: &[TransactionItem<'_>]) -> Result<(), BodyError> {
     Ok(())
 }
 
-fn too_large(text: String) -> BodyError {
-    let status = Status::ContentTooLarge;
-    BodyError { status, text }
-}
-
 /// The unvalidated body of a transaction.
 struct Body<'a>(Fields<'a, Items<'a>, { BODY_FIELDS.len() }>);
 
@@ -75,24 +69,9 @@ impl<'de> FromJson<'de> for Body<'de> {
 struct Items<'a>(Result<Vec<TransactionItem<'a>>, BodyError>);
 
 impl<'de> FromJson<'de> for Items<'de> {
-    fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut items = Vec::new();
-        let error = loop {
-            let index = items.len();
-            match seq.next_element::<Value<'de, RawItem<'de>>>()? {
-                None => return Ok(Value::Parsed(Items(Ok(items)))),
-                Some(_) if index == TRANSACTION_ITEMS_MAX => {
-                    break too_large(format!("a transaction has at most {index} items"));
-                }
-                Some(Value::Parsed(fields)) => match fields.validate() {
-                    Ok(item) => items.push(item),
-                    Err(error) => break error.in_item(index),
-                },
-                Some(other) => break other.not_an_item(index),
-            }
-        };
-        skip_array(seq)?;
-        Ok(Value::Parsed(Items(Err(error))))
+    fn array<A: SeqAccess<'de>>(seq: A) -> Result<Value<'de, Self>, A::Error> {
+        let too_many = || format!("a transaction has at most {TRANSACTION_ITEMS_MAX} items");
+        Ok(Value::Parsed(Items(read_items(seq, TRANSACTION_ITEMS_MAX, too_many, RawItem::validate)?)))
     }
 }
 
