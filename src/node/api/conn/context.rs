@@ -69,7 +69,7 @@ impl Context<'_> {
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
         let Op::Data(op) = op else { return false };
         self.connectivity != Connectivity::All && self.must_wait_for_peers(op)
-            || matches!(op, DataOp::Scan { tenant, .. } if !self.admit_scan(token, *tenant))
+            || matches!(op, DataOp::Scan(scan) if !self.admit_scan(token, scan.tenant))
     }
 
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.

@@ -316,12 +316,10 @@ mod tests {
     use super::*;
     use crate::base::consistency::ConsistencyLevel;
     use crate::base::record;
-    use crate::base::scan::Direction;
     use crate::base::version::Version;
+    use crate::node::api::operations::backup::BackupResponse;
     use crate::node::api::operations::running::Operation;
-    use crate::node::api::operations::scan::ScanResponse;
     use crate::node::api::request::op::NodeOp;
-    use crate::node::api::response::row_format::RowFormat;
     use crate::node::coordinator::batch::Content;
     use crate::node::shared::memory::MemoryUsage;
     use crate::rt::memory_pool::MemoryPool;
@@ -371,8 +369,7 @@ mod tests {
         let mut pipeline = Pipeline::default();
         let read = pipeline.next_seq();
         pipeline.push(slot(State::Read(None)));
-        let scan = ScanResponse::new(9, RowFormat::Object, Direction::Forward);
-        pipeline.push(slot(State::running(Operation::Scan(scan))));
+        pipeline.push(slot(State::running(Operation::Backup(BackupResponse { stream: None }))));
         let key = Cow::Owned(b"k".to_vec());
         let write_options = Default::default();
         let delete = Op::write(key, Content::Deleted, write_options);

@@ -48,7 +48,7 @@ fn cost(op: &DataOp<'_>) -> u64 {
         DataOp::Past(request) => return cost(&request.read),
         DataOp::Get { .. } | DataOp::Write(_) | DataOp::TerraformState(_) => 1,
         // The number of keys in a range is not known in advance.
-        DataOp::Scan { .. } | DataOp::DeletePrefix(_) | DataOp::Watch(_) => 1,
+        DataOp::Scan(_) | DataOp::DeletePrefix(_) | DataOp::Watch(_) => 1,
     };
     items.div_ceil(TOKEN_RATE_ITEMS_PER_REQUEST).max(1) as u64
 }

@@ -4,7 +4,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::quote::quoted;
 use crate::data_dir::backup::archive::BackupPart;
 use crate::http::fields;
-use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op};
+use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op, ScanRequest};
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::shared::backup_files::{BackupRequest, HoldStep, Holder};
 
@@ -43,7 +43,7 @@ impl<'o> Subject<'o> {
             DataOp::Past(request) => Subject::of_past(&request.read),
             DataOp::Watch(watch) if watch.keys.exact => Subject::Key(&watch.keys.prefix),
             DataOp::Watch(watch) => Subject::Prefix(&watch.keys.prefix),
-            DataOp::Scan { from, to, .. } => match to.as_deref().unwrap_or_default() {
+            DataOp::Scan(ScanRequest { from, to, .. }) => match to.as_deref().unwrap_or_default() {
                 [prefix @ .., 0xff] => Subject::Prefix(prefix),
                 to => Subject::Range(from.as_deref().unwrap_or_default(), to),
             },
@@ -86,7 +86,7 @@ fn data_access_at<'o>(op: &'o DataOp<'_>, at: usize) -> (Option<&'o [u8]>, bool)
         DataOp::Watch(watch) => (watch.keys.exact.then_some(&watch.keys.prefix[..]), false),
         DataOp::Past(request) => data_access_at(&request.read, at),
         DataOp::DeletePrefix(_) => (None, true),
-        DataOp::Scan { .. } => (None, false),
+        DataOp::Scan(_) => (None, false),
     }
 }
 

@@ -7,7 +7,7 @@
 //! makes its response, it is only a function that returns the state that waits for it, like [`write::batch`]. If it has
 //! several steps, it is a file here with `start` and `advance`, and a variant of [`Operation`].
 
-mod backup;
+pub(super) mod backup;
 pub(super) mod call;
 pub(super) mod get;
 mod mget;
@@ -15,7 +15,7 @@ mod node;
 mod past;
 mod prefix_delete;
 pub(super) mod running;
-pub(super) mod scan;
+mod scan;
 mod shrink;
 mod tfstate;
 mod transaction;
@@ -27,7 +27,7 @@ use self::mget::MultiGet;
 use self::past::PastRead;
 use self::prefix_delete::PrefixDeletion;
 use self::running::Operation;
-use self::scan::{ScanResponse, scan_query};
+use self::scan::ScanResponse;
 use self::tfstate::StateChange;
 use self::transaction::PendingTransaction;
 use self::watch::WatchResponse;
@@ -54,15 +54,12 @@ pub(super) fn start(
     let operation = match op {
         DataOp::Get { .. } | DataOp::Write(_) => unreachable!("the connection starts it without moving it"),
         DataOp::Batch(items, level) => return write::batch(context, call.id, &items, level).map(Some),
-        DataOp::Scan { .. } | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::DeletePrefix(_)
+        DataOp::Scan(_) | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::DeletePrefix(_)
             if context.is_memory_full =>
         {
             return Err(Failure::Busy.into());
         }
-        DataOp::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
-            let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
-            Operation::Scan(ScanResponse::of_present(context, (call.id.token, tenant), (query, row_format), level)?)
-        }
+        DataOp::Scan(request) => Operation::Scan(ScanResponse::of_present(context, call.id.token, request)?),
         DataOp::MultiGet { keys, level, row_format } => {
             Operation::MultiGet(MultiGet::start(context, call, read_hold, keys, level, row_format)?)
         }

@@ -2,7 +2,7 @@
 
 use super::call::{Call, Progress};
 use super::mget::MultiGet;
-use super::scan::{ScanResponse, scan_query};
+use super::scan::ScanResponse;
 use crate::base::history::read_time::show_read_time;
 use crate::base::record::{OwnedEntry, is_reserved_key};
 use crate::base::version::Version;
@@ -10,7 +10,7 @@ use crate::cluster::live_merge::Isolation;
 use crate::http::client::put_query_value;
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
-use crate::node::api::request::op::{DataOp, PastRequest};
+use crate::node::api::request::op::{DataOp, PastRequest, ScanRequest};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
@@ -44,7 +44,7 @@ impl PastRead {
             }
             (DataOp::Get { key, level, .. }, None) => (PastQuery::Keys(vec![key.to_vec()]), level),
             (DataOp::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.iter().map(Vec::from).collect()), level),
-            (DataOp::Scan { from, to, level, .. }, _) => {
+            (DataOp::Scan(ScanRequest { from, to, level, .. }), _) => {
                 (PastQuery::Range([from, to].map(|bound| bound.as_deref().map(Vec::from))), level)
             }
             _ => unreachable!("only these reads take a time"),
@@ -71,8 +71,8 @@ impl PastRead {
         }
         let response_start = context.out.bytes.len();
         if self.scan.is_none() {
-            if let (Some(Ok(_)), DataOp::Scan { tenant, .. }) = (&self.result, &self.request.read)
-                && !context.admit_scan(call.id.token, *tenant)
+            if let (Some(Ok(_)), DataOp::Scan(scan)) = (&self.result, &self.request.read)
+                && !context.admit_scan(call.id.token, scan.tenant)
             {
                 return Progress::Waiting;
             }
@@ -121,12 +121,9 @@ impl PastRead {
                 }
                 mget.encode(context.encoder, context.out, options, at.wall_ms());
             }
-            DataOp::Scan { from, to, rows_max, row_format, reverse, delimiter, tenant, .. } => {
-                let bounds = [from.take(), to.take()];
-                let query = (scan_query(bounds, *rows_max, *row_format, *reverse, delimiter.take()), *row_format);
-                let client = (call.id.token, *tenant);
+            DataOp::Scan(scan) => {
                 let readers = self.readers.clone();
-                self.scan = Some(ScanResponse::start(context, client, query, readers, Isolation::Snapshot(at))?);
+                self.scan = Some(ScanResponse::start(context, call.id.token, scan, readers, Isolation::Snapshot(at))?);
             }
             _ => unreachable!("only these reads take a time"),
         }

@@ -3,8 +3,6 @@
 //! A failure before the first byte gets a 5xx response. After the first byte, the connection is closed without the
 //! final chunk, so that a partial response never looks complete.
 
-use std::borrow::Cow;
-
 use super::call::{Call, Progress};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::scan::Direction;
@@ -15,6 +13,7 @@ use crate::http::client::put_query_value;
 use crate::http::server::response::{ContentType, Frame, Stream};
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
+use crate::node::api::request::op::ScanRequest;
 use crate::node::api::response::buffer::ResponseBuffer;
 use crate::node::api::response::encode::Encoder;
 use crate::node::api::response::error::ApiError;
@@ -23,11 +22,10 @@ use crate::node::api::response::scan_cursor;
 use crate::node::coordinator::readers::Readers;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
-use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
+use crate::node::coordinator::scan::merge::listing::Listing;
 use crate::node::messages::outcome::PastFailure;
 use crate::node::shared::counters::{Metric, ReadKind};
 use crate::node::shared::failure::Failure;
-use crate::node::shared::quota::Tenant;
 use crate::rt::net::Token;
 
 /// The state of the response to a scan.
@@ -44,59 +42,45 @@ pub(crate) struct ScanResponse {
     started_at: Option<Instant>,
 }
 
-/// Returns the query for the parameters of a request to `/scan`.
-pub(super) fn scan_query(
-    bounds: [Option<Cow<'_, [u8]>>; 2],
-    rows_max: Option<u64>,
-    format: RowFormat,
-    reverse: bool,
-    delimiter: Option<Box<Delimiter>>,
-) -> ScanQuery {
-    let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
-    let direction = if reverse { Direction::Reverse } else { Direction::Forward };
-    let (writer, listing) = match delimiter {
-        None => (format.writer(), None),
-        Some(delimiter) => {
-            let (rows, prefixes) = format.listing_writers();
-            (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
-        }
-    };
-    ScanQuery { from, to, direction, rows_max, writer, listing }
-}
-
 impl ScanResponse {
-    pub(in crate::node::api) fn new(ticket: u64, format: RowFormat, direction: Direction) -> ScanResponse {
-        ScanResponse { ticket, format, stream: None, direction, at: None, started_at: None }
-    }
-
     /// Starts a scan of the present.
     pub(super) fn of_present(
         context: &mut Context<'_>,
-        client: (Token, Tenant),
-        query: (ScanQuery, RowFormat),
-        level: ConsistencyLevel,
+        connection: Token,
+        mut request: ScanRequest,
     ) -> Result<ScanResponse, ApiError> {
+        let level = request.level;
         let needed = context.core.admission().read_quorum(level)?;
         // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
         let waits_for_intents =
             needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
         let isolation = Isolation::of_present(waits_for_intents);
-        Ok(ScanResponse::start(context, client, query, Readers::fewest(needed), isolation)?)
+        Ok(ScanResponse::start(context, connection, &mut request, Readers::fewest(needed), isolation)?)
     }
 
-    /// Starts the scan of a connection.
+    /// Starts the scan of a connection. It takes the bounds and the delimiter out of `request`.
     pub(super) fn start(
         context: &mut Context<'_>,
-        (connection, tenant): (Token, Tenant),
-        (query, format): (ScanQuery, RowFormat),
+        connection: Token,
+        request: &mut ScanRequest,
         readers: Readers,
         isolation: Isolation,
     ) -> Result<ScanResponse, Failure> {
         context.encoder.counters.count(Metric::Scans);
-        let direction = query.direction;
-        let ticket = context.coordinator.scans.start(context.core, connection, tenant, query, readers, isolation)?;
-        let started_at = Some(context.now);
-        Ok(ScanResponse { at: isolation.at(), started_at, ..ScanResponse::new(ticket, format, direction) })
+        let format = request.row_format;
+        let direction = if request.reverse { Direction::Reverse } else { Direction::Forward };
+        let (writer, listing) = match request.delimiter.take() {
+            None => (format.writer(), None),
+            Some(delimiter) => {
+                let (rows, prefixes) = format.listing_writers();
+                (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
+            }
+        };
+        let (from, to) = (request.from.take(), request.to.take());
+        let query = ScanQuery { from, to, direction, rows_max: request.rows_max, writer, listing };
+        let ticket =
+            context.coordinator.scans.start(context.core, connection, request.tenant, query, readers, isolation)?;
+        Ok(ScanResponse { ticket, stream: None, format, direction, at: isolation.at(), started_at: Some(context.now) })
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer is full.

@@ -5,7 +5,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::SHORT_PAGE_ROWS_MAX;
 use crate::cluster::REPLICAS_MAX;
-use crate::node::api::request::op::{DataOp, KeyWrite, StateAction, StateRequest};
+use crate::node::api::request::op::{DataOp, KeyWrite, ScanRequest, StateAction, StateRequest};
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
@@ -35,8 +35,10 @@ impl Size {
 
     fn of(op: &DataOp<'_>) -> Size {
         match op {
-            DataOp::Scan { row_format: RowFormat::Count, .. } => Size::Count,
-            DataOp::Scan { rows_max, .. } => Size::of_rows(rows_max.map_or(usize::MAX, |rows| rows as usize)),
+            DataOp::Scan(ScanRequest { row_format: RowFormat::Count, .. }) => Size::Count,
+            DataOp::Scan(ScanRequest { rows_max, .. }) => {
+                Size::of_rows(rows_max.map_or(usize::MAX, |rows| rows as usize))
+            }
             DataOp::MultiGet { keys, .. } => Size::of_rows(keys.len()),
             DataOp::Batch(items, _) => Size::of_rows(items.len()),
             DataOp::Transaction(request) => Size::of_rows(request.items.len()),
@@ -111,7 +113,7 @@ impl Demand {
             }
             DataOp::Get { .. } => RequestKind::Get,
             DataOp::MultiGet { .. } => RequestKind::MultiGet,
-            DataOp::Scan { .. } => RequestKind::Scan,
+            DataOp::Scan(_) => RequestKind::Scan,
             DataOp::Past(_) => RequestKind::Past,
             DataOp::Write(_) => RequestKind::Write,
             DataOp::Batch(..) => RequestKind::Batch,

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use super::{Interval, PrefixRules, Rule, RuleId};
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
-use crate::node::api::request::op::{DataOp, KeyWrite, TransactionRequest, WatchMode};
+use crate::node::api::request::op::{DataOp, KeyWrite, ScanRequest, TransactionRequest, WatchMode};
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
 use crate::node::core::admission::DefaultLevels;
@@ -20,7 +20,9 @@ impl PrefixRules {
         match op {
             DataOp::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
             DataOp::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
-            DataOp::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
+            DataOp::Scan(ScanRequest { from, to, level, .. }) => {
+                read.fill(level, self.of_range(from.as_deref(), to.as_deref()))
+            }
             DataOp::Past(request) => self.apply(&mut request.read, node),
             DataOp::Watch(watch) => match &mut watch.mode {
                 WatchMode::LongPoll(poll) => read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]),

@@ -33,7 +33,7 @@ pub(in crate::node::api) fn violated_limit<'l>(
             StateAction::Unlock { .. } | StateAction::DeleteOrUnlock => None,
         },
         DataOp::DeletePrefix(_) => None,
-        DataOp::Get { .. } | DataOp::Scan { .. } | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::Watch(_) => None,
+        DataOp::Get { .. } | DataOp::Scan(_) | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::Watch(_) => None,
     }
 }
 

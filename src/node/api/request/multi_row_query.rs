@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::body::parse_keys;
 use super::key_list::KeyList;
-use super::op::{DataOp, Op};
+use super::op::{DataOp, Op, ScanRequest};
 use super::past_query::{read_at, thorough_scan};
 use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
 use super::write_options::merge_levels;
@@ -60,16 +60,16 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         }
         row_format => row_format,
     };
-    let scan = DataOp::Scan {
-        from,
-        to,
+    let scan = DataOp::Scan(ScanRequest {
+        from: from.map(Box::from),
+        to: to.map(Box::from),
         rows_max,
         level: level(consistency, replicas)?,
         row_format,
         reverse,
         delimiter,
         tenant: tenant_of(request.authorization),
-    };
+    });
     let is_thorough = parse_switch(thorough).map_err(|_| ApiError::BadParameter("thorough is true or false"))?;
     if is_thorough { thorough_scan(request, scan, time) } else { Ok(read_at(request, scan, time)) }
 }

@@ -45,17 +45,7 @@ pub(crate) enum DataOp<'a> {
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
     Transaction(TransactionRequest<'a>),
     TerraformState(Box<StateRequest>),
-    Scan {
-        from: Option<Cow<'a, [u8]>>,
-        to: Option<Cow<'a, [u8]>>,
-        rows_max: Option<u64>,
-        level: ConsistencyLevel,
-        row_format: RowFormat,
-        /// True to return the rows in descending key order.
-        reverse: bool,
-        delimiter: Option<Box<Delimiter>>,
-        tenant: Tenant,
-    },
+    Scan(ScanRequest),
     MultiGet {
         keys: KeyList,
         level: ConsistencyLevel,
@@ -113,6 +103,20 @@ pub(crate) enum NodeOp {
         allow: &'static str,
         requested_headers: Box<[u8]>,
     },
+}
+
+/// A decoded scan. Both bounds are inclusive.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ScanRequest {
+    pub from: Option<Box<[u8]>>,
+    pub to: Option<Box<[u8]>>,
+    pub rows_max: Option<u64>,
+    pub level: ConsistencyLevel,
+    pub row_format: RowFormat,
+    /// True to return the rows in descending key order.
+    pub reverse: bool,
+    pub delimiter: Option<Box<Delimiter>>,
+    pub tenant: Tenant,
 }
 
 /// A decoded read of the past.
@@ -303,8 +307,8 @@ impl<'a> Op<'a> {
     /// Returns true if the response may be sent in chunks.
     pub(crate) fn is_streamed(&self) -> bool {
         match self {
-            Op::Data(DataOp::Past(request)) => matches!(request.read, DataOp::Scan { .. }),
-            Op::Data(op) => matches!(op, DataOp::Scan { .. } | DataOp::Watch(_)),
+            Op::Data(DataOp::Past(request)) => matches!(request.read, DataOp::Scan(_)),
+            Op::Data(op) => matches!(op, DataOp::Scan(_) | DataOp::Watch(_)),
             Op::Node(op) => matches!(op, NodeOp::Backup(_)),
         }
     }
@@ -331,16 +335,7 @@ impl DataOp<'_> {
                 DataOp::Write(KeyWrite { key: own(key), content: content.into_owned(), effect, options })
             }
             Self::Batch(items, level) => DataOp::Batch(items.into_iter().map(BatchItem::into_owned).collect(), level),
-            Self::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => DataOp::Scan {
-                from: from.map(own),
-                to: to.map(own),
-                rows_max,
-                level,
-                row_format,
-                reverse,
-                delimiter,
-                tenant,
-            },
+            Self::Scan(request) => DataOp::Scan(request),
             Self::Transaction(request) => DataOp::Transaction(request.into_owned()),
             Self::TerraformState(request) => DataOp::TerraformState(request),
             Self::DeletePrefix(request) => DataOp::DeletePrefix(request),
@@ -359,7 +354,7 @@ impl DataOp<'_> {
         };
         match self {
             Self::Get { level, .. }
-            | Self::Scan { level, .. }
+            | Self::Scan(ScanRequest { level, .. })
             | Self::MultiGet { level, .. }
             | Self::Batch(_, level) => *level,
             Self::DeletePrefix(request) => at_least_quorum(request.level),
@@ -379,7 +374,7 @@ impl DataOp<'_> {
         match self {
             Self::Write(_) | Self::Batch(..) | Self::DeletePrefix(_) | Self::TerraformState(_) => true,
             Self::Transaction(request) => request.writes(),
-            Self::Get { .. } | Self::Scan { .. } | Self::MultiGet { .. } | Self::Past(_) | Self::Watch(_) => false,
+            Self::Get { .. } | Self::Scan(_) | Self::MultiGet { .. } | Self::Past(_) | Self::Watch(_) => false,
         }
     }
 }

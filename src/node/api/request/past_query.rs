@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::multi_row_query::{parse_limit, row_format};
-use super::op::{ChangesPage, DataOp, Op, PastRequest};
+use super::op::{ChangesPage, DataOp, Op, PastRequest, ScanRequest};
 use super::routes::HISTORY_PARAMS;
 use super::{key_from_query, level, parameters, tag_lists};
 use crate::base::consistency::ConsistencyLevel;
@@ -29,7 +29,7 @@ pub(super) fn thorough_scan<'a>(
     time: Option<ReadTime>,
 ) -> Result<Op<'a>, ApiError> {
     // Without a limit, the head of the response might be sent before it is known which replicas fail.
-    let (Some(time), DataOp::Scan { rows_max: Some(_), .. }) = (time, &scan) else {
+    let (Some(time), DataOp::Scan(ScanRequest { rows_max: Some(_), .. })) = (time, &scan) else {
         return Err(ApiError::BadParameter("thorough needs at and limit"));
     };
     Ok(Op::Data(DataOp::Past(Box::new(PastRequest { is_thorough: true, ..past_request(request, scan, time) }))))

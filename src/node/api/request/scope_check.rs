@@ -3,7 +3,7 @@
 //! Every request becomes an [`Op`] in `request::decode`, which ends with this check. The check sees the keys and ranges
 //! that will be executed, whether they came from the path, the query, a cursor or the body.
 
-use super::op::{DataOp, KeyWrite, NodeOp, Op};
+use super::op::{DataOp, KeyWrite, NodeOp, Op, ScanRequest};
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::response::error::ApiError;
@@ -44,7 +44,7 @@ fn check_keys(scope: &Scope, op: &DataOp<'_>) -> Result<(), ApiError> {
         // Decoding has left out the locks that are beyond the scope.
         DataOp::TerraformState(request) => scope.check(request.key.as_bytes()),
         DataOp::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
-        DataOp::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
+        DataOp::Scan(ScanRequest { from, to, .. }) => scope.check_range(from.as_deref(), to.as_deref()),
         DataOp::Past(request) => return check_keys(scope, &request.read),
         DataOp::DeletePrefix(request) => scope.check(&request.prefix),
         DataOp::Watch(watch) => scope.check(&watch.keys.prefix),

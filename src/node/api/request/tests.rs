@@ -102,11 +102,11 @@ fn parameters_without_effect_are_refused() {
 fn ranges_and_limits() {
     assert_eq!(
         get("/scan"),
-        "Scan { from: None, to: None, rows_max: None, level: Default, row_format: Object, reverse: false }"
+        "Scan(ScanRequest { from: None, to: None, rows_max: None, level: Default, row_format: Object, reverse: false })"
     );
     assert_eq!(
         get("/scan?start=a&end=&limit=10"),
-        "Scan { from: Some([97]), to: None, rows_max: Some(10), level: Default, row_format: Object, reverse: false }"
+        "Scan(ScanRequest { from: Some([97]), to: None, rows_max: Some(10), level: Default, row_format: Object, reverse: false })"
     );
     for (query, from, to) in [
         ("prefix=b", &b"b"[..], &b"b\xff"[..]),
@@ -114,7 +114,7 @@ fn ranges_and_limits() {
         ("prefix=b&start=b1&end=b2", b"b1", b"b2"),
     ] {
         let want = format!(
-            "Scan {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default, row_format: Object, reverse: false }}"
+            "Scan(ScanRequest {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default, row_format: Object, reverse: false }})"
         );
         assert_eq!(get(&format!("/scan?{query}")), want, "{query}");
     }
