@@ -63,7 +63,7 @@ pub(super) fn start(
         DataOp::MultiGet { keys, level, row_format } => {
             Operation::MultiGet(MultiGet::start(context, call, read_hold, keys, level, row_format)?)
         }
-        DataOp::Past(request) => Operation::Past(PastRead::start(context, call.id, *request)?),
+        DataOp::Past(request) => Operation::Past(PastRead::start(context, call.id, request)?),
         DataOp::DeletePrefix(request) => Operation::PrefixDeletion(PrefixDeletion::start(context, *request)?),
         DataOp::Transaction(request) => {
             Operation::Transaction(PendingTransaction::start(context, call.id, request, call.options.json)?)

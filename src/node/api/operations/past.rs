@@ -22,7 +22,7 @@ use crate::node::messages::outcome::{Outcome, PastFailure, PastRows};
 use crate::node::shared::counters::Metric;
 
 pub(crate) struct PastRead {
-    request: PastRequest,
+    request: Box<PastRequest>,
     readers: Readers,
     result: Option<Result<PastRows, PastFailure>>,
     pub scan: Option<ScanResponse>,
@@ -36,7 +36,7 @@ impl PastRead {
     pub(super) fn start(
         context: &mut Context<'_>,
         request_id: RequestId,
-        request: PastRequest,
+        request: Box<PastRequest>,
     ) -> Result<PastRead, ApiError> {
         let (query, level) = match (&request.read, request.changes) {
             (DataOp::Get { key, level, .. }, Some(page)) => {
