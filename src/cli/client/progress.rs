@@ -84,8 +84,15 @@ impl Progress {
 
     pub(super) fn clear_line(&mut self) {
         if std::mem::take(&mut self.has_open_line) {
-            print_to(&mut std::io::stderr(), "\r\x1b[K");
+            erase_line();
         }
+    }
+}
+
+/// Erases the line of the cursor, if standard error is a terminal.
+pub(super) fn erase_line() {
+    if std::io::stderr().is_terminal() {
+        print_to(&mut std::io::stderr(), "\r\x1b[K");
     }
 }
 

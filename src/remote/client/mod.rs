@@ -48,8 +48,8 @@ pub(crate) struct Client {
     is_bulk: bool,
     /// How long a request is repeated while it is beyond the rate of its token.
     rate_wait_max: Duration,
-    /// True once any node has answered.
-    has_reached_node: bool,
+    /// True once any node has answered. Until then, silence is taken for a wrong address.
+    pub(crate) has_reached_node: bool,
     /// True once an attempt of a write was given up that a node may still begin.
     pub(crate) has_open_attempt: bool,
     /// The last server that has turned out to be a proxy in front of nodes.

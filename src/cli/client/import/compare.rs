@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::migration::Migration;
 use super::source::{Content, Ends, Entry, PAGE_KEYS_MAX, Source};
@@ -24,6 +25,7 @@ use crate::rt::threaded::wall_ms;
 /// Expiry times that differ by at most this count as equal, because a source may report only the time that is left. A
 /// key that expires this soon may already be gone on one side.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
+const HYPERLOGLOG_HEADER_BYTES: usize = 16;
 
 struct Comparison<'a> {
     migration: &'a Migration,
@@ -123,8 +125,15 @@ impl Fingerprint {
     }
 }
 
+/// Hashes a value. The header of a HyperLogLog ends with a cached count, which is left out, because Redis's `PFCOUNT`
+/// changes it without an event.
 fn hash(value: &[u8]) -> u128 {
-    xxhash_rust::xxh3::xxh3_128(value)
+    match value.split_at_checked(HYPERLOGLOG_HEADER_BYTES) {
+        Some(([b'H', b'Y', b'L', b'L', encoding @ (0 | 1), 0, 0, 0, ..], registers)) => {
+            xxh3_128_with_seed(registers, u64::from(*encoding) + 1)
+        }
+        _ => xxh3_128(value),
+    }
 }
 
 fn expires_soon(ends_ms: Option<u64>, now_ms: u64) -> bool {

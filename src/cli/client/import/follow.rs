@@ -8,6 +8,7 @@
 //! copied. After a broken connection it deletes those that the source no longer has, and then copies all again.
 
 use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
 use super::copy::Copier;
@@ -16,11 +17,13 @@ use super::source::{Content, Entry, PAGE_KEYS_MAX, Source, SourceError};
 use crate::base::quote::quoted;
 use crate::base::time::Instant;
 use crate::cli::client::pages::Pages;
+use crate::cli::client::progress::erase_line;
 use crate::cli::client::{not_done, warn};
 use crate::cli::{StartError, print_to};
 use crate::remote::client::{Client, Options};
 use crate::rt::linux::raise_on_signals;
 use crate::rt::stop::Stop;
+use crate::rt::threaded::threads::tick_during;
 use crate::rt::threaded::{Clock, sleep, wall_ms};
 
 /// The pause after a round that has found no change.
@@ -28,7 +31,9 @@ const IDLE_PAUSE: Duration = Duration::from_millis(100);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// How long changes may be waiting before the follower says that it is behind.
 const LAG_MAX: Duration = Duration::from_secs(5);
+const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+const LAG_WARNING: &str = "the copy is behind, because the source changes too fast, or it or kvstore is slow to answer";
 const CUTOVER_HINT: &str = "to switch, stop the source's writers, run -compare, and stop this command with Ctrl-C \
     before anything else writes these keys in kvstore, because it would overwrite or delete them";
 
@@ -65,6 +70,7 @@ pub(super) fn follow<'a>(
     source.subscribe()?;
     let mut target = Target { copier, keys: KeySet::new() };
     target.adopt_earlier_copy(source, options, force)?;
+    target.copier.loader.confirm_address();
     let stop = Stop::default();
     raise_on_signals(&stop, || (), "error: stopped at once; the copy may lack the latest changes\n")
         .map_err(|error| not_done(StartError::new(format!("signals cannot be handled: {error}"), "ulimit -u")))?;
@@ -78,7 +84,7 @@ impl Follower<'_> {
     fn run(&mut self, stop: &Stop, timeout: Duration) -> Result<(), StartError> {
         loop {
             let is_last = stop.is_raised();
-            match self.round() {
+            match self.reported_round() {
                 Ok(true) if is_last => return Ok(()),
                 Err(SourceError::Failed(failure)) => return Err(failure),
                 _ if is_last => {
@@ -89,6 +95,31 @@ impl Follower<'_> {
                 Err(SourceError::Broken(why)) => self.reconnect(&why, stop, timeout)?,
             }
         }
+    }
+
+    /// Does a round, and says when the copy has caught up or fallen behind. A round may wait long for a server, so
+    /// another thread watches the time.
+    fn reported_round(&mut self) -> Result<bool, SourceError> {
+        let (clock, current_at) = (self.clock, self.current_at);
+        let started_at = clock.now();
+        let warning = Once::new();
+        let check_lag = || {
+            if current_at.is_some_and(|at| clock.now() - at > LAG_MAX) {
+                warning.call_once(|| {
+                    erase_line();
+                    warn(false, LAG_WARNING);
+                });
+            }
+        };
+        let has_caught_up = tick_during([()], LAG_CHECK_INTERVAL, |()| check_lag(), || self.round())?;
+        check_lag();
+        if warning.is_completed() {
+            self.current_at = None;
+        } else if has_caught_up && clock.now() - started_at <= LAG_MAX && self.current_at.replace(started_at).is_none()
+        {
+            self.target.print_caught_up();
+        }
+        Ok(has_caught_up)
     }
 
     /// Applies the waiting changes, and does one page of the current stage. Returns true if the copy has caught up.
@@ -112,7 +143,6 @@ impl Follower<'_> {
             Stage::Following => {
                 self.target.copier.loader.flush();
                 self.target.copier.loader.check()?;
-                self.report(changes.is_complete);
                 if is_idle {
                     sleep(IDLE_PAUSE);
                 }
@@ -120,23 +150,6 @@ impl Follower<'_> {
             }
         }
         Ok(false)
-    }
-
-    /// Says when the copy has caught up, and when it has fallen behind.
-    fn report(&mut self, is_current: bool) {
-        let now = self.clock.now();
-        if is_current && self.current_at.replace(now).is_none() {
-            let copier = &mut self.target.copier;
-            let exceptions = match copier.rejects.count() {
-                0 => String::new(),
-                count => format!(", except for {count} left out"),
-            };
-            copier.loader.progress.clear_line();
-            copier.warn_if_empty();
-            print_to(&mut io::stderr(), &format!("caught up{exceptions}; following changes\nhint: {CUTOVER_HINT}\n"));
-        } else if self.current_at.take_if(|at| now - *at > LAG_MAX).is_some() {
-            self.target.warn("the copy is behind, because the source changes faster than it is stored");
-        }
     }
 
     /// Subscribes again, within `timeout`, and starts the search for what was missed.
@@ -234,6 +247,16 @@ impl Target<'_> {
         }
         self.warn(&format!("kvstore has {found}; they stay, and -compare lists them as extra"));
         Ok(())
+    }
+
+    fn print_caught_up(&mut self) {
+        let exceptions = match self.copier.rejects.count() {
+            0 => String::new(),
+            count => format!(", except for {count} left out"),
+        };
+        self.copier.loader.progress.clear_line();
+        self.copier.warn_if_empty();
+        print_to(&mut io::stderr(), &format!("caught up{exceptions}; following changes\nhint: {CUTOVER_HINT}\n"));
     }
 
     fn warn(&mut self, text: &str) {

@@ -99,6 +99,13 @@ impl Loader {
         Ok(())
     }
 
+    /// Notes that a node has answered. From then on, even a sender that has had no rows yet waits out an outage.
+    pub(super) fn confirm_address(&mut self) {
+        for sender in &mut self.senders {
+            sender.has_reached_node = true;
+        }
+    }
+
     /// Fails if a group was not stored.
     pub(super) fn check(&self) -> Result<(), StartError> {
         self.failure.as_ref().map_or(Ok(()), |failure| {
@@ -149,6 +156,7 @@ impl Loader {
             };
             self.failure = Some(prepend_hint(&resume, worst.into()));
         } else {
+            self.confirm_address();
             self.progress.add(group.rows() as u64, group.bytes(), &group.last_key);
         }
     }

@@ -157,7 +157,7 @@ fn a_follower_agrees_with_the_writer_after_a_cut_connection_and_a_compaction() {
         etcd.compact();
     });
     follower.wait_for("caught up", 2);
-    assert_eq!(compare_with(&test_node, &writer.model), Ok(()));
+    wait_until("current", || compare_with(&test_node, &writer.model));
     writer.write(&mut etcd, 10);
     wait_until("current", || compare_with(&test_node, &writer.model));
     follower.stop(0);

@@ -7,7 +7,7 @@ use redis::{Connection, FromRedisValue};
 use serde_json::json;
 
 use super::{Model, Program, Proxy, TestNode, compare_with, model, stored};
-use crate::process::{Run, free_port};
+use crate::process::{Node, Run, free_port};
 use crate::test_ca::{Authority, replace};
 use crate::three_nodes::wait_until;
 
@@ -157,6 +157,30 @@ fn large_values_are_read_in_pieces_among_many_short_strings() {
     }
 }
 
+#[test]
+fn hashes_with_one_large_field_are_not_taken_for_small() {
+    let test_node = TestNode::new();
+    let Some(mut valkey) = Valkey::start(&test_node, "--client-output-buffer-limit normal 1mb 0 0") else { return };
+    let small_fields: String = (0..100).map(|n| format!("{n} {n} ")).collect();
+    for n in 0..10 {
+        valkey.run(&format!("HSET h{n} {small_fields} body{n} {}", "x".repeat(300_000)));
+    }
+    test_node.0.run(&format!("import {} -dry-run", valkey.source())).exits(0).says("would import 10 rows");
+}
+
+#[test]
+fn a_hyperloglog_differs_by_its_elements_and_not_by_its_cached_count() {
+    let test_node = TestNode::new();
+    let Some(mut valkey) = Valkey::start(&test_node, "") else { return };
+    let line = format!("import {}", valkey.source());
+    valkey.run("PFADD visitors ann bob");
+    test_node.0.run(&line).exits(0);
+    valkey.run("PFCOUNT visitors");
+    test_node.0.run(&format!("{line} -compare")).exits(0);
+    valkey.run("PFADD visitors eve");
+    test_node.0.run(&format!("{line} -compare")).exits(1).says("different \"visitors\": value");
+}
+
 /// Changes a Valkey at random, and keeps a model of what a copy must have.
 struct Writer {
     random: fastrand::Rng,
@@ -216,6 +240,38 @@ fn a_follower_agrees_with_the_writer_after_a_cut_connection_and_spares_other_key
     writer.write(&mut valkey, 20);
     follower.stop(0);
     wait_until("current", || compare_with(&test_node, &writer.model));
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_follower_says_that_it_is_behind_while_kvstore_is_down_and_then_goes_on() {
+    let test_node = TestNode::new();
+    let Some(mut valkey) = Valkey::start(&test_node, NOTIFY) else { return };
+    let follower = Program::follower(&test_node, &valkey.source());
+    follower.wait_for("caught up", 1);
+    let TestNode(node, dir) = test_node;
+    let port = node.port;
+    node.kill();
+    valkey.run("SET a 1");
+    follower.wait_for("the copy is behind", 1);
+    let test_node = TestNode(Node::try_start(dir.path(), port, &[], &["-shards", "2"]).expect("it restarts"), dir);
+    follower.wait_for("caught up", 2);
+    follower.stop(0);
+    assert_eq!(compare_with(&test_node, &model([("a", b"1", false)])), Ok(()));
+}
+
+#[test]
+fn a_follower_that_is_stopped_amid_a_backlog_has_the_last_change() {
+    let test_node = TestNode::new();
+    let Some(mut valkey) = Valkey::start(&test_node, NOTIFY) else { return };
+    let follower = Program::follower(&test_node, &format!("{} -rate 10", valkey.source()));
+    follower.wait_for("caught up", 1);
+    // These are more events than one round takes, and the rate makes that round last a second.
+    valkey.query::<()>(&[b"EVAL", b"for n = 0, 10000 do redis.call('SET', n < 10 and n or 0, '') end", b"0"]);
+    wait_until("begun", || stored(&test_node).keys().next().map(drop).ok_or_else(|| follower.printed()));
+    valkey.run("SET last 1");
+    follower.stop(0);
+    assert_eq!(test_node.run_ok("get last"), "1");
 }
 
 #[test]

@@ -15,8 +15,8 @@ pub(super) struct Subscription {
     events: Connection,
     /// What the name of a channel has before the key.
     channel_prefix: Vec<u8>,
-    /// True if the reply to a `PING` is outstanding. It follows all events that came before the `PING`.
-    awaits_pong: bool,
+    /// The number of `PING`s without a reply so far. A reply follows all events that came before its `PING`.
+    open_pings: u64,
     /// Identifies the server's process.
     run_id: String,
     can_read_setting: bool,
@@ -76,13 +76,12 @@ impl Subscription {
         let channel_prefix = format!("__keyspace@{}__:", address.database).into_bytes();
         events.call::<()>(&[b"PSUBSCRIBE", &[&channel_prefix[..], &glob(prefix)].concat()])?;
         let can_read_setting = setting.is_some();
-        Ok(Subscription { events, channel_prefix, awaits_pong: false, run_id, can_read_setting, counters })
+        Ok(Subscription { events, channel_prefix, open_pings: 0, run_id, can_read_setting, counters })
     }
 
     pub(super) fn changes(&mut self) -> Result<Changes, SourceError> {
-        if !std::mem::replace(&mut self.awaits_pong, true) {
-            self.events.push(&[b"PING"]);
-        }
+        self.events.push(&[b"PING"]);
+        self.open_pings += 1;
         let mut changes = Changes::default();
         for _ in 0..EVENTS_MAX {
             let message: Vec<Value> = self.events.reply()?;
@@ -94,9 +93,12 @@ impl Subscription {
                     }
                 }
                 [Value::BulkString(kind), _] if kind == b"pong" => {
-                    self.awaits_pong = false;
-                    changes.is_complete = true;
-                    break;
+                    // The reply to the `PING` of an earlier call says nothing about the events since then.
+                    self.open_pings -= 1;
+                    if self.open_pings == 0 {
+                        changes.is_complete = true;
+                        break;
+                    }
                 }
                 _ => return Err(SourceError::Broken(format!("{} has reloaded its data", self.events.access.address))),
             }

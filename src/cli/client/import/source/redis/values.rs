@@ -127,9 +127,11 @@ impl Redis {
 
     /// Asks for the type and size of each key, and delivers those that have no value to read.
     fn measure(&mut self, keys: Vec<Vec<u8>>, sink: &mut Sink<'_>) -> Result<Vec<Measured>, SourceError> {
+        // By default, Redis estimates from five elements, and so overlooks the one large field of a hash.
+        let samples = PIECE_ELEMENTS_MAX.to_string();
         for key in &keys {
             self.connection.push(&[b"TYPE", key]);
-            self.connection.push(&[b"MEMORY", b"USAGE", key]);
+            self.connection.push(&[b"MEMORY", b"USAGE", key, b"SAMPLES", samples.as_bytes()]);
         }
         let mut measured = Vec::new();
         let mut entries = Vec::new();
