@@ -27,18 +27,7 @@
 //! messages, through the mesh. What must hold for the whole node is shared through types of `rt`, behind an atomic or a
 //! lock: for example the rates of tokens, the memory budget of requests, and the content of reloaded files.
 //!
-//! # A write
-//!
-//! The event loop reads the socket, and `api` parses the request and passes it to `coordinator::write`. The core that
-//! owns the key assigns the version. The local replica is written through `shards` to the write-ahead log. The other
-//! replicas receive the row through `peer`; on their nodes, `replica::requests` passes it to `shards::apply`. When W
-//! replicas have made the row durable, the coordinator reports the outcome and `api` responds with `OK`. Replicas that
-//! missed the write get it later from `node::repair`.
-//!
-//! # A read
-//!
-//! A read takes the same path through `coordinator::read`. A key that this core owns and has in memory is answered at
-//! once, straight into the output buffer. One socket write sends the responses to all requests from one socket read.
+//! docs/architecture.md follows a PUT and a GET through these modules.
 //!
 //! # Startup
 //!

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::base::limits::{BACKUP_DOWNLOAD_LEASE, BACKUPS_MAX};
 use crate::base::time::Instant;
 use crate::data_dir::backup::is_download;
-use crate::node::shared::backup_files::DownloadState;
+use crate::node::messages::backup::DownloadState;
 
 /// The runs in progress, by the names of their backups, and the outcome of earlier ones.
 #[derive(Default)]

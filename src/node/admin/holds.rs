@@ -9,7 +9,7 @@ use crate::base::limits::{BACKUP_HOLD_LEASE, BACKUP_HOLDS_MAX};
 use crate::base::time::Instant;
 use crate::data_dir::backup::BackupName;
 use crate::data_dir::backup::folder::BackupError;
-use crate::node::shared::backup_files::{HoldStep, Holder};
+use crate::node::messages::backup::{HoldStep, Holder};
 
 #[derive(Default)]
 pub(crate) struct Holds(Vec<Hold>);

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::address::RequestId;
+use super::backup::{BackupRequest, BackupResult};
 use super::epoch::EpochMsg;
 use super::opened_shards::OpenedShards;
 use super::purge::PurgeMessage;
@@ -34,7 +35,6 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
-use crate::node::shared::backup_files::{BackupRequest, BackupResult};
 use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
 use crate::node::shared::counters::Snapshot;
 use crate::node::shared::failure::Failure;

@@ -1,12 +1,12 @@
 //! Pure. The outcomes of client requests. `node::api` encodes them as HTTP responses.
 
+use super::backup::BackupResult;
 use super::mesh::{ChangeResult, Reply};
 use super::status::{NodeStatus, StatusPurpose};
 use crate::base::condition::proposal::Verdict;
 use crate::base::condition::transaction::{Declined, TransactionResult};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
-use crate::node::shared::backup_files::BackupResult;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::failure::Failure;
 

@@ -1,6 +1,5 @@
 //! Types that all modules of the node use: counters, failures, the log, memory and tasks.
 
-pub(crate) mod backup_files;
 pub(super) mod cluster_view;
 pub(super) mod connection_limit;
 pub(super) mod counters;

@@ -14,7 +14,7 @@ use crate::checker::response::Reply;
 use crate::data_dir::backup::DOWNLOAD_PREFIX;
 use crate::data_dir::identity;
 use crate::http::Method;
-use crate::node::shared::backup_files::HoldStep;
+use crate::node::messages::backup::HoldStep;
 use crate::rt::Rt;
 use crate::rt::sim::disk::Disk;
 use crate::sim::client::client_host;

@@ -31,7 +31,7 @@ use crate::cli::{StartError, print_to};
 use crate::data_dir::backup::folder::BackupInfo;
 use crate::data_dir::backup::set::BackupSet;
 use crate::data_dir::backup::{DOWNLOAD_PREFIX, is_download};
-use crate::node::shared::backup_files::DownloadState;
+use crate::node::messages::backup::DownloadState;
 use crate::remote::client::{Client, Error, Options};
 use crate::rt::linux;
 use crate::rt::stop::Stop;

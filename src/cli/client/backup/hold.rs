@@ -9,7 +9,7 @@ use crate::base::limits::BACKUP_HOLD_LEASE;
 use crate::cli::StartError;
 use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::http::Method;
-use crate::node::shared::backup_files::HoldStep;
+use crate::node::messages::backup::HoldStep;
 use crate::remote::client::{Client, Options, RequestKind};
 use crate::rt::threaded::threads;
 

@@ -10,7 +10,7 @@ use crate::base::limits::BACKUP_DOWNLOAD_LEASE;
 use crate::cli::StartError;
 use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::http::Method;
-use crate::node::shared::backup_files::DownloadState;
+use crate::node::messages::backup::DownloadState;
 use crate::remote::Request;
 use crate::remote::client::{Client, Options, RequestKind};
 use crate::rt::threaded::threads;

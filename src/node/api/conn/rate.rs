@@ -5,7 +5,7 @@ use crate::base::limits::TOKEN_RATE_ITEMS_PER_REQUEST;
 use crate::node::api::auth::tokens::Grant;
 use crate::node::api::request::op::{DataOp, NodeOp, Op};
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::BackupRequest;
+use crate::node::messages::backup::BackupRequest;
 
 impl Context<'_> {
     /// Counts a request, even an invalid one. If its token has no allowance left, replaces it with the refusal.

@@ -6,7 +6,7 @@ use crate::data_dir::backup::archive::BackupPart;
 use crate::http::fields;
 use crate::node::api::request::op::{DataOp, KeyWrite, NodeOp, Op, ScanRequest};
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::shared::backup_files::{BackupRequest, HoldStep, Holder};
+use crate::node::messages::backup::{BackupRequest, HoldStep, Holder};
 
 /// The keys of an operation.
 #[derive(Clone, Copy)]

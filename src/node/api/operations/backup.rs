@@ -9,8 +9,8 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::response::error::ApiError;
 use crate::node::core::Core;
 use crate::node::messages::address::RequestId;
+use crate::node::messages::backup::{BackupReply, BackupRequest};
 use crate::node::messages::outcome::Outcome;
-use crate::node::shared::backup_files::{BackupReply, BackupRequest};
 use crate::node::shared::failure::Failure;
 
 /// The state of the response to a backup request.

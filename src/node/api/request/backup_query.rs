@@ -9,7 +9,7 @@ use crate::http::query;
 use crate::http::server::request::{Method, Request};
 use crate::node::api::auth::tokens::Grant;
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupRequest, DownloadState, HoldStep, Holder};
+use crate::node::messages::backup::{BackupRequest, DownloadState, HoldStep, Holder};
 
 /// True if the request has a backup token, and concerns a backup of `kvstore backup -to` or `-into`.
 #[cold]

@@ -17,7 +17,7 @@ use crate::node::api::response::row_format::RowFormat;
 use crate::node::api::ui;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::scan::merge::listing::Delimiter;
-use crate::node::shared::backup_files::BackupRequest;
+use crate::node::messages::backup::BackupRequest;
 use crate::node::shared::quota::Tenant;
 use crate::node::watch::resume_token::WatchStart;
 
