@@ -3,6 +3,7 @@
 mod expiry;
 mod groups;
 mod limits;
+mod overtaken;
 mod scans;
 mod versions;
 

@@ -3,7 +3,7 @@
 use super::*;
 
 #[track_caller]
-fn versions(response: &str) -> Vec<String> {
+pub(super) fn versions(response: &str) -> Vec<String> {
     let body: Value = serde_json::from_str(response.strip_prefix("200 ").expect(response)).unwrap();
     let items = body["items"].as_array().unwrap().iter();
     items.map(|item| item["version"].as_str().unwrap().to_owned()).collect()
