@@ -12,7 +12,7 @@ use crate::base::time::nanos;
 const DELAY_MIN_NS: u64 = 1_000_000;
 /// The delay for a peer that has not been measured, and the shortest delay while the budget is overdrawn.
 const DELAY_LONG_NS: u64 = 20_000_000;
-/// A percentile is at most this many times the mean of the peer's fastest window, or twice `DELAY_LONG_NS` if that is more.
+/// A percentile is at most this many times the peer's lowest mean latency, or twice `DELAY_LONG_NS` if that is more.
 const TAIL_PER_MEAN_MAX: u64 = 4;
 /// A response above the percentile raises it by one part in `RAISE`, and any other lowers it by one part in `LOWER`.
 /// The two balance when 2.2 % of the responses are above the percentile.
