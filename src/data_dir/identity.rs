@@ -261,8 +261,11 @@ pub(crate) fn write(dir: &Path, identity: NodeIdentity, now_ms: u64) -> Result<(
     Ok(())
 }
 
+/// The identity in one of the two files, and its bytes.
+type NodeFile = Result<(NodeIdentity, Vec<u8>), NodeFileError>;
+
 /// Reads `NODE` and `NODE.bak`. Fails if they are of different nodes, or if a command has yet to write them.
-fn read_both(dir: &Path) -> Result<[Result<(NodeIdentity, Vec<u8>), NodeFileError>; 2], DirError> {
+fn read_both(dir: &Path) -> Result<[NodeFile; 2], DirError> {
     let paths = FILES.map(|name| dir.join(name));
     let [one, mut two] = paths.each_ref().map(|path| read(path));
     match (&one, &two) {
@@ -283,7 +286,7 @@ fn read_both(dir: &Path) -> Result<[Result<(NodeIdentity, Vec<u8>), NodeFileErro
 }
 
 /// Reads one of the two files, and returns its identity and its bytes.
-fn read(path: &Path) -> Result<(NodeIdentity, Vec<u8>), NodeFileError> {
+fn read(path: &Path) -> NodeFile {
     match blocking_fs::read_small(path) {
         Ok(Some(bytes)) => decode(&bytes).map(|identity| (identity, bytes)),
         Ok(None) => Err(NodeFileError::Absent),

@@ -8,8 +8,8 @@ use crate::process::{Run, command, scratch};
 
 /// Starts a server that is ready, and gives `response` to all other requests. Returns its address and those requests.
 fn gateway(response: String) -> (String, Receiver<String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("it is bound").to_string();
     let (sender, requests) = channel();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
@@ -18,7 +18,7 @@ fn gateway(response: String) -> (String, Receiver<String>) {
             let request = String::from_utf8_lossy(&buffer[..length]).into_owned();
             let mut answer = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n";
             if length > 0 && !request.starts_with("GET /ready") {
-                sender.send(request).unwrap();
+                sender.send(request).expect("the test still listens");
                 answer = &response;
             }
             // The command resets a probe that another node has answered first.

@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::TestNode;
+use crate::node::real_clients::is_installed;
 use crate::process::{command_of, signal};
 use crate::three_nodes::wait_until;
 
@@ -38,11 +39,11 @@ impl Program {
     fn server(name: &str, dir: &Path, line: &str, ready: &str) -> Option<Program> {
         let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/target/conda/sources/bin");
         let path = format!("{installed}:{}", std::env::var("PATH").unwrap_or_default());
-        let Some(program) = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|path| path.is_file()) else {
-            println!("skipped: {name} is not installed");
+        let program = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|path| path.is_file());
+        if !is_installed(name, program.is_some()) {
             return None;
-        };
-        let server = Program::start(command_of(program, dir).args(line.split_whitespace()), dir);
+        }
+        let server = Program::start(command_of(program?, dir).args(line.split_whitespace()), dir);
         server.wait_for(ready, 1);
         Some(server)
     }

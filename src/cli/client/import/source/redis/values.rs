@@ -25,6 +25,9 @@ const UNKNOWN_BYTES: usize = 64 << 10;
 const ATTEMPTS_MAX: usize = 5;
 const WRONG_TYPE: &[&str] = &["WRONGTYPE"];
 
+/// The position of the next piece of a collection, which is 0 after the last, and the elements of this one.
+type Piece = (u64, Vec<Vec<u8>>);
+
 /// A key with its type, and the memory that it takes in Redis.
 struct Measured {
     key: Vec<u8>,
@@ -272,9 +275,8 @@ impl Redis {
         self.connection.push(&[scan, key, first.as_bytes(), b"COUNT", count.to_string().as_bytes()]);
     }
 
-    /// Returns the position of the next piece, which is 0 after the last, and the elements. `None` means that the key
-    /// has another type by now.
-    fn piece(&mut self, shape: Shape, position: u64, count: usize) -> Result<Option<(u64, Vec<Vec<u8>>)>, SourceError> {
+    /// Returns a piece of a collection, or `None` if the key has another type by now.
+    fn piece(&mut self, shape: Shape, position: u64, count: usize) -> Result<Option<Piece>, SourceError> {
         if shape != Shape::List {
             return self.connection.reply_unless(WRONG_TYPE);
         }
