@@ -461,7 +461,7 @@ impl Coordinator {
         {
             let latest = pending.started_at + cluster.members.config.hedge_delay_max();
             if now < latest {
-                return core.timers.schedule_hedge(latest, Timer::Read(ticket));
+                return core.timers.schedule_check(latest, Timer::Read(ticket));
             }
         }
         self.on_read_event(core, ticket, read::Event::Hedge);

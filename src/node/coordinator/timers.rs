@@ -42,7 +42,7 @@ impl Coordinator {
     #[inline]
     pub(crate) fn poll_timers(&mut self, core: &mut Core, now: Instant) {
         self.transactions.poll(core, now);
-        while let Some(timer) = pop_due(&mut core.timers.hedges, now) {
+        while let Some(timer) = pop_due(&mut core.timers.checks, now) {
             match timer {
                 Timer::Read(ticket) => self.hedge_read(core, ticket, now),
                 Timer::Write(ticket) => self.stop_awaiting_replicas(core, ticket),

@@ -4,7 +4,7 @@
 //!
 //! 1. `Coordinator::write_key` is the entry point for a client's write of one key. Batches enter at the next step.
 //! 2. `Coordinator::route_write` routes rows to the core that owns their shard, which coordinates the write whether or
-//!    not this node is a replica.
+//!    not this node is a replica. In a cluster, a single key of this core skips that step.
 //! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority,
 //!    of all replicas or of those in this node's zone, first asks that majority for the newest version
 //!    (`quorum_query`).
@@ -13,7 +13,7 @@
 //! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
 //!    proposals enter here. A put is refused instead if the replicas with room cannot acknowledge it.
 //! 6. `Coordinator::run_write_actions` executes the state machine's actions, at first and after each event: it sends
-//!    the rows, stores hints and answers the client.
+//!    the rows, hands missed ones over for hints, and answers the client.
 //!
 //! For a write to a majority, a replica that has promised a higher ballot does not count towards that majority
 //! (`cas::preempted`). The rows are kept until the state machine finishes, because a hint may need them long after the
@@ -137,7 +137,7 @@ impl PendingWrite {
     fn limit_wait_for_replicas(&self, core: &mut Core, ticket: u64) {
         if self.state_machine.awaited_beyond_quorum().next().is_some() {
             let due = core.now() + CLIENT_REPLICA_WAIT_MAX;
-            core.timers.schedule_hedge(due, Timer::Write(ticket));
+            core.timers.schedule_check(due, Timer::Write(ticket));
         }
     }
 

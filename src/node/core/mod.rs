@@ -88,6 +88,15 @@ impl Core {
         self.members()?.serving.drain_step
     }
 
+    /// True if the event loop has something to pass on, and so must not park. A link that closes late in an iteration
+    /// leaves responses for its requests.
+    #[inline]
+    pub(crate) fn has_undelivered(&self) -> bool {
+        let Outbox { outcomes, writable, handovers, .. } = &self.outbox;
+        !(outcomes.is_empty() && writable.is_empty() && handovers.is_empty())
+            || self.members().is_some_and(|members| members.peers.has_responses())
+    }
+
     /// Queues a request for another member. A caller that has just read the clock passes `now`, to save a reading.
     #[inline]
     pub(crate) fn send(
@@ -165,7 +174,7 @@ impl Core {
         let members = &mut cluster.members;
         self.timers.deadlines.push_back((now + members.config.timeout, timer));
         let delay = members.peers.latencies.start_request(asked);
-        self.timers.schedule_hedge(now + delay.min(members.config.hedge_delay_max()), timer);
+        self.timers.schedule_check(now + delay.min(members.config.hedge_delay_max()), timer);
     }
 
     /// Counts a hedged request that has been sent.

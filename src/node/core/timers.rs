@@ -10,29 +10,29 @@ use crate::node::messages::address::Timer;
 pub(crate) struct Timers {
     /// All requests have the same timeout, so a FIFO queue stays sorted.
     pub deadlines: VecDeque<(Instant, Timer)>,
-    /// The times of further attempts, in ascending order.
-    pub hedges: VecDeque<(Instant, Timer)>,
+    /// When requests look whether to ask another member, in ascending order.
+    pub checks: VecDeque<(Instant, Timer)>,
 }
 
 impl Timers {
-    /// Schedules a further attempt of a request: a hedge, or the retry of a scan.
+    /// Schedules a check of a request before its deadline: for a hedge, a retry or a silent member.
     #[inline]
-    pub(crate) fn schedule_hedge(&mut self, due: Instant, timer: Timer) {
-        if self.hedges.back().is_none_or(|(at, _)| *at <= due) {
-            return self.hedges.push_back((due, timer));
+    pub(crate) fn schedule_check(&mut self, due: Instant, timer: Timer) {
+        if self.checks.back().is_none_or(|(at, _)| *at <= due) {
+            return self.checks.push_back((due, timer));
         }
-        let place = self.hedges.partition_point(|(at, _)| *at <= due);
-        self.hedges.insert(place, (due, timer));
+        let place = self.checks.partition_point(|(at, _)| *at <= due);
+        self.checks.insert(place, (due, timer));
     }
 
     /// Returns when the next timer is due. Most requests finish long before their deadline, so their timers are dropped
     /// here, and wake nobody.
     pub(crate) fn next_at(&mut self, is_pending: impl Fn(Timer) -> bool) -> Option<Instant> {
-        for queue in [&mut self.deadlines, &mut self.hedges] {
+        for queue in [&mut self.deadlines, &mut self.checks] {
             while queue.front().is_some_and(|(_, timer)| !is_pending(*timer)) {
                 queue.pop_front();
             }
         }
-        self.deadlines.front().into_iter().chain(self.hedges.front()).map(|(at, _)| *at).min()
+        self.deadlines.front().into_iter().chain(self.checks.front()).map(|(at, _)| *at).min()
     }
 }

@@ -227,11 +227,7 @@ impl<'r> EventLoop<'r> {
             }
         }
         self.wake_waiting_scans();
-        let outbox = &self.router.core.outbox;
-        worked |= !(self.messages.is_empty()
-            && outbox.writable.is_empty()
-            && outbox.outcomes.is_empty()
-            && outbox.handovers.is_empty());
+        worked |= !self.messages.is_empty() || self.router.core.has_undelivered();
         worked |= self.balance_memory();
         self.clients.shrink_buffer();
         Ok(worked)
@@ -393,6 +389,8 @@ impl<'r> EventLoop<'r> {
     }
 
     fn poll_timers(&mut self) -> io::Result<()> {
+        self.router.poll_timers();
+        self.router.deliver_handovers();
         self.poll_peers();
         self.poll_hold_timers();
         self.poll_overload();

@@ -198,11 +198,8 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Handles the timers for request deadlines, purging, heartbeats and hints, and closes inbound links that have gone
-    /// silent.
+    /// Handles the timers for purging, heartbeats and hints, and closes inbound links that have gone silent.
     pub(super) fn poll_peers(&mut self) {
-        self.router.poll_timers();
-        self.router.deliver_handovers();
         let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };

@@ -332,7 +332,7 @@ pub(crate) struct CompareRequest {
     pub versions_max: usize,
 }
 
-/// Selects the keys that belong to shard `part` on a node with `shard_count` shards.
+/// Selects the keys that belong to `shard` on a node with `shard_count` shards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardFilter {
     pub shard_count: u16,

@@ -39,7 +39,7 @@ pub(crate) struct Wait {
     pub age: Duration,
 }
 
-/// The waits of one core. A key is given as its token on the ring, and `None` stands for all keys.
+/// The waits of one core. A key is given as its fingerprint, and `None` stands for all keys.
 #[derive(Default)]
 pub(crate) struct Waits {
     /// The oldest unanswered request to another member, for each key.

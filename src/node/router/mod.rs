@@ -1,7 +1,10 @@
 //! Connects the parts of a core, which do not know each other.
 //!
-//! The [`Router`] owns them and the [`Core`] that it lends to them. It is the only place that matches on the owner of a
-//! request, a reply or a response. Each owner then matches on its own tickets.
+//! The [`Router`] owns them and the [`Core`] that it lends to them. It passes each request, reply and response to its
+//! owner, which then matches on its own tickets.
+//!
+//! A part answers with [`Core::reply`], which sends the reply on if it leaves the core, and otherwise queues it for the
+//! router. Only the coordinator calls its own requests directly, because they are on the hot path.
 
 use std::task::{Context, Poll};
 
@@ -67,6 +70,7 @@ impl Router {
                     repair.add_to(&core.shards, &mut snapshot);
                     reconfig.add_to(&mut snapshot);
                 }
+                // Without a queue, a status request has the counters of its own core before it can time out.
                 self.on_reply(reply_to, Reply::Snapshot(snapshot));
             }
             CoreRequest::BeginFullPass => {

@@ -105,7 +105,8 @@ impl Shards {
             }
             (combined @ Reply::VersionBound(Ok(_)), failed) => *combined = failed,
             (Reply::Compaction(combined), Reply::Compaction(part)) => combined.add(*part),
-            _ => {}
+            (Reply::VersionBound(Err(_)), _) => {}
+            _ => debug_assert!(false, "these replies cannot be combined"),
         }
         gather.parts_left -= 1;
         match (gather.parts_left == 0).then(|| self.tickets.remove(ticket))?? {

@@ -20,7 +20,7 @@ pub(in crate::node::api) fn start(
     request_id: RequestId,
     is_first: bool,
     key: &[u8],
-    required: ReadOptions,
+    read_options: ReadOptions,
     tags: &mut Option<Box<TagLists>>,
 ) -> Result<Option<State>, Failure> {
     let encoder = context.encoder;
@@ -28,7 +28,7 @@ pub(in crate::node::api) fn start(
     // time.
     let since = encoder.counters.should_time_read().then(|| context.core.now());
     let mut encoded = None;
-    let found = context.coordinator.get(context.core, key, required, request_id, |entry| {
+    let found = context.coordinator.get(context.core, key, read_options, request_id, |entry| {
         let out = if is_first {
             &mut *context.out
         } else {

@@ -210,5 +210,5 @@ impl Cas {
 
 fn schedule_check(core: &mut Core, ticket: u64) {
     let due = core.now() + PROPOSER_CHECK_INTERVAL;
-    core.timers.schedule_hedge(due, Timer::ForwardedCas(ticket));
+    core.timers.schedule_check(due, Timer::ForwardedCas(ticket));
 }

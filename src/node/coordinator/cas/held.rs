@@ -38,7 +38,7 @@ impl HeldRequests {
         let due = core.now() + delay;
         if !self.is_empty() && self.retry_at.is_none_or(|at| due < at) {
             self.retry_at = Some(due);
-            core.timers.schedule_hedge(due, Timer::HeldCas);
+            core.timers.schedule_check(due, Timer::HeldCas);
         }
     }
 }

@@ -183,7 +183,7 @@ impl PendingScan {
     fn schedule_check(&mut self, core: &mut Core) {
         if !std::mem::replace(&mut self.is_check_scheduled, true) {
             let due = core.now() + PAGE_CHECK_INTERVAL;
-            core.timers.schedule_hedge(due, Timer::LatePages(self.ticket));
+            core.timers.schedule_check(due, Timer::LatePages(self.ticket));
         }
     }
 
@@ -231,7 +231,7 @@ impl PendingScan {
     fn schedule_retry(&mut self, core: &mut Core) {
         if !self.is_retry_scheduled {
             self.is_retry_scheduled = true;
-            core.timers.schedule_hedge(core.shards.rt.now() + STARTUP_RETRY_DELAY, Timer::Scan(self.ticket));
+            core.timers.schedule_check(core.shards.rt.now() + STARTUP_RETRY_DELAY, Timer::Scan(self.ticket));
         }
     }
 

@@ -302,6 +302,12 @@ impl Peers {
             .filter_map(|request| Some((self.by_token.get(&request.token)?.node, request.tag, request.sent)))
     }
 
+    /// True if [`Peers::next_response`] has something to return.
+    #[inline]
+    pub(crate) fn has_responses(&self) -> bool {
+        !self.responses.is_empty()
+    }
+
     /// Removes and returns one of the responses that have arrived.
     #[inline]
     pub(crate) fn next_response(&mut self) -> Option<ReceivedResponse> {
