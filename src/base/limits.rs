@@ -32,6 +32,8 @@ pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
 /// The maximum number of writes of `kvstore lock` that are confirmed too late to start the command. After the last one,
 /// it releases the lock and exits with 3.
 pub(crate) const LOCK_LATE_GRANTS_MAX: u32 = 5;
+/// The longest value whose lease can be renewed on a full disk, or beyond a size limit. Otherwise the write gets 507.
+pub(crate) const RENEWAL_BYTES_MAX: usize = 4 << 10;
 /// How long the processes that a command of `kvstore lock` leaves behind may run on. Then they get SIGTERM.
 pub(crate) const LOCK_LEFTOVERS_WAIT: Duration = Duration::from_secs(5);
 /// A core that has work for this share of the time is reported as full, by its node and by `kvstore bench`.

@@ -3,7 +3,8 @@
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Rejection, parse_integer};
+use crate::base::condition::proposal::{ConditionalWrite, Effect, Rejection, parse_integer};
+use crate::base::limits::RENEWAL_BYTES_MAX;
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
@@ -76,6 +77,16 @@ impl<'a> CurrentRow<'a> {
             Effect::Increment(increment) => increment.add_to(self.count).map(drop),
             _ => Ok(()),
         }
+    }
+
+    /// True if `write` renews a lease: it names the version of a small value that expires, and changes only the expiry.
+    pub(crate) fn is_renewed_by(&self, write: &ConditionalWrite) -> bool {
+        if self.expiry_ms.is_none() || write.condition != Condition::Is(self.lineage.first) {
+            return false;
+        }
+        let (meta, state) = self.new_content(write.effect, write.change.as_entry());
+        let is_same_small_value = matches!(state, State::Live { value, .. } if value.len() <= RENEWAL_BYTES_MAX && Some(value) == self.value());
+        matches!(write.effect, Effect::Replace | Effect::KeepValue) && meta.expiry_ms.is_some() && is_same_small_value
     }
 
     /// Returns the metadata and the value or tombstone that `change` writes over this row. The caller adds an

@@ -91,7 +91,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// A lock joins the blocked requests if there are any, because its read would only delay the owner of the intent.
     /// It may be evaluated on a row from before its arrival, since it takes effect only by a round of its own.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-        let request = Request { waiter, proposal, deadline, attempts: Vec::new(), blocked_since: None };
+        let request =
+            Request { waiter, proposal, deadline, attempts: Vec::new(), blocked_since: None, is_renewal: false };
         if self.has_blocked() && request.locks_for().is_some() {
             self.blocked.requests.push(request);
         } else {
@@ -189,9 +190,10 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         writes.all(|write| write.is_some_and(|write| !matches!(write.condition, Condition::Skipped(_))))
     }
 
-    /// True if each request of this step would write if `row` were the current row.
+    /// True if each request of this step would write if `row` were the current row. A renewal does not count, because
+    /// only the read before its round makes a full disk accept it.
     pub(crate) fn would_write_over(&self, row: &CurrentRow<'_>) -> bool {
-        self.active.iter().all(|request| request.evaluate(row) == Evaluation::Write)
+        self.active.iter().all(|request| request.evaluate(row) == Evaluation::Write && !request.renews(row))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
@@ -219,10 +221,10 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         (increments.count() as u64).max(1)
     }
 
-    /// True if every request of this step writes a value and none has a proposal in doubt. A round is then useful only
+    /// True if every request of this step writes a new value and none has a proposal in doubt. A round is then useful only
     /// if the replicas have free disk space.
     pub(crate) fn only_adds_data(&self) -> bool {
-        self.active.iter().all(|request| request.adds_data() && !request.is_proposed())
+        self.active.iter().all(|request| request.adds_data() && !request.is_renewal && !request.is_proposed())
     }
 
     /// Answers every request that the chosen row `state` decides. The row comes from a majority read or from a
@@ -235,6 +237,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             request.attempts.clear();
             let result = match evaluation {
                 Evaluation::Write => {
+                    request.is_renewal = request.renews(&current);
                     self.active.push(request);
                     continue;
                 }
@@ -282,10 +285,12 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 increments.propose(&mut self.active, ballot, lineage_from(ballot))
             }
             Some(at) => {
-                let row = self.active[at].new_row(&current, ballot, lineage_from(ballot));
-                self.active[at]
-                    .attempts
-                    .push(Attempt { ballot: row.version, applied: Some(Verdict::written(row.version)) });
+                let request = &mut self.active[at];
+                let renewed = request.renewal_version(&current, ballot);
+                let lineage = renewed.map(|first| Lineage { first, base }).or(lineage_from(ballot));
+                let row = request.new_row(&current, ballot, lineage);
+                let version = renewed.unwrap_or(row.version);
+                request.attempts.push(Attempt { ballot: version, applied: Some(Verdict::written(version)) });
                 row
             }
             None => {
@@ -329,7 +334,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             return self.on_failed(why);
         }
         for writer in self.active.extract_if(.., |request| request.is_proposed()) {
-            let result = if writer.attempts.iter().all(|attempt| attempt.ballot == ballot) {
+            let is_refused = |attempt: &Attempt| attempt.ballot.with_meta(true) == ballot.with_meta(true);
+            let result = if writer.attempts.iter().all(is_refused) {
                 CasResult::Failed(why.clone())
             } else {
                 CasResult::Unknown

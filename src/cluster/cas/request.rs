@@ -23,11 +23,14 @@ pub(super) struct Request<A> {
     pub attempts: Vec<Attempt>,
     /// The first check at which the request waited for an intent.
     pub blocked_since: Option<Instant>,
+    /// True once a chosen row has shown that the request renews a lease, which a full disk must not refuse.
+    pub is_renewal: bool,
 }
 
 /// A proposed row, from the point of view of one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
+    /// The version that clients see in the row. That of a renewal lacks the ballot's metadata bit.
     pub ballot: Version,
     /// The request's result if this row takes effect. `None` means that the row holds neither the request nor an
     /// earlier attempt of it.
@@ -148,6 +151,19 @@ impl<A> Request<A> {
             Command::Write(write) => Some(write),
             _ => None,
         }
+    }
+
+    pub(super) fn renews(&self, current: &CurrentRow<'_>) -> bool {
+        self.as_write().is_some_and(|write| current.is_renewed_by(write))
+    }
+
+    /// Returns the version that clients are to see, if this request renews `current` under `ballot`. It lies just below
+    /// the stored version, so that the row counts as rewritten, and a full disk accepts it ([`Entry::adds_no_data`]).
+    ///
+    /// [`Entry::adds_no_data`]: crate::base::record::Entry::adds_no_data
+    pub(super) fn renewal_version(&self, current: &CurrentRow<'_>, ballot: Version) -> Option<Version> {
+        let version = ballot.with_meta(false);
+        (self.renews(current) && version > current.stored.version).then_some(version)
     }
 
     pub(super) fn wants_expiry(&self) -> bool {

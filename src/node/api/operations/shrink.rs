@@ -1,5 +1,5 @@
-//! A conditional write below a prefix that is beyond its size limit. It is allowed if it makes the value shorter, so
-//! that the limit does not prevent its own cure.
+//! A conditional write below a prefix that is beyond its size limit. It is allowed if it makes the value shorter or
+//! renews a lock, so that the limit does not prevent its own cure.
 //!
 //! The value is read first. It cannot change unnoticed before the write, whose condition names its version.
 
@@ -70,7 +70,7 @@ impl ShrinkingWrite {
     }
 }
 
-/// Returns the request to send, unless it might not shrink the value that `read` has found.
+/// Returns the request to send, if it can only shrink or renew the value that `read` has found.
 fn admit(mut request: CasRequest, read: &Outcome, now_ms: u64) -> Option<CasRequest> {
     let (Outcome::Found(row), Command::Write(write)) = (read, &mut request.proposal.command) else {
         return None;
@@ -84,5 +84,5 @@ fn admit(mut request: CasRequest, read: &Outcome, now_ms: u64) -> Option<CasRequ
     }
     let (new, _) = write.change.as_entry().client_view(now_ms);
     let is_shorter = new.value().map_or(0, <[u8]>::len) < current.value()?.len();
-    is_shorter.then_some(request)
+    (is_shorter || current.is_renewed_by(write)).then_some(request)
 }

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use super::{A, ADD_C, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
 use crate::base::bugs::Bug;
+use crate::base::limits::RENEWAL_BYTES_MAX;
 use crate::node::tests::client::{get, post, put, put_all};
 use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
 use crate::node::tests::cluster::fixture::put_with;
+use crate::node::tests::cluster::watch::standalone;
 use crate::store::format::compress::Compression;
 
 const ADD_D: &str = r#"{"add":["d:1"]}"#;
@@ -181,6 +183,36 @@ fn full_members_still_delete_and_puts_resume_within_seconds() {
     for node in A..=C {
         assert!(cluster.request(node, &put_all("", keys("new"))).starts_with("200 "));
         assert!(cluster.request(node, &put_with("w=3", "all", "v")).starts_with("507 "));
+    }
+}
+
+#[test]
+fn full_disks_renew_a_lock_but_store_no_other_value() {
+    let members = |seed| with_full_members(seed, &[]);
+    for (cluster, full, nodes) in [(standalone(), A..=A, A..=A), (members(0), A..=B, A..=C), (members(1), A..=C, A..=C)]
+    {
+        let large = "v".repeat(RENEWAL_BYTES_MAX + 1);
+        let of_large = cluster.expect(A, "PUT /kv/large?ttl=1h", &large, "200");
+        let of_permanent = cluster.expect(A, "PUT /kv/permanent", "me", "200");
+        let mut version = cluster.expect(A, "PUT /kv/k?if=absent&ttl=1h", "me", "200");
+        full.for_each(|node| cluster.make_full(node));
+        for node in nodes {
+            for (line, body) in [("PUT /kv/k?", "me"), ("POST /expire?key=k&", "")] {
+                let expiry_ms = cluster.expiry_ms(node);
+                cluster.world.run_for(Duration::from_secs(1));
+                let line = format!("{line}ttl=1h&if=present,{version} | Idempotency-Key: {version}");
+                let renewed = cluster.expect(node, &line, body, "200");
+                assert!(renewed > version && cluster.expiry_ms(node) > expiry_ms);
+                assert_eq!(cluster.expect(node, &line, body, "200"), renewed, "a retry is recognised");
+                assert_eq!(cluster.expect(node, "GET /kv/k", "", "200 me"), renewed);
+                version = renewed;
+            }
+            cluster.expect(node, &format!("PUT /kv/k?if={version}&ttl=1h"), "you", "507");
+            cluster.expect(node, &format!("PUT /kv/k?if={version}"), "me", "507");
+            cluster.expect(node, &format!("PUT /kv/large?if={of_large}&ttl=1h"), &large, "507");
+            cluster.expect(node, &format!("PUT /kv/permanent?if={of_permanent}&ttl=1h"), "me", "507");
+        }
+        cluster.expect(A, &format!("DELETE /kv/k?if={version}"), "", "200");
     }
 }
 

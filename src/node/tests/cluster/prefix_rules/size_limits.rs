@@ -128,6 +128,15 @@ fn a_sampled_prefix_is_overwritten_below_its_limit_and_counted_exactly_once_it_h
 }
 
 #[test]
+fn a_lock_is_renewed_beyond_the_limit() {
+    let (cluster, _) = start(3, limits(&[("k", 5)]));
+    let version = cluster.expect(A, "PUT /kv/k?w=3&ttl=1h", "holder", "200");
+    cluster.world.run_for(LAG);
+    cluster.expect(A, &format!("PUT /kv/k?if={version}&ttl=1h"), "rivals", "507");
+    cluster.expect(A, &format!("PUT /kv/k?if={version}&ttl=1h"), "holder", "200");
+}
+
+#[test]
 fn a_shrinking_write_whose_read_fails_does_not_blame_the_limit() {
     let (cluster, _) = start(3, limits(&[("k", 5)]));
     let version = cluster.expect(A, "PUT /kv/k?w=3", "too long", "200");
