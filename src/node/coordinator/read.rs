@@ -189,6 +189,7 @@ impl ReadRequest {
 impl Coordinator {
     /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
     /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
+    #[inline(always)] // Each instance has one caller, and the call would add 1 % to a GET.
     pub(crate) fn get<R>(
         &mut self,
         core: &mut Core,
