@@ -30,7 +30,6 @@ pub(crate) struct Router {
     pub coordinator: Coordinator,
     pub admin: Admin,
     pub watches: Watches,
-
     pub repair: ReplicaRepair,
     pub reconfig: Reconfig,
 }

@@ -472,7 +472,7 @@ def sharing():
         with connection, raises(ConnectionResetError):
             connection.makefile("rb").read()
 
-    def fork_and_interrupt():
+    def fork_and_interrupt(with_body):
         forking.Process(target=time.sleep, args=[TIME_LIMIT_SECONDS], daemon=True).start()
         raise KeyboardInterrupt
 
