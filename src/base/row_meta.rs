@@ -245,7 +245,8 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns true if the entry may be stored on a full disk. That is the case for a tombstone, which frees space, and
-    /// for a value that is already stored: in the row that a Paxos round rewrites or renews, or in a transaction's record.
+    /// for a value that is already stored: in the row that a Paxos round rewrites or renews, or in a transaction's
+    /// record.
     #[must_use]
     pub(crate) fn adds_no_data(&self) -> bool {
         let lineage = self.metadata().0.lineage;

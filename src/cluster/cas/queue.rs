@@ -221,8 +221,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         (increments.count() as u64).max(1)
     }
 
-    /// True if every request of this step writes a new value and none has a proposal in doubt. A round is then useful only
-    /// if the replicas have free disk space.
+    /// True if every request of this step writes a new value and none has a proposal in doubt. A round is then useful
+    /// only if the replicas have free disk space.
     pub(crate) fn only_adds_data(&self) -> bool {
         self.active.iter().all(|request| request.adds_data() && !request.is_renewal && !request.is_proposed())
     }
