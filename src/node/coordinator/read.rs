@@ -208,8 +208,8 @@ impl Coordinator {
         let is_local_only = core.cluster.is_none() || self.can_read_locally(core, hash, options);
         let shards = &mut core.shards;
         // The closure answers the read, or else returns the length of a value that has to wait.
-        let got = is_local_only.then(|| {
-            store.get(key, hash.whole_key(), |entry| {
+        let got = if is_local_only {
+            Some(store.get(key, hash.whole_key(), |entry| {
                 let version = entry.map(|entry| entry.version);
                 shards.observe(version.unwrap_or(Version::ZERO));
                 let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
@@ -222,8 +222,10 @@ impl Coordinator {
                 } else {
                     Ok(Ok(read(entry)))
                 }
-            })
-        });
+            }))
+        } else {
+            None
+        };
         let got = match got {
             Some(Ok(Lookup::Answer(Ok(answer)))) => return Some(answer),
             // The value is in memory, but the response must wait for the memory budget, or perhaps for an intent.

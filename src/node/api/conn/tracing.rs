@@ -134,7 +134,7 @@ impl Responder {
         id
     }
 
-    #[inline]
+    #[inline(always)] // Most requests are skipped, which costs less than the call.
     fn count(&self, context: &mut Context<'_>, (request, caller): Received<'_>, op: &Op<'_>, accesses: usize) {
         if !context.admin.top.sampler.skip(context.now, accesses) {
             let partitioner = context.core.shards.partitioner();

@@ -190,7 +190,7 @@ fn fill(cluster: &TestCluster, node: u16, level: &str, keys: usize) {
 #[ignore = "long run"]
 fn bootstrapping_resumes_after_a_crash_of_either_side() {
     // Each shard needs more than one page, so that the member dies in the middle of the transfer.
-    const KEYS: usize = 2400;
+    const KEYS: usize = 4000;
     let mut midway = 0;
     for seed in 0..10 {
         let cluster = TestCluster::running(seed);
