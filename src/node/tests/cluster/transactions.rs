@@ -4,7 +4,6 @@ mod expiry;
 mod groups;
 mod limits;
 mod overtaken;
-mod popular_keys;
 mod scans;
 mod versions;
 
