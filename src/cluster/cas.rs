@@ -14,8 +14,7 @@
 //! has a transaction's intent, most requests wait for its removal (`blocked`).
 //!
 //! This is Paxos on a single key, with versions as ballots (docs/internals/cas.md). Any node may propose at any time.
-//! Queueing all requests of a key on one node only keeps proposers from preempting each other. `route` takes them
-//! there.
+//! Queueing all requests of a key on one node only keeps proposers from preempting each other.
 //!
 //! Invariants:
 //! - A request is answered only from a chosen row that was read or written after the request arrived.
@@ -34,4 +33,3 @@ mod increments;
 pub(crate) mod proposer;
 pub(crate) mod queue;
 mod request;
-pub(crate) mod route;

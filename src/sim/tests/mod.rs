@@ -21,7 +21,6 @@ mod overload;
 mod plan;
 mod scenario;
 mod session;
-mod silence;
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
