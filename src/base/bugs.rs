@@ -297,6 +297,8 @@ pub(crate) enum Bug {
     TombstonePrefixesOmitted,
     /// The limits of an overloaded core admit every request.
     OverloadNeverRefused,
+    /// A node suspects all other members at once, and so proposes every conditional write itself.
+    EverybodySuspected,
 }
 
 thread_local! {

@@ -14,7 +14,8 @@
 //! has a transaction's intent, most requests wait for its removal (`blocked`).
 //!
 //! This is Paxos on a single key, with versions as ballots (docs/internals/cas.md). Any node may propose at any time.
-//! Queueing all requests of a key on one node only keeps proposers from preempting each other.
+//! Queueing all requests of a key on one node only keeps proposers from preempting each other. `route` takes them
+//! there.
 //!
 //! Invariants:
 //! - A request is answered only from a chosen row that was read or written after the request arrived.
@@ -33,3 +34,4 @@ mod increments;
 pub(crate) mod proposer;
 pub(crate) mod queue;
 mod request;
+pub(crate) mod route;

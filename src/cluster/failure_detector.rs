@@ -26,6 +26,9 @@
 //! because the attempt may have timed out only because this process was paused. Later failures count as usual. The
 //! drawback is that a core whose ticks are always that late detects a dead peer only by failed connection attempts.
 //!
+//! The detector also remembers *absences*, which are silences so long that some member may have suspected the other
+//! side. Members notice the end of one at different times, so proposers then take turns with care (`cas::route`).
+//!
 //! Invariants:
 //! - A node is always Up to itself.
 //! - Only `tick` evaluates silence, so the driver must deliver the messages that wait in its sockets before it ticks.
@@ -47,6 +50,12 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// The silence after which a peer is Down. This is also how long a peer is assumed to be Up after startup.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(3);
+/// The silence after which a peer is absent. The other side may have heard nothing for another `PING_INTERVAL`, and is
+/// then about to suspect this node.
+const ABSENT_AFTER: Duration = Duration::from_millis(900);
+/// How long after an absence some members may still regard the returned one as down: they reconnect within 2 s, and
+/// then await up to four pongs.
+const RETURN_PERIOD: Duration = Duration::from_secs(5);
 /// If two ticks are more than `PING_INTERVAL` plus this apart, the local process was paused.
 pub(crate) const TICK_LATE_MAX: Duration = Duration::from_millis(500);
 /// The number of consecutive failed connection attempts that makes a peer Down at once. A single failure may be due to
@@ -66,6 +75,7 @@ const FLAP_WINDOW: Duration = Duration::from_secs(30);
 const _: () = assert!(
     2 * PING_INTERVAL.as_millis() + TICK_LATE_MAX.as_millis() < DOWN_AFTER.as_millis()
         && SUSPECT_AFTER.as_millis() < DOWN_AFTER.as_millis()
+        && ABSENT_AFTER.as_millis() + PING_INTERVAL.as_millis() < SUSPECT_AFTER.as_millis()
 );
 
 /// An observation about a peer, made by this core.
@@ -118,6 +128,8 @@ pub(crate) struct FailureDetector {
     peers: Vec<Peer>,
     /// The time of the last tick.
     last_tick: Instant,
+    /// The last tick at which this node itself was absent.
+    absent_at: Option<Instant>,
     changes: Vec<Change>,
 }
 
@@ -129,6 +141,10 @@ struct Peer {
     reported: PeerState,
     /// The start of the current silence: the peer's last message, the end of a local pause, or startup.
     silent_since: Instant,
+    /// When the first ping of the current silence was sent, if that is after `silent_since`.
+    pinged_at: Instant,
+    /// The last tick at which the peer was absent.
+    absent_at: Option<Instant>,
     /// True once anything has been received from the peer.
     has_responded: bool,
     /// True if a connection was lost since the peer's last message.
@@ -147,7 +163,13 @@ impl FailureDetector {
     #[must_use]
     pub(crate) fn new(members: usize, me: NodeId, now: Instant) -> FailureDetector {
         assert!(me.index() < members && members <= MEMBERS_MAX, "this node is a member");
-        FailureDetector { me, peers: vec![Peer::new(now); members], last_tick: now, changes: Vec::new() }
+        FailureDetector {
+            me,
+            peers: vec![Peer::new(now); members],
+            last_tick: now,
+            absent_at: None,
+            changes: Vec::new(),
+        }
     }
 
     /// Starts tracking a member that joins now. It is treated like every peer at startup.
@@ -159,6 +181,33 @@ impl FailureDetector {
     #[must_use]
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
         self.peers[node.index()].state
+    }
+
+    /// Returns how long nothing has been received from a peer.
+    pub(crate) fn silence(&self, now: Instant, node: NodeId) -> Duration {
+        now.since(self.peers[node.index()].silent_since)
+    }
+
+    /// Returns when a peer was first pinged in its current silence, if it was.
+    pub(crate) fn pinged_at(&self, node: NodeId) -> Option<Instant> {
+        let peer = &self.peers[node.index()];
+        Some(peer.pinged_at).filter(|at| *at > peer.silent_since)
+    }
+
+    /// True if a peer is absent, or was within the `RETURN_PERIOD`.
+    pub(crate) fn was_absent(&self, now: Instant, node: NodeId) -> bool {
+        let peer = &self.peers[node.index()];
+        node != self.me && (peer.is_absent(now) || peer.absent_at.is_some_and(|at| now.since(at) < RETURN_PERIOD))
+    }
+
+    /// Returns when this node was last absent itself, if that is within the `RETURN_PERIOD`.
+    pub(crate) fn own_absence(&self, now: Instant) -> Option<Instant> {
+        if self.is_absent(now) { Some(now) } else { self.absent_at.filter(|at| now.since(*at) < RETURN_PERIOD) }
+    }
+
+    /// Records that a ping is being sent.
+    pub(crate) fn on_ping(&mut self, now: Instant, node: NodeId) {
+        self.peers[node.index()].pinged_at = self.pinged_at(node).unwrap_or(now);
     }
 
     /// Handles an event. A resulting change takes effect at once, and is reported by the next tick. Events about this
@@ -186,6 +235,7 @@ impl FailureDetector {
     /// later than [`FailureDetector::wake_at`].
     pub(crate) fn tick(&mut self, now: Instant) -> &[Change] {
         let was_paused = self.was_paused(now);
+        self.absent_at = self.own_absence(now);
         self.last_tick = self.last_tick.max(now);
         self.changes.clear();
         for (index, peer) in self.peers.iter_mut().enumerate() {
@@ -197,6 +247,9 @@ impl FailureDetector {
                 peer.silent_since = peer.silent_since.max(now);
             }
             peer.check_silence(now);
+            if peer.is_absent(now) {
+                peer.absent_at = Some(now);
+            }
             if peer.state != peer.reported {
                 self.changes.push(Change {
                     node: NodeId(index as u16),
@@ -214,15 +267,26 @@ impl FailureDetector {
         &self.changes
     }
 
-    /// Returns when `tick` is due: when silence could next change a state, but at most `PING_INTERVAL` after the last
-    /// tick.
+    /// Returns when `tick` is due: when silence could next change a state or begin an absence, but at most
+    /// `PING_INTERVAL` after the last tick.
     #[must_use]
     pub(crate) fn wake_at(&self) -> Instant {
+        let deadline = |peer: &Peer| {
+            let absent_at = peer.silent_since + ABSENT_AFTER;
+            if absent_at > self.last_tick { Some(absent_at) } else { peer.silence_deadline() }
+        };
+        self.others().filter_map(deadline).fold(self.last_tick + PING_INTERVAL, Instant::min)
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Peer> {
         let peers = self.peers.iter().enumerate();
-        peers
-            .filter(|(index, _)| *index != self.me.index())
-            .filter_map(|(_, peer)| peer.silence_deadline())
-            .fold(self.last_tick + PING_INTERVAL, Instant::min)
+        peers.filter(|(index, _)| *index != self.me.index()).map(|(_, peer)| peer)
+    }
+
+    /// True if this node has just been paused, or is cut off from all the peers that it has had.
+    fn is_absent(&self, now: Instant) -> bool {
+        let is_alone = now.since(self.last_tick) >= ABSENT_AFTER || self.others().all(|peer| peer.is_absent(now));
+        is_alone && self.others().any(|peer| peer.has_responded)
     }
 
     /// True if the last tick is so long ago that the local process must have been paused.
@@ -238,6 +302,8 @@ impl Peer {
             cause: Cause::Heard,
             reported: PeerState::Up,
             silent_since: now,
+            pinged_at: now,
+            absent_at: None,
             has_responded: false,
             lost: false,
             connect_failures: 0,
@@ -245,6 +311,10 @@ impl Peer {
             pongs_to_return: PONGS_TO_RETURN,
             downs: [None; FLAP_DOWNS],
         }
+    }
+
+    fn is_absent(&self, now: Instant) -> bool {
+        self.state != PeerState::Up || now.since(self.silent_since) >= ABSENT_AFTER
     }
 
     fn on_message(&mut self, now: Instant) {

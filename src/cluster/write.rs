@@ -17,7 +17,7 @@
 //!   reads had consistently reported as absent.
 //! - The outcome is not `Stored` while the write to the local replica is in flight. A client that writes and then reads
 //!   through the same node therefore sees its write at every consistency level, even with W = R = 1. This costs little,
-//!   because the local disk is as close as any other.
+//!   because the local disk is as close as any other. The driver may end that wait with [`Event::Late`].
 //! - If some replica holds the write when it ends, a hint is stored for every replica that is not known to hold it,
 //!   including the local one. Hints carry the version of the write, so a superfluous hint is harmless.
 //!
@@ -62,6 +62,8 @@ pub(crate) enum Event {
     Refused(NodeId, Refusal),
     /// This replica may have applied the write: the link broke, or the replica itself does not know the outcome.
     Lost(NodeId),
+    /// The replicas with the write's clients are so late that the answer no longer waits for them.
+    Late,
     /// The request's deadline has passed.
     Deadline,
 }
@@ -146,6 +148,17 @@ impl Write {
         self.has_client |= self.targets.bit_of(node);
     }
 
+    /// Returns the replicas with clients for which the answer waits although the write has its quorum.
+    pub(crate) fn awaited_beyond_quorum(&self) -> impl Iterator<Item = NodeId> {
+        let has_quorum = self.quorum.is_met(self.applied);
+        self.targets.nodes(if has_quorum { self.has_client & self.sent } else { 0 })
+    }
+
+    /// True if a client of the write is connected to this replica.
+    pub(crate) fn has_client_at(&self, node: NodeId) -> bool {
+        self.has_client & self.targets.bit_of(node) != 0
+    }
+
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
     pub(crate) fn on(&mut self, event: Event, out: &mut Vec<Action>) {
         if self.finished {
@@ -167,6 +180,7 @@ impl Write {
                 }
             }
             Event::Lost(node) => self.lose(self.targets.bit_of(node)),
+            Event::Late => self.has_client = 0,
             // Replicas that have not replied are now treated as if their link had broken.
             Event::Deadline => self.lose(self.targets.all),
         }
@@ -352,6 +366,10 @@ mod tests {
                     self.deadline = true;
                     return;
                 }
+                Event::Late => {
+                    self.local = None;
+                    return;
+                }
                 Event::Applied(replica) | Event::Refused(replica, _) | Event::Lost(replica) => replica,
             };
             let counts = match self.replies.get(&replica) {
@@ -467,7 +485,8 @@ mod tests {
         match rng.u8(0..20) {
             0..=9 => Event::Applied(replica),
             10..=13 => Event::Refused(replica, REFUSALS[rng.usize(0..3)]),
-            14..=18 => Event::Lost(replica),
+            14..=17 => Event::Lost(replica),
+            18 => Event::Late,
             _ => Event::Deadline,
         }
     }

@@ -178,6 +178,11 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         self.queue.expect_intent(id);
     }
 
+    /// See [`CasQueue::hand_back`].
+    pub(crate) fn hand_back(&mut self) {
+        self.queue.hand_back();
+    }
+
     /// See [`CasQueue::fail_blocked`].
     pub(crate) fn fail_blocked(&mut self, why: &F) {
         self.queue.fail_blocked(why);

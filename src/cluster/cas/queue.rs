@@ -30,6 +30,8 @@ pub(crate) struct CasQueue<A, F> {
     blocked: Blocked<A>,
     /// The results that the caller has not yet collected.
     results: VecDeque<(A, CasResult<F>)>,
+    /// True once [`CasQueue::hand_back`] has been called.
+    hands_back: bool,
 }
 
 /// The result of a compare-and-set request.
@@ -42,6 +44,8 @@ pub(crate) enum CasResult<F> {
     Contended,
     /// Nothing was written, because of this failure of the replicas.
     Failed(F),
+    /// Nothing was written, and the request must find its proposer again.
+    HandedBack(Proposal),
     /// The write may have taken effect, may do so later, or may never do so.
     Unknown,
 }
@@ -55,7 +59,13 @@ pub(crate) struct ProposedRow {
 
 impl<A, F> Default for CasQueue<A, F> {
     fn default() -> CasQueue<A, F> {
-        CasQueue { active: Vec::new(), waiting: Vec::new(), blocked: Blocked::new(None), results: VecDeque::new() }
+        CasQueue {
+            active: Vec::new(),
+            waiting: Vec::new(),
+            blocked: Blocked::new(None),
+            results: VecDeque::new(),
+            hands_back: false,
+        }
     }
 }
 
@@ -103,7 +113,18 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             self.active.iter_mut().for_each(|request| request.attempts.clear());
         }
         self.give_up(|request| request.deadline <= now, &CasResult::Contended);
+        if self.hands_back {
+            let unproposed = self.active.extract_if(.., |request| !request.is_proposed());
+            self.results.extend(self.blocked.requests.drain(..).chain(unproposed).map(handed_back));
+        }
         !self.active.is_empty()
+    }
+
+    /// Leaves the key to another proposer. From now on no new value is proposed, which could hide the outcome of that
+    /// proposer's write. Rounds only settle the proposals that are in doubt, and all other requests are handed back.
+    pub(crate) fn hand_back(&mut self) {
+        self.hands_back = true;
+        self.results.extend(self.blocked.requests.drain(..).map(handed_back));
     }
 
     /// True if a client request that the current attempt has taken from the queue is still unanswered.
@@ -289,7 +310,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     fn next_writer(&self, current: &CurrentRow<'_>) -> Option<usize> {
         // If a request has already taken effect, the current row must be chosen first: a new row of another request
         // would hide that outcome.
-        if self.active.iter().any(|request| matches!(request.evaluate(current), Evaluation::Done(_))) {
+        let is_done = |request: &Request<A>| matches!(request.evaluate(current), Evaluation::Done(_));
+        if self.hands_back || self.active.iter().any(is_done) {
             return None;
         }
         let is_in_doubt = self.is_in_doubt();
@@ -341,6 +363,11 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             self.results.push_back((request.waiter, result));
         }
     }
+}
+
+fn handed_back<A, F>(request: Request<A>) -> (A, CasResult<F>) {
+    assert!(!request.is_proposed(), "another proposer would apply it again");
+    (request.waiter, CasResult::HandedBack(request.proposal))
 }
 
 #[cfg(test)]

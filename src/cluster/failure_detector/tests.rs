@@ -272,3 +272,29 @@ fn any_peer_can_go_down_and_come_back() {
         }
     }
 }
+
+#[test]
+fn an_absence_is_remembered_for_a_while() {
+    let [one, other] = [NodeId(1), NodeId(2)];
+    let mut scenario = Scenario::new(3);
+    scenario.run(1000, &[one, other]);
+    scenario.run(1950, &[other]);
+    scenario.run(6500, &[one, other]);
+    let detector = &scenario.detector;
+    assert!(detector.was_absent(ms(6500), one) && !detector.was_absent(ms(6500), other));
+    assert!(!detector.was_absent(ms(7000), one));
+    assert_eq!(detector.own_absence(ms(6500)), None);
+}
+
+#[test]
+fn a_node_is_absent_itself_if_it_is_paused_or_hears_nobody() {
+    let peers = [NodeId(1), NodeId(2)];
+    let mut scenario = Scenario::new(3);
+    scenario.run(1000, &peers);
+    scenario.run(1950, &[]);
+    scenario.run(6500, &peers);
+    assert_eq!(scenario.detector.own_absence(ms(6500)), Some(ms(1900)));
+    assert_eq!(scenario.detector.own_absence(ms(7000)), None);
+    scenario.detector.on(ms(8000), peers[0], Event::Pong);
+    assert_eq!(scenario.detector.own_absence(ms(8000)), Some(ms(8000)));
+}

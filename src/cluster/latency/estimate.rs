@@ -28,13 +28,17 @@ const WEAK_EVIDENCE: u8 = 1;
 /// The recent response times of one peer for one kind of request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Estimate {
-    /// The sum and the number of the samples in the current window.
+    /// The sum and the number of the response times in the current window.
     sum_ns: u64,
     samples: u64,
     /// The shortest sample of the newest window that has any.
     shortest_ns: u64,
     /// The age that the oldest overdue request had when it was last measured, or 0 if there is none.
     overdue_ns: u64,
+    /// True if that was measured in the current window, which then counts even without a response.
+    is_overdue_new: bool,
+    /// The mean response time of the window that was closed last, or `None` if it had no response.
+    answered_mean: Option<Duration>,
     /// The means of the last `windows` windows that had samples, the newest first.
     means: [Duration; WINDOWS_KEPT],
     windows: usize,
@@ -53,21 +57,6 @@ impl Estimate {
         if took_ns >= self.overdue_ns {
             self.overdue_ns = 0;
         }
-        self.add(took_ns);
-    }
-
-    /// Counts the age of an unanswered request as a sample. Until it is answered, no window counts as faster than
-    /// that, because a peer whose disk hangs still answers some reads from memory at once.
-    pub(super) fn on_overdue(&mut self, age_ns: u64) {
-        self.overdue_ns = self.overdue_ns.max(age_ns);
-        self.add(age_ns);
-    }
-
-    pub(super) fn forget_overdue(&mut self) {
-        self.overdue_ns = 0;
-    }
-
-    fn add(&mut self, took_ns: u64) {
         self.sum_ns = self.sum_ns.saturating_add(took_ns);
         if self.samples == 0 || took_ns < self.shortest_ns {
             self.shortest_ns = took_ns;
@@ -75,11 +64,24 @@ impl Estimate {
         self.samples += 1;
     }
 
+    /// Notes the age of an unanswered request. Until it is answered, no window counts as faster than that, because a
+    /// peer whose disk hangs still answers some reads from memory at once.
+    pub(super) fn on_overdue(&mut self, age_ns: u64) {
+        self.overdue_ns = self.overdue_ns.max(age_ns);
+        self.is_overdue_new = true;
+    }
+
+    pub(super) fn forget_overdue(&mut self) {
+        self.overdue_ns = 0;
+    }
+
     /// Ends the current window, and returns the new estimate.
     pub(super) fn close_window(&mut self, now: Instant) -> Option<Duration> {
-        if let Some(mean_ns) = self.sum_ns.checked_div(self.samples) {
+        self.answered_mean = self.sum_ns.checked_div(self.samples).map(Duration::from_nanos);
+        let has_overdue = std::mem::take(&mut self.is_overdue_new) && self.overdue_ns > 0;
+        if self.answered_mean.is_some() || has_overdue {
             self.means.rotate_right(1);
-            self.means[0] = Duration::from_nanos(mean_ns.max(self.overdue_ns));
+            self.means[0] = self.answered_mean.unwrap_or_default().max(Duration::from_nanos(self.overdue_ns));
             self.windows = WINDOWS_KEPT.min(self.windows + 1);
             self.sum_ns = 0;
             self.samples = 0;
@@ -97,7 +99,7 @@ impl Estimate {
     /// remembered windows took more than twice as long as that, plus [`MARGIN`]. It stays slow until they are within
     /// half of that distance, so that a peer near the threshold does not change sides all the time. Among
     /// [`WINDOWS_KEPT`] windows, one exception is allowed in either case.
-    pub(super) fn compare_with(&mut self, fastest: Option<Duration>, now: Instant) {
+    pub(super) fn compare_with(&mut self, fastest: Option<Duration>) {
         let Some(fastest) = fastest.filter(|_| self.typical.is_some()) else {
             self.is_slow = false;
             self.evidence = 0;
@@ -111,9 +113,10 @@ impl Estimate {
         } else {
             above(fastest + distance) + exceptions >= self.windows
         };
-        if self.updated == now && !self.is_persistently_slow() {
+        // Unanswered requests are no evidence, because a peer whose disk hangs can propose with the other replicas.
+        if let Some(mean) = self.answered_mean.filter(|_| !self.is_persistently_slow()) {
             let limit = fastest + distance.max(EVIDENCE_EXCESS_MIN);
-            self.evidence = EVIDENCE_NEEDED.min(if self.means[0] <= limit {
+            self.evidence = EVIDENCE_NEEDED.min(if mean <= limit {
                 self.evidence.saturating_sub(2 * STRONG_EVIDENCE)
             } else if self.shortest_ns > nanos(limit) {
                 self.evidence + STRONG_EVIDENCE
@@ -126,6 +129,11 @@ impl Estimate {
     /// The newest window's shortest response time, but no more than the estimate.
     pub(super) fn shortest(&self) -> Duration {
         Duration::from_nanos(self.shortest_ns).min(self.typical.unwrap_or_default())
+    }
+
+    /// The mean of the fastest window. Unlike the estimate, it is right again as soon as a stall has ended.
+    pub(super) fn lowest(&self) -> Option<Duration> {
+        self.means[..self.windows].iter().min().copied()
     }
 
     /// The estimated response time, or `None` if there are too few recent samples.

@@ -12,8 +12,8 @@ use crate::base::time::nanos;
 const DELAY_MIN_NS: u64 = 1_000_000;
 /// The delay for a peer that has not been measured, and the shortest delay while the budget is overdrawn.
 const DELAY_LONG_NS: u64 = 20_000_000;
-/// A percentile is at most this many times the peer's typical latency, or twice `DELAY_LONG_NS` if that is more.
-const TAIL_PER_TYPICAL_MAX: u64 = 4;
+/// A percentile is at most this many times the peer's lowest mean latency, or twice `DELAY_LONG_NS` if that is more.
+const TAIL_PER_MEAN_MAX: u64 = 4;
 /// A response above the percentile raises it by one part in `RAISE`, and any other lowers it by one part in `LOWER`.
 /// The two balance when 2.2 % of the responses are above the percentile.
 const RAISE: u64 = 4;
@@ -39,10 +39,10 @@ impl Tail {
         self.0 = Some(tail.max(DELAY_MIN_NS));
     }
 
-    /// Bounds the percentile by the peer's typical latency, so that a past stall does not delay hedging for long.
-    pub(super) fn limit(&mut self, typical: Option<Duration>) {
-        if let (Some(tail), Some(typical)) = (&mut self.0, typical) {
-            *tail = (TAIL_PER_TYPICAL_MAX * nanos(typical)).max(2 * DELAY_LONG_NS).min(*tail);
+    /// Bounds the percentile by the mean of the peer's fastest window, so that a past stall does not delay hedging.
+    pub(super) fn limit(&mut self, mean: Option<Duration>) {
+        if let (Some(tail), Some(mean)) = (&mut self.0, mean) {
+            *tail = (TAIL_PER_MEAN_MAX * nanos(mean)).max(2 * DELAY_LONG_NS).min(*tail);
         }
     }
 

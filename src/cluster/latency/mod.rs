@@ -29,6 +29,11 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// The minimum time between two reads that ask all replicas in order to measure them.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The silence after which a peer is quiet, in addition to `QUIET_ROUND_TRIPS`. From a round trip of 90 ms on, the
+/// regular pings keep a peer from being quiet, so that an additional one is sent only where it is cheap.
+const QUIET_AFTER: Duration = Duration::from_millis(150);
+const QUIET_ROUND_TRIPS: u32 = 4;
+
 /// A kind of request whose response time is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measured {
@@ -181,7 +186,7 @@ impl Latencies {
             let estimates = self.peers.iter_mut().map(|peer| &mut peer.estimates[kind]);
             let fastest = estimates.filter_map(|estimate| estimate.close_window(now)).min();
             for peer in &mut self.peers {
-                peer.estimates[kind].compare_with(fastest, now);
+                peer.estimates[kind].compare_with(fastest);
             }
         }
         self.has_long_reads = false;
@@ -189,9 +194,9 @@ impl Latencies {
         for peer in &mut self.peers {
             let micros = peer.slow_latency().map(|latency| latency.as_micros());
             peer.slowness = micros.map_or(0, |micros| micros.max(2).ilog2());
-            let [round_trip, read, _] = peer.estimates.each_ref().map(Estimate::typical);
-            peer.tail.limit(round_trip.max(read));
-            self.has_long_reads |= read > Some(MARGIN);
+            let [round_trip, read, _] = &peer.estimates;
+            peer.tail.limit(round_trip.lowest().max(read.lowest()));
+            self.has_long_reads |= read.typical() > Some(MARGIN);
             self.has_slow_peer |= peer.slowness > 0;
         }
     }
@@ -222,6 +227,12 @@ impl Latencies {
     pub(crate) fn shortest_round_trip(&self, node: NodeId) -> Duration {
         let [round_trip, ..] = &self.peers[usize::from(node.0)].estimates;
         round_trip.shortest()
+    }
+
+    /// Returns the silence after which it is doubtful whether a peer still answers.
+    pub(crate) fn quiet_after(&self, node: NodeId) -> Duration {
+        let [round_trip, ..] = &self.peers[node.index()].estimates;
+        QUIET_AFTER + QUIET_ROUND_TRIPS * round_trip.lowest().unwrap_or_default()
     }
 
     /// Returns the report on each node, in the order of [`NodeId`].

@@ -33,6 +33,10 @@ pub(crate) struct Candidate {
     pub is_distant: bool,
     /// True if the replica has recently confirmed that it proposes in place of this node.
     pub is_successor: bool,
+    /// True if nothing has been received from the replica for a moment.
+    pub is_quiet: bool,
+    /// True if the replica has lately been silent for so long that some members may still pass it over.
+    pub was_absent: bool,
 }
 
 /// The node that is to propose.
@@ -140,7 +144,7 @@ impl Successors {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     fn accepts(replicas: &[Candidate], me: NodeId, sender: NodeId) -> bool {
@@ -148,13 +152,16 @@ mod tests {
     }
 
     /// Parses replicas such as `0s,1!,2+`: `s` is slow, `d` is also distant, `!` is not up, and `+` is a successor.
-    fn replicas(list: &str) -> Vec<Candidate> {
+    /// `q` is quiet, and `a` was absent.
+    pub(crate) fn replicas(list: &str) -> Vec<Candidate> {
         let candidate = |word: &str| Candidate {
             node: NodeId(word[..1].parse().expect("a digit")),
             is_up: !word.contains('!'),
             is_slow: word.contains(['s', 'd']),
             is_distant: word.contains('d'),
             is_successor: word.contains('+'),
+            is_quiet: word.contains('q'),
+            was_absent: word.contains('a'),
         };
         list.split(',').map(candidate).collect()
     }
@@ -240,6 +247,8 @@ mod tests {
                     is_slow: sites[node.index()] != sites[me.index()],
                     is_distant: sites[node.index()] != sites[me.index()],
                     is_successor: successors.contains(&(me, *node)),
+                    is_quiet: false,
+                    was_absent: false,
                 };
                 ring.iter().map(candidate).collect()
             };

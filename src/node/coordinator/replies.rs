@@ -77,6 +77,7 @@ impl Coordinator {
             CoordinatorTag::Cas(ticket) => {
                 self.with_cas(core, |cas, core| cas.on_forwarded_response(core, ticket, response));
             }
+            CoordinatorTag::Probe => self.cas.held.retry_soon(core),
             CoordinatorTag::SuccessorSearch(order) => {
                 self.cas.on_successor_response(order, node, &response, core.now())
             }

@@ -32,7 +32,8 @@ impl Coordinator {
             Timer::Read(ticket) | Timer::Write(ticket) => self.pending.get(ticket).is_some(),
             Timer::Query(ticket) => self.queries.is_pending(ticket),
             Timer::ForwardedCas(ticket) => self.cas.is_forwarded(ticket),
-            Timer::Scan(ticket) => self.scans.is_open(ticket),
+            Timer::HeldCas => !self.cas.held.is_empty(),
+            Timer::Scan(ticket) | Timer::LatePages(ticket) => self.scans.is_open(ticket),
         });
         [requests, self.past.upkeep.wake_at(), self.transactions.wake_at(&core.shards)].into_iter().flatten().min()
     }
@@ -44,10 +45,12 @@ impl Coordinator {
         while let Some(timer) = pop_due(&mut core.timers.checks, now) {
             match timer {
                 Timer::Read(ticket) => self.hedge_read(core, ticket, now),
-                Timer::Write(_) => unreachable!("a write goes to all replicas at once"),
+                Timer::Write(ticket) => self.stop_awaiting_replicas(core, ticket),
                 Timer::Query(ticket) => self.hedge_query(core, ticket),
                 Timer::ForwardedCas(ticket) => self.with_cas(core, |cas, core| cas.check_proposer(core, ticket)),
+                Timer::HeldCas => self.retry_held_cas(core, now),
                 Timer::Scan(ticket) => self.scans.on_retry(core, ticket),
+                Timer::LatePages(ticket) => self.scans.check_pages(core, ticket),
             }
         }
         while let Some(timer) = pop_due(&mut core.timers.deadlines, now) {
@@ -59,6 +62,7 @@ impl Coordinator {
                     self.with_cas(core, |cas, core| cas.on_forwarded_response(core, ticket, PeerResponse::Lost));
                 }
                 Timer::Scan(ticket) => self.scans.on_deadline(core, ticket),
+                Timer::HeldCas | Timer::LatePages(_) => unreachable!("these are no deadlines"),
             }
         }
     }

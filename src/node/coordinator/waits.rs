@@ -36,6 +36,10 @@ impl Coordinator {
                 waits.add_member(key.map(KeyHash::fingerprint), &Wait { cause, age: now.since(sent) });
             }
         }
+        for (key, node, since) in self.cas.held_for_members() {
+            let cause = Cause::Proposer(peers.member_table.name(node).to_owned());
+            waits.add_member(Some(key.fingerprint()), &Wait { cause, age: now.since(since) });
+        }
         waits
     }
 
@@ -47,7 +51,7 @@ impl Coordinator {
             }
             CoordinatorTag::Query(ticket) => self.queries.key_of(ticket),
             CoordinatorTag::Cas(ticket) => self.cas.forwarded_key(ticket),
-            CoordinatorTag::SuccessorSearch(_) | CoordinatorTag::ScanPage { .. } => None,
+            CoordinatorTag::SuccessorSearch(_) | CoordinatorTag::Probe | CoordinatorTag::ScanPage { .. } => None,
         }
     }
 }

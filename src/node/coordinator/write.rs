@@ -23,6 +23,7 @@
 //! ticket is ignored.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::steps::Steps;
 use super::{Coordinator, Pending, Purpose};
@@ -51,6 +52,10 @@ use crate::node::shared::counters::WriteKind;
 use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::wire::protocol::RefusalReason;
 use crate::wire::small_list::SmallList;
+
+/// How long a Paxos round that has its majority still waits for the replicas at which its clients are connected. All
+/// other requests for its key wait meanwhile.
+const CLIENT_REPLICA_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
@@ -125,6 +130,15 @@ impl PendingWrite {
             NotSent::Down => write::Refusal::Closed,
             NotSent::Busy => write::Refusal::Busy,
         })
+    }
+
+    /// Begins `CLIENT_REPLICA_WAIT_MAX`, if the write waits only for the replicas of its clients.
+    #[inline(never)] // Keeps the caller small, which plain writes pass through.
+    fn limit_wait_for_replicas(&self, core: &mut Core, ticket: u64) {
+        if self.state_machine.awaited_beyond_quorum().next().is_some() {
+            let due = core.now() + CLIENT_REPLICA_WAIT_MAX;
+            core.timers.schedule_check(due, Timer::Write(ticket));
+        }
     }
 
     /// Has repair keep hints for a replica that has missed the write.
@@ -317,10 +331,23 @@ impl Coordinator {
         };
         let mut steps = self.write_steps.take();
         pending.state_machine.on(event, &mut steps.actions);
+        if pending.purpose == Purpose::Paxos {
+            pending.limit_wait_for_replicas(core, ticket);
+        }
         if !steps.actions.is_empty() {
             self.run_write_actions(core, ticket, &mut steps, None);
         }
         self.write_steps.put_back(steps);
+    }
+
+    /// Answers a Paxos proposal that waits only for the replicas of its clients.
+    pub(super) fn stop_awaiting_replicas(&mut self, core: &mut Core, ticket: u64) {
+        if let Some(Pending::Write(pending)) = self.pending.get(ticket) {
+            for node in pending.state_machine.awaited_beyond_quorum() {
+                self.cas.on_late_replica(core, node);
+            }
+            self.on_write_event(core, ticket, write::Event::Late);
+        }
     }
 
     /// Handles a peer's response to a write.
@@ -374,7 +401,9 @@ impl Coordinator {
                     Ok(()) => {}
                     // The local replica is sent the write first, so no replica has it yet. If the others stored it
                     // now, reads through this node would miss a write that it has acknowledged.
-                    Err(write::Refusal::Busy) if core.replicas().is_me(node) => {
+                    Err(write::Refusal::Busy)
+                        if core.replicas().is_me(node) && pending.state_machine.has_client_at(node) =>
+                    {
                         let client = pending.request.client;
                         self.reply(core, client, Reply::Written(Err(Failure::Busy)));
                         return self.pending.discard(ticket);

@@ -15,7 +15,7 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Schedules a check of a request before its deadline: for a hedge, a retry or a suspect proposer.
+    /// Schedules a check of a request before its deadline: for a hedge, a retry or a silent member.
     #[inline]
     pub(crate) fn schedule_check(&mut self, due: Instant, timer: Timer) {
         if self.checks.back().is_none_or(|(at, _)| *at <= due) {

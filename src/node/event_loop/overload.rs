@@ -64,7 +64,10 @@ impl EventLoop<'_> {
 
     #[cold]
     fn review_overload(&mut self) {
-        let is_stalled = !std::mem::take(&mut self.router.core.outbox.has_replied);
+        let core = &mut self.router.core;
+        let has_replied = std::mem::take(&mut core.outbox.has_replied);
+        let is_stalled =
+            !has_replied || core.members().is_some_and(|members| members.peers.has_silent_member(self.now));
         let changes = self.clients.overload.review(self.now, is_stalled, |class| distance_of(class, self.router));
         self.counters.limits.set(self.clients.overload.reports());
         self.router.core.outbox.writable.extend(changes.probed);

@@ -138,6 +138,8 @@ pub(crate) enum CoordinatorTag {
     Cas(u64),
     /// Whether the member has taken over from this node as the proposer of the keys with these replicas.
     SuccessorSearch(ReplicaOrder),
+    /// Whether a quiet member still answers.
+    Probe,
     /// A page for one source of a scan.
     ScanPage {
         scan: u64,
@@ -217,5 +219,9 @@ pub(crate) enum Timer {
     Write(u64),
     Query(u64),
     ForwardedCas(u64),
+    /// All requests that are held back from their proposers.
+    HeldCas,
     Scan(u64),
+    /// The next look of a scan for pages that are late.
+    LatePages(u64),
 }

@@ -21,6 +21,7 @@ mod overload;
 mod plan;
 mod scenario;
 mod session;
+mod silence;
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};

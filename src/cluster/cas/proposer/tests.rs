@@ -120,6 +120,25 @@ fn a_read_that_meets_a_promise_starts_a_higher_round_at_once() {
 }
 
 #[test]
+fn a_proposal_in_doubt_is_handed_back_only_once_a_higher_round_has_ruled_it_out() {
+    let mut driver = Driver::accepting();
+    driver.proposer.hand_back();
+    driver.expect(Unconfirmed, "wait 1ms");
+    driver.expect(Done, "reserve 1 above 10");
+    driver.expect(Reserved(plain(12)), "prepare 12");
+    driver.expect(Found(Some(row(5))), "accept 12 on 2");
+    assert_eq!(driver.proposed.as_ref().map(|row| row.as_entry().visible_version()), Some(plain(5)));
+    assert_eq!(driver.finish(Done), CasResult::HandedBack(put_if(Condition::Is(plain(5)))));
+}
+
+#[test]
+fn a_proposal_that_is_chosen_is_not_handed_back() {
+    let mut driver = Driver::accepting();
+    driver.proposer.hand_back();
+    assert_eq!(driver.finish(Done), written(ballot(10)));
+}
+
+#[test]
 fn promises_of_an_earlier_epoch_do_not_count() {
     let mut driver = Driver::preparing(put_if(Condition::Any));
     driver.now.epoch += 1;

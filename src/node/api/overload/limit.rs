@@ -93,7 +93,8 @@ pub(super) struct Situation {
     pub now: Instant,
     pub in_progress: u32,
     pub distance: Duration,
-    /// True if no disk and no member has answered since the last review, so that no wait shows a capacity.
+    /// True if no disk and no member has answered since the last review, or one member has just fallen silent, so that
+    /// the waits show no capacity.
     pub is_stalled: bool,
 }
 

@@ -1,10 +1,12 @@
-//! Applies the rules of [`crate::cluster::latency::proposer`]: chooses the proposer of a key, and finds out whether a
-//! peer has taken over from this node.
+//! Applies the rules of [`crate::cluster::cas::route`]: chooses the proposer of a key, and finds out whether a peer
+//! has taken over from this node.
 
 use super::Cas;
+use crate::base::bugs::{self, Bug};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
-use crate::cluster::latency::proposer::{Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded};
+use crate::cluster::cas::route::{Route, Situation, route};
+use crate::cluster::latency::proposer::{Candidate, ReplicaOrder};
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::core::Core;
 use crate::node::messages::address::CoordinatorTag;
@@ -24,50 +26,67 @@ pub(super) struct RemoteProposer {
     pub successor_for: Option<ReplicaOrder>,
 }
 
+/// A [`Route`], with members in place of positions.
+pub(super) enum NextHop {
+    Local,
+    Remote(RemoteProposer),
+    Refuse,
+    AwaitMember(NodeId),
+    AwaitRound,
+}
+
 impl Cas {
-    /// Chooses the proposer of a request among the replicas at or after position `from`. `None` stands for this node.
-    pub(super) fn find_proposer(&mut self, core: &mut Core, cas: &CasRequest, from: usize) -> Option<RemoteProposer> {
-        let members = &core.cluster.as_ref()?.members;
+    /// Decides where a request goes that the replicas before position `from` have refused.
+    pub(super) fn find_next_hop(&mut self, core: &mut Core, cas: &CasRequest, from: usize) -> NextHop {
+        let sender = cas.forwarded_by;
+        // Only this node can close a promise that its own replica has abandoned.
+        let Some(members) = core.members().filter(|members| sender != Some(members.config.me)) else {
+            return NextHop::Local;
+        };
         let now = core.now();
         let peers = &members.peers;
         let me = members.config.me;
         let nodes = members.placement.replicas(core.shards.partitioner().hash(&cas.key).slice());
         let order = ReplicaOrder::of(nodes);
-        let successors = &mut self.successors;
-        if let Some(sender) = cas.forwarded_by {
+        if let Some(sender) = sender {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
-            successors.remove(order, sender);
+            self.successors.remove(order, sender);
         }
-        let successor = successors.get(order, now);
+        let successor = self.successors.get(order, now);
         let candidate = |node| Candidate {
             node,
-            is_up: peers.state(node) == PeerState::Up,
+            is_up: peers.state(node) == PeerState::Up && (node == me || !bugs::is_active(Bug::EverybodySuspected)),
             is_slow: peers.latencies.is_persistently_slow(node),
             is_distant: peers.latencies.is_distant(node),
             is_successor: successor == Some(node),
+            is_quiet: peers.is_quiet(now, node),
+            was_absent: peers.was_absent(now, node),
         };
         let mut replicas = [candidate(me); REPLICAS_MAX];
         for (slot, node) in replicas.iter_mut().zip(nodes) {
             *slot = candidate(*node);
         }
         let replicas = &replicas[..nodes.len()];
-        let proposer = match cas.forwarded_by {
-            None => choose(replicas, me, from),
-            // Only this node can close a promise that its own replica has abandoned.
-            Some(sender) if sender == me => return None,
-            Some(sender) => choose_for_forwarded(replicas, me, sender),
-        };
+        let has_round = self.by_key.contains_key(&cas.key);
+        let absence = peers.own_absence(now).filter(|at| !self.has_taken_back(&cas.key, *at));
+        let since_absence = absence.map(|at| now.since(at));
+        let route = route(replicas, Situation { me, sender, from, has_round, since_absence });
         // This node would propose, were it not for a successor.
-        let is_next = !matches!(proposer, Proposer::Peer(_));
-        if is_next && successors.take_search(order, now) {
+        let is_next = route == Route::Propose || successor.is_some();
+        if is_next && self.successors.take_search(order, now) {
             search_successor(core, &cas.key, replicas, order);
         }
-        let (position, successor_for) = match proposer {
-            Proposer::Local => return None,
-            Proposer::Peer(position) => (position, None),
-            Proposer::Successor(position) => (position, Some(order)),
+        let remote = |position: usize, successor_for| {
+            NextHop::Remote(RemoteProposer { node: replicas[position].node, position, successor_for })
         };
-        Some(RemoteProposer { node: replicas[position].node, position, successor_for })
+        match route {
+            Route::Propose => NextHop::Local,
+            Route::Forward(position) => remote(position, None),
+            Route::ForwardToSuccessor(position) => remote(position, Some(order)),
+            Route::Refuse => NextHop::Refuse,
+            Route::AwaitReplica(position) => NextHop::AwaitMember(replicas[position].node),
+            Route::AwaitRound => NextHop::AwaitRound,
+        }
     }
 
     /// Records whether a peer has served a request as this node's successor.

@@ -11,15 +11,18 @@
 //! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only
 //! after a definite refusal, because it could otherwise be applied twice.
 //!
-//! A read or a step of a transaction stops waiting for a proposer that has become suspect. A client's write waits on,
-//! because its outcome would be unknown.
+//! A request is held back from a proposer that is quiet, for at most `NETWORK_TIMEOUT`.
+//!
+//! A forwarded read or step of a transaction stops waiting for a proposer that has become suspect. A client's write
+//! waits on, because its outcome would be unknown.
 
 use std::time::Duration;
 
-use super::choice::{RemoteProposer, send_cas};
+use super::choice::{NextHop, RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
 use crate::base::condition::proposal::{Command, TransactionStep};
+use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::cluster::cas::blocked::shortened_wait;
@@ -33,68 +36,113 @@ use crate::wire::protocol::RefusalReason;
 /// The interval at which a forwarded request checks whether its proposer has become suspect.
 const PROPOSER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A compare-and-set request that was forwarded to another member.
-pub(super) struct ForwardedCas {
+/// A compare-and-set request on its way to a proposer.
+pub(super) struct RoutedCas {
     reply_to: ReplyTo,
     pub cas: CasRequest,
+    /// The position of the first replica that has not refused it.
+    from: usize,
+    /// When it was first forwarded.
+    forwarded_at: Option<Instant>,
+    /// Since when it has been held back.
+    pub held_at: Option<Instant>,
+    /// The member for which it was last held back. `None` stands for a round of this node.
+    pub awaited: Option<NodeId>,
+}
+
+/// A compare-and-set request that was forwarded to another member.
+pub(super) struct ForwardedCas {
+    pub request: RoutedCas,
     proposer: RemoteProposer,
-    /// When the request was first forwarded.
-    began: Instant,
+}
+
+impl RoutedCas {
+    pub(super) fn new(reply_to: ReplyTo, cas: CasRequest) -> RoutedCas {
+        RoutedCas { reply_to, cas, from: 0, forwarded_at: None, held_at: None, awaited: None }
+    }
 }
 
 impl Cas {
     /// Starts a request, on any core.
     pub(super) fn start(&mut self, core: &mut Core, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
-        let hash = core.shards.partitioner().hash(&cas.key);
-        let shard = hash.shard(core.shards.owners.shards());
-        let failure = if core.shards.owns(shard) {
-            let replicas = core.replicas();
-            match replicas.check_quorum_alive(hash, replicas.paxos_quorum(cas.proposal.needed)) {
-                Ok(()) => return self.forward(core, reply_to, cas, 0, None),
-                Err(failure) => failure,
+        let shard = core.shards.partitioner().hash(&cas.key).shard(core.shards.owners.shards());
+        if core.shards.owns(shard) {
+            return self.forward_if_alive(core, RoutedCas::new(reply_to, cas));
+        }
+        match core.shards.remote_owner(shard) {
+            Ok(owner) => {
+                core.shards.send_request(owner, reply_to, CoreRequest::Cas(Box::new(cas)));
+                None
             }
-        } else {
-            match core.shards.remote_owner(shard) {
-                Ok(owner) => {
-                    let request = CoreRequest::Cas(Box::new(cas));
-                    core.shards.send_request(owner, reply_to, request);
-                    return None;
-                }
-                Err(failure) => failure,
-            }
-        };
-        self.answer(reply_to, failure_reply(cas.proposal.command.is_read(), failure))
+            Err(failure) => self.fail(&RoutedCas::new(reply_to, cas), failure),
+        }
     }
 
-    /// Sends the request to the best proposer at or after position `from`, or else queues it on this node. A request
-    /// that another member has forwarded is queued or refused, but never forwarded again.
-    fn forward(
-        &mut self,
-        core: &mut Core,
-        reply_to: ReplyTo,
-        cas: CasRequest,
-        from: usize,
-        began: Option<Instant>,
-    ) -> Option<Step> {
-        let Some(proposer) = self.find_proposer(core, &cas, from) else {
-            return self.enqueue(core, reply_to, cas);
-        };
-        if cas.forwarded_by.is_some() {
-            let refusal = failure_reply(cas.proposal.command.is_read(), Failure::Busy);
-            return self.answer(reply_to, refusal);
+    /// Like [`Cas::forward`], but fails the request if too few of its replicas are alive.
+    pub(super) fn forward_if_alive(&mut self, core: &mut Core, request: RoutedCas) -> Option<Step> {
+        let hash = core.shards.partitioner().hash(&request.cas.key);
+        let replicas = core.replicas();
+        match replicas.check_quorum_alive(hash, replicas.paxos_quorum(request.cas.proposal.needed)) {
+            Ok(()) => self.forward(core, request),
+            Err(failure) => self.fail(&request, failure),
         }
+    }
+
+    /// Sends the request to its proposer, queues it on this node, or holds it back.
+    fn forward(&mut self, core: &mut Core, request: RoutedCas) -> Option<Step> {
+        match self.find_next_hop(core, &request.cas, request.from) {
+            NextHop::Local => self.enqueue(core, request.reply_to, request.cas),
+            NextHop::Remote(proposer) => self.send(core, request, proposer),
+            NextHop::Refuse => self.fail(&request, Failure::Busy),
+            NextHop::AwaitMember(node) => {
+                core.cluster.as_mut()?.members.peers.probe(node);
+                self.hold(core, RoutedCas { awaited: Some(node), ..request })
+            }
+            NextHop::AwaitRound => {
+                self.await_round(&request.cas.key);
+                self.hold(core, RoutedCas { awaited: None, ..request })
+            }
+        }
+    }
+
+    fn forward_past(&mut self, core: &mut Core, request: RoutedCas, proposer: RemoteProposer) -> Option<Step> {
+        self.forward(core, RoutedCas { from: proposer.position + 1, ..request })
+    }
+
+    fn send(&mut self, core: &mut Core, mut request: RoutedCas, proposer: RemoteProposer) -> Option<Step> {
         let ticket = self.forwarded.reserve();
-        if send_cas(core, proposer.node, CoordinatorTag::Cas(ticket), &cas).is_err() {
+        if send_cas(core, proposer.node, CoordinatorTag::Cas(ticket), &request.cas).is_err() {
             self.forwarded.free(ticket);
-            return self.forward(core, reply_to, cas, proposer.position + 1, began);
+            return self.forward_past(core, request, proposer);
         }
-        if !matches!(cas.proposal.command, Command::Write(_)) {
+        if !matches!(request.cas.proposal.command, Command::Write(_)) {
             schedule_check(core, ticket);
         }
-        let forwarded = ForwardedCas { reply_to, cas, proposer, began: began.unwrap_or_else(|| core.now()) };
-        self.forwarded.put_back(ticket, forwarded);
-        core.set_deadline(Timer::ForwardedCas(ticket), core.now());
+        let now = core.now();
+        request.forwarded_at.get_or_insert(now);
+        request.held_at = None;
+        self.forwarded.put_back(ticket, ForwardedCas { request, proposer });
+        core.set_deadline(Timer::ForwardedCas(ticket), now);
         None
+    }
+
+    /// Holds a request back, or fails it once that has lasted for `NETWORK_TIMEOUT`.
+    fn hold(&mut self, core: &mut Core, mut request: RoutedCas) -> Option<Step> {
+        let now = core.now();
+        if now.since(*request.held_at.get_or_insert(now)) >= core.replicas().timeout() {
+            let failure = match request.awaited {
+                Some(node) => Failure::MemberSilent(self.records.intern(core.members()?.peers.member_table.name(node))),
+                None => Failure::Contended,
+            };
+            return self.fail(&request, failure);
+        }
+        self.held.push(core, request);
+        None
+    }
+
+    /// Ends a request that has had no effect.
+    fn fail(&mut self, request: &RoutedCas, failure: Failure) -> Option<Step> {
+        self.answer(request.reply_to, failure_reply(request.cas.proposal.command.is_read(), failure))
     }
 
     /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
@@ -106,12 +154,12 @@ impl Cas {
         }
         // The caller must learn that one of these may have taken effect. Any other step may simply be repeated.
         if let Command::Step(TransactionStep::Lock { .. } | TransactionStep::Commit(_), _) =
-            forwarded.cas.proposal.command
+            forwarded.request.cas.proposal.command
         {
             return self.on_forwarded_response(core, ticket, PeerResponse::Lost);
         }
-        let ForwardedCas { reply_to, cas, proposer, began } = self.forwarded.remove(ticket)?;
-        self.forward(core, reply_to, cas, proposer.position + 1, Some(began))
+        let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
+        self.forward_past(core, request, proposer)
     }
 
     /// Handles the proposer's response to a forwarded request.
@@ -121,16 +169,16 @@ impl Cas {
         ticket: u64,
         response: PeerResponse,
     ) -> Option<Step> {
-        let ForwardedCas { reply_to, cas, proposer, began } = self.forwarded.remove(ticket)?;
+        let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
         if let Some(order) = proposer.successor_for {
             self.on_successor_response(order, proposer.node, &response, core.now());
         }
+        let command = &request.cas.proposal.command;
+        let is_write = matches!(command, Command::Write(_));
         let reply = match response {
             PeerResponse::Got(row) => Reply::Got(Ok(row)),
             // A read has no effect, so it goes to the next replica whatever has become of it.
-            _ if cas.proposal.command.is_read() => {
-                return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
-            }
+            _ if command.is_read() => return self.forward_past(core, request, proposer),
             PeerResponse::Verdict(verdict) => {
                 // The client's next write through this node must get a higher version, whatever its consistency level.
                 core.shards.observe(verdict.version);
@@ -139,23 +187,24 @@ impl Cas {
             PeerResponse::Refused(RefusalReason::Contended) => {
                 // The proposer stops waiting for an intent before the client's time is up.
                 let timeout = core.replicas().timeout();
-                let has_ended_early = (shortened_wait(timeout)..timeout).contains(&core.now().since(began));
-                if has_ended_early && matches!(cas.proposal.command, Command::Write(_)) {
-                    return self.forward(core, reply_to, cas, proposer.position, Some(began));
+                let waited = request.forwarded_at.map_or(timeout, |at| core.now().since(at));
+                let has_ended_early = (shortened_wait(timeout)..timeout).contains(&waited);
+                if has_ended_early && is_write && request.cas.forwarded_by.is_none() {
+                    return self.forward(core, RoutedCas { from: proposer.position, ..request });
                 }
                 Reply::Written(Err(Failure::Contended))
             }
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
-                return self.forward(core, reply_to, cas, proposer.position + 1, Some(began));
+                return self.forward_past(core, request, proposer);
             }
-            PeerResponse::Lost if !matches!(cas.proposal.command, Command::Write(_)) => {
+            PeerResponse::Lost if !is_write => {
                 let name = core.replicas().members?.peers.member_table.name(proposer.node);
                 Reply::Written(Err(Failure::Unanswered(self.records.intern(name))))
             }
             // The proposer may have applied the write, and another one would apply it again.
             _ => Reply::Written(Err(Failure::Undecided)),
         };
-        self.answer(reply_to, reply)
+        self.answer(request.reply_to, reply)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compare-and-set: forwards conditional writes to the proposer of their key, which decides them by Paxos.
 //!
-//! - `forward` takes a request to the proposer that `choice` finds.
+//! - `forward` takes a request to the proposer that `choice` finds, and `held` has those that wait for it.
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
 //! - `reachable_records` finds the intents for which waiting is futile.
@@ -12,6 +12,7 @@
 mod any_of;
 mod choice;
 mod forward;
+mod held;
 mod preempted;
 mod reachable_records;
 mod rounds;
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::any_of::AnyOf;
 use self::forward::ForwardedCas;
+use self::held::HeldRequests;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
@@ -29,8 +31,10 @@ use self::sweep::Sweep;
 use super::write::WriteRequest;
 use super::{Coordinator, Purpose};
 use crate::base::condition::proposal::Command;
+use crate::base::member::NodeId;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::Successors;
 use crate::node::core::Core;
@@ -44,10 +48,13 @@ pub(super) struct Cas {
     /// The ticket of each key's round.
     by_key: BTreeMap<Box<[u8]>, u64>,
     forwarded: Slab<ForwardedCas>,
+    pub held: HeldRequests,
     any_of: Slab<AnyOf>,
     preempted: Slab<PreemptedWrite>,
     /// The plain writes that are held back on a standalone node.
-    held: VecDeque<WriteRequest>,
+    held_writes: VecDeque<WriteRequest>,
+    /// Until when rounds do not wait for each replica that has kept one waiting.
+    late_replicas: BTreeMap<NodeId, Instant>,
     successors: Successors,
     pub records: ReachableRecords,
     sweep: Sweep,
@@ -65,7 +72,9 @@ impl Cas {
             forwarded: Slab::new(),
             any_of: Slab::new(),
             preempted: Slab::new(),
-            held: VecDeque::new(),
+            held: HeldRequests::default(),
+            held_writes: VecDeque::new(),
+            late_replicas: BTreeMap::new(),
             successors: Successors::default(),
             records: ReachableRecords::default(),
             sweep: Sweep::default(),
@@ -75,12 +84,17 @@ impl Cas {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.rounds.len() + self.forwarded.len() + self.any_of.len() + self.preempted.len() > 0
+        self.rounds.len() + self.forwarded.len() + self.any_of.len() + self.preempted.len() > 0 || !self.held.is_empty()
     }
 
     /// True if the forwarded request with this ticket still waits for its response.
     pub(super) fn is_forwarded(&self, ticket: u64) -> bool {
         self.forwarded.get(ticket).is_some()
+    }
+
+    /// Lets the rounds of the next `NETWORK_TIMEOUT` go on without a replica that has kept one waiting.
+    pub(super) fn on_late_replica(&mut self, core: &Core, node: NodeId) {
+        self.late_replicas.insert(node, core.now() + core.replicas().timeout());
     }
 
     /// Ends a request with this reply, so no step follows.
@@ -113,10 +127,14 @@ impl Coordinator {
                 self.send_prepare(core, reply_to, &round.key, ballot, only_adds_data)
             }
             ReplicaRequest::Accept { write, ballot } => {
-                self.start_replication(core, write, ballot, Purpose::Paxos, round.client_nodes(core.replicas().me()))
+                let now = core.now();
+                self.cas.late_replicas.retain(|_, until| now < *until);
+                let nodes = round.client_nodes(core.replicas().me());
+                let awaited: Vec<NodeId> = nodes.filter(|node| !self.cas.late_replicas.contains_key(node)).collect();
+                self.start_replication(core, write, ballot, Purpose::Paxos, awaited)
             }
         }
-        self.cas.suspend(&mut core.shards, round);
+        self.cas.suspend(core, round);
     }
 
     /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.

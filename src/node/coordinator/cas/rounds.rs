@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::forward::RoutedCas;
 use super::{Cas, failure_reply};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -33,6 +34,11 @@ pub(super) struct Round {
     proposer: Proposer<Waiter, Failure>,
     /// True while a check of the blocked requests is scheduled.
     pub has_timer: bool,
+    began: Instant,
+    /// True if the sweep has begun the round, which does so whoever the key's proposer is.
+    is_of_sweep: bool,
+    /// True if requests are held back until this round has ended, so that another replica can take the key over.
+    is_awaited: bool,
 }
 
 /// A request that waits in a key's queue.
@@ -61,6 +67,12 @@ impl Round {
     /// The recipient of the results of the round's actions.
     pub(super) fn address(&self) -> ReplyTo {
         CoordinatorTicket::Cas(self.ticket).into()
+    }
+
+    /// True if this node has been absent since the round began, so that another replica may have taken the key over.
+    fn has_outlasted_absence(&self, core: &Core) -> bool {
+        let absence = core.members().and_then(|members| members.peers.own_absence(core.now()));
+        absence.is_some_and(|at| self.began < at) && core.replicas().has_others()
     }
 
     /// See [`Proposer::skip_read`].
@@ -111,6 +123,9 @@ impl Cas {
             key: cas.key,
             proposer: Proposer::new(core.cluster.is_some()),
             has_timer: false,
+            began: core.now(),
+            is_of_sweep: reply_to == CoordinatorTicket::Sweep.into(),
+            is_awaited: false,
         });
         debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");
         self.by_key.insert(round.key.clone(), round.ticket);
@@ -148,13 +163,16 @@ impl Cas {
         if round.proposer.is_idle() {
             return self.resume(core, round, Event::Done);
         }
-        self.suspend(&mut core.shards, round);
+        self.suspend(core, round);
         None
     }
 
     fn resume(&mut self, core: &mut Core, mut round: Box<Round>, event: Event<Failure>) -> Option<Step> {
+        if round.has_outlasted_absence(core) {
+            round.proposer.hand_back();
+        }
         let Some(request) = self.run_actions(core, &mut round, event) else {
-            self.suspend(&mut core.shards, round);
+            self.suspend(core, round);
             return None;
         };
         Some(Step { round, request })
@@ -224,18 +242,15 @@ impl Cas {
     }
 
     /// Replies to the requests that are decided, and then returns the round to its slot, or frees it if none is left.
-    pub(super) fn suspend(&mut self, shards: &mut Shards, mut round: Box<Round>) {
-        while let Some((waiter, result)) = round.proposer.next_result() {
-            let reply_to = waiter.reply_to;
-            let reply = reply_of(result, waiter.is_read);
-            match reply_to {
-                // These recipients start another request, so a direct reply would recurse for each of their requests.
-                ReplyTo::Coordinator(
-                    CoordinatorTicket::PreemptedWrite(_) | CoordinatorTicket::AnyOf(_) | CoordinatorTicket::Sweep,
-                ) => shards.reply_soon(reply_to, reply),
-                _ => self.replies.push_back((reply_to, reply)),
-            }
+    pub(super) fn suspend(&mut self, core: &mut Core, mut round: Box<Round>) {
+        if round.is_awaited && round.proposer.is_idle() {
+            round.proposer.hand_back();
+            self.held.retry_soon(core);
         }
+        while let Some((waiter, result)) = round.proposer.next_result() {
+            self.deliver(core, &round.key, waiter, result);
+        }
+        let shards = &mut core.shards;
         if round.proposer.has_blocked() && !std::mem::replace(&mut round.has_timer, true) {
             shards.wake_after(BLOCKED_CHECK_INTERVAL, CoordinatorTicket::BlockedCas(round.ticket).into());
         }
@@ -248,14 +263,51 @@ impl Cas {
         self.release_held_writes(shards);
     }
 
+    /// Replies to a request with its result, or routes it again if it was handed back.
+    fn deliver(&mut self, core: &mut Core, key: &[u8], waiter: Waiter, result: CasResult<Failure>) {
+        let Waiter { reply_to, is_read, forwarded_by } = waiter;
+        let reply = match result {
+            CasResult::Decided(verdict) => Reply::Verdict(verdict),
+            CasResult::Read(row) => Reply::Got(Ok(row)),
+            CasResult::Contended => failure_reply(is_read, Failure::Contended),
+            CasResult::Failed(failure) => failure_reply(is_read, failure),
+            CasResult::Unknown => failure_reply(is_read, Failure::Undecided),
+            CasResult::HandedBack(proposal) => {
+                // It is not routed at once, because the next round might hand it back just as quickly.
+                let cas = CasRequest { key: key.into(), proposal, forwarded_by };
+                return self.held.push(core, RoutedCas::new(reply_to, cas));
+            }
+        };
+        match reply_to {
+            // These recipients start another request, so a direct reply would recurse for each of their requests.
+            ReplyTo::Coordinator(
+                CoordinatorTicket::PreemptedWrite(_) | CoordinatorTicket::AnyOf(_) | CoordinatorTicket::Sweep,
+            ) => core.shards.reply_soon(reply_to, reply),
+            _ => self.replies.push_back((reply_to, reply)),
+        }
+    }
+
+    /// True if the key's round has begun after this node's last absence, and so after all later replicas have refused.
+    pub(super) fn has_taken_back(&self, key: &[u8], absent_at: Instant) -> bool {
+        let round = self.by_key.get(key).and_then(|ticket| self.rounds.get(*ticket));
+        round.is_some_and(|round| round.began > absent_at && !round.is_of_sweep)
+    }
+
+    /// Has the key's round end once only requests that wait for an intent are left, and wake the held requests then.
+    pub(super) fn await_round(&mut self, key: &[u8]) {
+        if let Some(round) = self.by_key.get(key).and_then(|ticket| self.rounds.get_mut(*ticket)) {
+            round.is_awaited = true;
+        }
+    }
+
     /// True if a standalone node must pass a plain write of these keys to [`Cas::hold_write`].
     #[inline]
     pub(in crate::node::coordinator) fn must_hold_write<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
-        !self.held.is_empty() || !self.by_key.is_empty() && keys.any(|key| self.is_reading(key))
+        !self.held_writes.is_empty() || !self.by_key.is_empty() && keys.any(|key| self.is_reading(key))
     }
 
     pub(in crate::node::coordinator) fn hold_write(&mut self, request: WriteRequest) {
-        self.held.push_back(request);
+        self.held_writes.push_back(request);
     }
 
     fn is_reading(&self, key: &[u8]) -> bool {
@@ -264,9 +316,9 @@ impl Cas {
     }
 
     fn release_held_writes(&mut self, shards: &mut Shards) {
-        while let Some(request) = self.held.pop_front() {
+        while let Some(request) = self.held_writes.pop_front() {
             if request.keys().any(|key| self.is_reading(key)) {
-                return self.held.push_front(request);
+                return self.held_writes.push_front(request);
             }
             if let Err(failure) = request.write_standalone(shards) {
                 self.answer(request.client, Reply::Written(Err(failure)));
@@ -302,16 +354,4 @@ fn event_of(reply: Reply) -> Event<Failure> {
         },
         _ => Event::Done,
     }
-}
-
-/// Converts the result of a request into its reply.
-fn reply_of(result: CasResult<Failure>, is_read: bool) -> Reply {
-    let failure = match result {
-        CasResult::Decided(verdict) => return Reply::Verdict(verdict),
-        CasResult::Read(row) => return Reply::Got(Ok(row)),
-        CasResult::Contended => Failure::Contended,
-        CasResult::Failed(failure) => failure,
-        CasResult::Unknown => Failure::Undecided,
-    };
-    failure_reply(is_read, failure)
 }

@@ -2,6 +2,8 @@
 
 use super::Cas;
 use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
 
 impl Cas {
     /// True if a request waits for the intent of a transaction.
@@ -14,7 +16,13 @@ impl Cas {
         self.rounds.values().map(|round| round.hash.whole_key())
     }
 
+    /// The keys of the requests that are held back for a member, each with that member and the time since when.
+    pub(in crate::node::coordinator) fn held_for_members(&self) -> impl Iterator<Item = (KeyHash, NodeId, Instant)> {
+        let held = self.held.requests.iter();
+        held.filter_map(|request| Some((KeyHash::of(&request.cas.key), request.awaited?, request.held_at?)))
+    }
+
     pub(in crate::node::coordinator) fn forwarded_key(&self, ticket: u64) -> Option<KeyHash> {
-        Some(KeyHash::of(&self.forwarded.get(ticket)?.cas.key))
+        Some(KeyHash::of(&self.forwarded.get(ticket)?.request.cas.key))
     }
 }

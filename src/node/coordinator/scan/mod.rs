@@ -174,6 +174,12 @@ impl Scans {
         }
     }
 
+    pub(super) fn check_pages(&mut self, core: &mut Core, ticket: u64) {
+        if let Some(scan) = self.open.get_mut(ticket) {
+            scan.check_pages(core);
+        }
+    }
+
     pub(super) fn on_deadline(&mut self, core: &mut Core, ticket: u64) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_deadline(core);

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::ScanChunk;
 use super::merge::{PageRequest, ScanMerge, ScanProgress};
@@ -29,6 +30,9 @@ use crate::wire::protocol::RefusalReason;
 /// Pages are joined only while scans hold less than their memory divided by this, so that no scan is refused for them.
 const JOINED_PAGES_DIVISOR: usize = 16;
 
+/// The interval at which a scan that waits for peers checks whether they still answer.
+const PAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A scan in progress for one client.
 pub(super) struct PendingScan {
     registers: Rc<Registers>,
@@ -49,6 +53,7 @@ pub(super) struct PendingScan {
     replicas: ScanReplicas,
     /// True while the scan waits to choose its replicas again.
     is_retry_scheduled: bool,
+    is_check_scheduled: bool,
     /// True if the scan may ask a peer for several pages at once.
     pub may_join_pages: bool,
 }
@@ -76,6 +81,7 @@ impl PendingScan {
             accounted_bytes: 0,
             replicas,
             is_retry_scheduled: false,
+            is_check_scheduled: false,
             may_join_pages: false,
         }
     }
@@ -171,6 +177,27 @@ impl PendingScan {
         let timer = Timer::Scan(self.ticket);
         core.timers.deadlines.push_back((deadline, timer));
         self.replicas.on_requested(id, node, deadline);
+        self.schedule_check(core);
+    }
+
+    fn schedule_check(&mut self, core: &mut Core) {
+        if !std::mem::replace(&mut self.is_check_scheduled, true) {
+            let due = core.now() + PAGE_CHECK_INTERVAL;
+            core.timers.schedule_check(due, Timer::LatePages(self.ticket));
+        }
+    }
+
+    /// Replaces a peer that is silent or very late with a page, if the scan can do without it.
+    pub(super) fn check_pages(&mut self, core: &mut Core) {
+        self.is_check_scheduled = false;
+        if self.failure.is_some() || !self.replicas.awaits_pages() {
+            return;
+        }
+        self.schedule_check(core);
+        if let Some(node) = self.replicas.find_replaceable(core) {
+            self.replace_replica(core, node, Failure::Lost);
+            self.resume(core);
+        }
     }
 
     /// Handles a peer's response to a page request. If the peer has no page to give, other replicas take its place.

@@ -4,12 +4,15 @@
 //! Suppose that replica B has returned its rows up to key g, and then loses its link, refuses, or sends no page within
 //! `NETWORK_TIMEOUT`. Another replica continues with B's slices after g. B's rows up to g still count, so R replicas
 //! have answered for every key, and the client notices nothing. The scan fails if no replica that is up can take over.
+//! If one can, B is already replaced when it ignores a probe, or after half of that time.
 //!
 //! A member that failed after some key is not asked again from that key. It may be asked once the scan has moved
 //! further, because it may have been restarted and its replacement may be the next to stop.
 //!
 //! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, when
 //! one fails during a joint epoch, and after a dispute about a key.
+
+use std::collections::BTreeSet;
 
 use super::merge::{ScanMerge, ScanSources};
 use crate::base::hash::partitioner::PlacementHash;
@@ -81,6 +84,26 @@ impl ScanReplicas {
     pub(super) fn overdue(&self, now: Instant) -> Option<NodeId> {
         let late = self.outstanding.iter().find(|request| request.deadline <= now);
         late.map(|request| request.node)
+    }
+
+    pub(super) fn awaits_pages(&self) -> bool {
+        !self.outstanding.is_empty()
+    }
+
+    /// Returns a peer for whose page the scan should wait no longer, and probes those that are quiet. One whose disk
+    /// hangs answers probes, and is replaced when a read would be hedged at the latest.
+    pub(super) fn find_replaceable(&self, core: &mut Core) -> Option<NodeId> {
+        let now = core.now();
+        let members = &mut core.cluster.as_mut()?.members;
+        let time_left_min = members.config.timeout - members.config.hedge_delay_max();
+        let mut late = BTreeSet::new();
+        for &PageRequest { node, deadline, .. } in &self.outstanding {
+            members.peers.probe(node);
+            if members.peers.is_silent(now, node) || deadline.since(now) <= time_left_min {
+                late.insert(node);
+            }
+        }
+        late.into_iter().find(|node| self.can_do_without(core, *node))
     }
 
     /// The failure to report if no replica can replace a failed one.

@@ -216,6 +216,7 @@ impl Peers {
             self.to_flush.push(handshake.token);
         }
         self.send_watermark(link_id);
+        self.end_backoffs_if_cut_off();
         // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall clock.
         // Clients may be waiting for that.
         self.ping(link_id);
@@ -225,6 +226,19 @@ impl Peers {
             (1..failure_detector::PONGS_TO_RETURN).for_each(|_| self.ping(link_id));
         }
         self.on_input(net, link_id, &[]);
+    }
+
+    /// Lets a node that was cut off reach all members at about the same time. If it reached only some, it would propose
+    /// beside one that has stood in for it.
+    fn end_backoffs_if_cut_off(&mut self) {
+        let now = self.rt.now();
+        if self.own_absence(now) == Some(now) {
+            for link in self.peers.iter_mut().flat_map(|peer| &mut peer.links) {
+                if let LinkState::Idle(Some(connect_at)) = &mut link.state {
+                    *connect_at = now;
+                }
+            }
+        }
     }
 
     /// Marks a link as open after its handshake, and moves it to the position of the peer's core that has answered.

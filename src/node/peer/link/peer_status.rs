@@ -28,6 +28,31 @@ impl Peers {
         if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
     }
 
+    /// True if nothing has been received from a peer for a moment, perhaps only because it was not asked.
+    pub(crate) fn is_quiet(&self, now: Instant, node: NodeId) -> bool {
+        node != self.config.me && self.detector.silence(now, node) >= self.latencies.quiet_after(node)
+    }
+
+    /// True if a peer has sent nothing for a moment although it was pinged.
+    pub(crate) fn is_silent(&self, now: Instant, node: NodeId) -> bool {
+        self.detector.pinged_at(node).is_some_and(|at| now.since(at) >= self.latencies.quiet_after(node))
+    }
+
+    /// True if some member is silent and not yet down, so that requests may be waiting for it.
+    pub(crate) fn has_silent_member(&self, now: Instant) -> bool {
+        self.others().any(|node| self.is_silent(now, node) && self.state(node) != PeerState::Down)
+    }
+
+    /// True if a peer is absent, or was so lately that some members may still pass it over.
+    pub(crate) fn was_absent(&self, now: Instant, node: NodeId) -> bool {
+        self.detector.was_absent(now, node)
+    }
+
+    /// Returns when this core was last paused or cut off, if some members may still pass it over for that.
+    pub(crate) fn own_absence(&self, now: Instant) -> Option<Instant> {
+        self.detector.own_absence(now)
+    }
+
     /// Returns the round trip to each other member, without any queue. One that is down counts as so far away that
     /// requests time out.
     pub(crate) fn base_round_trips(&self) -> impl Iterator<Item = Duration> {
@@ -138,7 +163,7 @@ impl Peers {
 
     /// Returns the state and the missing slices of a node, for planning a scan. A node that scans avoid because of
     /// corruption counts as `Suspect`, even if it is this node. It remains usable, because the corruption may lie
-    /// outside the scanned range or may have been repaired.
+    /// outside the scanned range or may have been repaired. A silent member counts as `Suspect` too.
     #[inline]
     pub(crate) fn scan_candidate<'a>(
         &'a self,
@@ -149,7 +174,9 @@ impl Peers {
         let peer = &self.peers[node.index()];
         let missing_slices = if node == self.config.me { missing_locally } else { peer.missing_slices.as_deref() };
         match self.state(node) {
-            PeerState::Up if peer.avoid_scans_until > now => (PeerState::Suspect, missing_slices),
+            PeerState::Up if peer.avoid_scans_until > now || self.is_silent(now, node) => {
+                (PeerState::Suspect, missing_slices)
+            }
             state => (state, missing_slices),
         }
     }

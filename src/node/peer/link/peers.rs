@@ -495,8 +495,19 @@ impl Peers {
     pub(super) fn ping(&mut self, link_id: LinkId) {
         let now = self.rt.now();
         self.latencies.on_ping(now, link_id.node);
+        self.detector.on_ping(now, link_id.node);
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
         self.send_on(now, link_id, RequestTag::Ping, &Message::Ping).ok();
+    }
+
+    /// Pings a peer that is quiet, unless a ping is under way. The coordinator gets the answer.
+    pub(crate) fn probe(&mut self, node: NodeId) {
+        let now = self.rt.now();
+        if self.is_quiet(now, node) && self.detector.pinged_at(node).is_none() {
+            self.detector.on_ping(now, node);
+            // A link that cannot take it is busy or closed, and either will show.
+            self.send_at(now, node, None, CoordinatorTag::Probe.into(), &Message::Ping).ok();
+        }
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {

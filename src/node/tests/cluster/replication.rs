@@ -485,7 +485,8 @@ fn what_is_held_for_a_hung_member_counts_towards_the_memory_limit() {
     let overhead = || pool.in_transit() - 2 * pool.held();
     assert_eq!(cluster.metric(A, "hints_kept"), 0);
     assert!(pool.held() < 3 << 19 && overhead() > 3 << 19, "{} and {}", pool.held(), overhead());
-    cluster.world.run_for(Duration::from_secs(20));
+    // The writes have timed out by then, and their hints are not flushed yet.
+    cluster.world.run_for(Duration::from_secs(10));
     let hint_bytes = cluster.metric(A, "hint_bytes");
     assert!(hint_bytes > 1 << 19 && pool.held() < 1 << 19, "{hint_bytes} and {}", pool.held());
     assert!(overhead() > hint_bytes / 2, "{} for {hint_bytes}", overhead());
