@@ -33,7 +33,7 @@ pub(crate) struct Tunables {
     /// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those
     /// that arrived later. If every retry had priority, each would abort further transactions.
     pub optimistic_attempts: u32,
-    /// Transactions that differ in their other popular keys merge if the common one has this many times more writers.
+    /// Transactions with different popular keys merge if a common one is written this many times as often.
     pub popular_key_lead: u32,
     /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
     pub expiry_index_bytes_per_core_max: usize,
@@ -87,7 +87,7 @@ impl Default for Tunables {
             verification_interval: Duration::from_secs(300),
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
-            popular_key_lead: 4,
+            popular_key_lead: 2,
             index_partition_blocks: 256,
             filter_partition_lines: 64,
             job_quantum: TIME_QUANTUM,

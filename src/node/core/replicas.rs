@@ -178,6 +178,18 @@ impl Replicas<'_> {
         check_alive(quorum, targets)
     }
 
+    /// True if the replicas of the key that are neither down nor suspect suffice for a Paxos round.
+    pub(crate) fn is_quorum_up(self, hash: PlacementHash, needed: Needed) -> bool {
+        let Some(members) = self.members else {
+            return true;
+        };
+        let mut targets = [NO_TARGET; REPLICAS_MAX];
+        let targets = self.targets(hash, &mut targets);
+        let required = self.paxos_quorum(needed);
+        let quorum = members.placement.quorum_through(members.config.me, hash.slice(), targets, required);
+        quorum.is_some_and(|quorum| quorum.is_met(mask_of(targets, |target| target.state == PeerState::Up)))
+    }
+
     /// Fails with `Failure::Full` if enough of the targets are reachable for their quorum, but too few of those have
     /// room. `added` yields the hashes of the keys that get new values, and `store` is their local shard. A replica
     /// counts as having room unless it is known to have none.

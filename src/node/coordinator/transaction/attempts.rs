@@ -2,7 +2,7 @@
 //! conflict removes its intents, and is repeated under a new id.
 //!
 //! Invariants:
-//! - A lock is sent once under an id, and an attempt commits only if all of its locks were confirmed. A late lock could
+//! - A lock is sent once under an id, and an attempt commits only if the outcome of each is known. A late lock could
 //!   otherwise put back an intent that has been applied.
 //! - Once a commit may have been sent, the attempt counts as aborted only if its record says so.
 
@@ -165,10 +165,11 @@ impl<'a> Attempt<'a> {
         let record = Record::new(self.id, RecordState::Pending, self.transaction.locks(&self.locks, &[]));
         let only_deletes = !self.transaction.only_reads() && !self.transaction.items.iter().any(Item::adds_data);
         let write = self.registers.begin(&record, self.record.newest, only_deletes);
-        let (sizes, measured) = Sizes::measure(self.registers, &record.locks).await;
+        let (sizes, failures) = Sizes::measure(self.registers, &record.locks).await;
         self.record.newest = write.verdict().await.map_err(|failure| self.on_begin_failed(failure))?.version;
         self.transaction.sizes = sizes;
-        Ok(measured?)
+        self.failed_items.extend(failures.iter().map(|(at, _)| self.locks[*at]));
+        failures.first().map_or(Ok(()), |(_, failure)| Err(Stop::from(*failure)))
     }
 
     fn on_begin_failed(&mut self, failure: Failure) -> Stop {
@@ -220,9 +221,10 @@ impl<'a> Attempt<'a> {
         let id = self.id;
         let items = &self.transaction.items;
         let needed = self.transaction.needed;
+        let is_doubtful = &self.transaction.is_doubtful;
         // With the same order of waves, large transactions rarely deadlock.
         let mut in_order = self.locks.clone();
-        in_order.sort_by_key(|at| &items[*at].key);
+        in_order.sort_by_key(|at| (!is_doubtful[*at], &items[*at].key));
         let start = |at: &usize| {
             let item = &items[*at];
             registers.lock(
@@ -232,7 +234,9 @@ impl<'a> Attempt<'a> {
                 if item.write.is_some() { needed } else { Needed::Majority },
             )
         };
-        for wave in registers.sized_waves(&in_order, |at| self.transaction.sizes.of(&items[*at].key), start) {
+        let bytes = |at: &usize| self.transaction.sizes.of(&items[*at].key);
+        let (doubtful, others) = in_order.split_at(in_order.partition_point(|at| is_doubtful[*at]));
+        for wave in registers.sized_waves(doubtful, bytes, start).chain(registers.sized_waves(others, bytes, start)) {
             // All locks are awaited, because the removal of an intent could overtake one.
             let mut failure = None;
             for (&at, lock) in wave {

@@ -25,24 +25,24 @@ pub(super) struct Intents<'a, 's> {
 
 impl Sizes {
     /// Asks the proposers of the keys, unless there are few keys. Returns the lengths that they have told, and the
-    /// failure of any other.
-    pub(super) async fn measure(registers: &Registers, locks: &[Lock<'_>]) -> (Sizes, Result<(), Failure>) {
+    /// index and the failure of each other lock.
+    pub(super) async fn measure(registers: &Registers, locks: &[Lock<'_>]) -> (Sizes, Vec<(usize, Failure)>) {
         let mut sizes = Sizes::default();
-        let mut result = Ok(());
+        let mut failures = Vec::new();
         if locks.len() <= TRANSACTION_UNMEASURED_KEYS_MAX {
-            return (sizes, result);
+            return (sizes, failures);
         }
-        for wave in registers.waves(locks, |lock| registers.propose(lock.key, Command::Measure, Needed::Majority)) {
-            for (lock, operation) in wave {
-                match operation.verdict().await.map(|verdict| verdict.result) {
-                    Ok(Ok(Output::Integer(bytes))) if bytes > SMALL_REQUEST_BYTES_MAX as i64 => {
-                        sizes.0.insert(lock.key.into(), VALUE_BYTES_MAX.min(bytes as usize));
-                    }
-                    other => result = result.and(other.map(drop)),
+        let waves = registers.waves(locks, |lock| registers.propose(lock.key, Command::Measure, Needed::Majority));
+        for (at, (lock, operation)) in waves.flatten().enumerate() {
+            match operation.verdict().await.map(|verdict| verdict.result) {
+                Ok(Ok(Output::Integer(bytes))) if bytes > SMALL_REQUEST_BYTES_MAX as i64 => {
+                    sizes.0.insert(lock.key.into(), VALUE_BYTES_MAX.min(bytes as usize));
                 }
+                Ok(_) => {}
+                Err(failure) => failures.push((at, failure)),
             }
         }
-        (sizes, result)
+        (sizes, failures)
     }
 
     /// Returns the length of a key's value, or 0 unless it is known to be large.

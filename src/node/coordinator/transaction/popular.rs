@@ -13,7 +13,9 @@ use crate::base::time::Instant;
 
 /// How long a key stays popular after its core has announced it. That is repeated after half of this time.
 const POPULAR_FOR: Duration = Duration::from_secs(1);
-/// The number of keys at which a core forgets the locks or the announcements that it knows.
+/// The interval at which the counts of recent writes are halved.
+const WRITES_HALF_LIFE: Duration = Duration::from_secs(4);
+/// The number of keys at which a core forgets the locks or the announcements that it knows, or halves its counts.
 const REMEMBERED_KEYS_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -23,32 +25,49 @@ pub(super) struct PopularKeys {
     /// For each key of this core, the last transaction of this node that has asked for its lock, until it lets go.
     lockers: Map<u64, TransactionId>,
     announced_at: Map<u64, Instant>,
+    /// For each key, how often this core's clients have written it lately. The current writers of one core are too few
+    /// to compare keys by.
+    recent_writes: Map<u64, u32>,
+    halved_at: Instant,
 }
 
 impl PopularKeys {
     /// Counts a client's transaction as a writer of its `keys`. Returns those that name its queue, in ascending order,
     /// or none if no key is popular.
     ///
-    /// That is the most popular key if it has `lead` times the writers of any other. Otherwise it is all popular keys,
-    /// because a group that collected different ones would deadlock more often than its members do alone.
+    /// Those are its popular keys, unless another of them has lately been written `lead` times as often. A group that
+    /// collected keys of similar popularity would deadlock more often than its members do alone.
     pub(super) fn add_writer(&mut self, keys: &[u64], lead: u32, now: Instant) -> Vec<u64> {
+        self.age_recent_writes(now);
         let mut popular = Vec::new();
         for key in keys {
             let is_announced = self.is_announced_within(*key, now, POPULAR_FOR);
             let other_writers = self.writers.increment(*key) - 1;
+            let writes = self.recent_writes.entry(*key).or_default();
             if is_announced || other_writers > 0 {
-                popular.push((Reverse(other_writers), *key));
+                popular.push((Reverse(*writes), *key));
             }
+            *writes += 1;
         }
         popular.sort_unstable();
-        if let [(Reverse(most), _), (Reverse(next), _), ..] = popular[..]
-            && most >= lead * (next + 1)
-        {
-            popular.truncate(1);
+        if let [(Reverse(most), _), others @ ..] = &popular[..] {
+            let rivals = others.partition_point(|(Reverse(writes), _)| *most < lead * (writes + 1));
+            popular.truncate(1 + rivals);
         }
         let mut chosen: Vec<u64> = popular.into_iter().map(|(_, key)| key).collect();
         chosen.sort_unstable();
         chosen
+    }
+
+    fn age_recent_writes(&mut self, now: Instant) {
+        let half_lives = now.since(self.halved_at).div_duration_f64(WRITES_HALF_LIFE) as u32;
+        if half_lives > 0 || self.recent_writes.len() >= REMEMBERED_KEYS_MAX {
+            self.halved_at = now;
+            self.recent_writes.retain(|_, writes| {
+                *writes = writes.unbounded_shr(half_lives.max(1));
+                *writes > 0
+            });
+        }
     }
 
     pub(super) fn remove_writer(&mut self, keys: &[u64]) {
@@ -118,6 +137,17 @@ mod tests {
         }
         assert_eq!(popular.add_writer(&[9, 5], 4, now), [5, 9]);
         assert_eq!(popular.add_writer(&[9, 7], 4, now), [9]);
+        assert_eq!(popular.add_writer(&[9, 7], 4, now + 4 * WRITES_HALF_LIFE), [7, 9]);
+    }
+
+    #[test]
+    fn keys_that_are_always_written_together_name_the_queue_without_a_rarer_one() {
+        let mut popular = PopularKeys::default();
+        let now = Instant::default();
+        for account in 10..20 {
+            popular.add_writer(&[1, 2, account], 4, now);
+        }
+        assert_eq!(popular.add_writer(&[10, 2, 1], 4, now), [1, 2]);
     }
 
     #[test]

@@ -76,6 +76,9 @@ impl Coordinator {
         popular: Vec<u64>,
     ) {
         let transaction = Transaction::new(core, request);
+        if transaction.would_hold_up_group(popular[0]) {
+            return self.release_member(core, Member { transaction, reply_to }, Failure::Contended);
+        }
         let id = QueueId {
             keys: popular,
             needed: transaction.needed,
@@ -270,15 +273,23 @@ async fn attempt(
 ) -> (Vec<Fate>, Option<Duration>, Option<RecordSlot>) {
     let locks = (0..merged.items.len()).filter(|at| merged.items[*at].write.is_some()).collect();
     let mut attempt = merged.new_attempt(registers, locks).await;
-    let validated = attempt.prepare_group().await;
+    let validated = attempt.prepare_group(&items_of(members)).await;
     if bugs::is_active(Bug::GroupAdmitsLatecomers) {
         let queue = id.clone();
         members.extend(registers.call(move |coordinator, _| coordinator.queue(&queue).waiting.split_off(0)).await);
     }
-    let items: Vec<&[Item]> = members.iter().map(|member| &member.transaction.items[..]).collect();
-    let fates = attempt.decide_group(validated, &items).await;
+    let fates = attempt.decide_group(validated, &items_of(members)).await;
+    let commit_time = attempt.commit_time;
     // A client's next write must not race with the removal of the intents, which could undo it.
-    (fates, attempt.commit_time, attempt.clean_up().await)
+    let record = attempt.clean_up().await;
+    for member in members {
+        member.transaction.adopt_doubts(merged);
+    }
+    (fates, commit_time, record)
+}
+
+fn items_of(members: &[Member]) -> Vec<&[Item]> {
+    members.iter().map(|member| &member.transaction.items[..]).collect()
 }
 
 /// Returns why members must try again, if none has been answered.

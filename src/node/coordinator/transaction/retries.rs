@@ -10,6 +10,7 @@ use super::rejections;
 use crate::base::condition::proposal::{Command, Needed};
 use crate::base::condition::record::Lock;
 use crate::base::condition::transaction::{Declined, Item, ItemResult, TransactionResult};
+use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_HOLD_WAIT_MAX};
 use crate::base::record::OwnedEntry;
@@ -47,6 +48,9 @@ pub(super) struct Transaction {
     /// For each item, true if locking its key would keep it from changing. An intent does not hold back plain writes,
     /// and in a cluster it could undo one.
     pub is_worth_locking: Vec<bool>,
+    /// For each item, true if its key has too few replicas that are up, or has refused the lock of a group. Such keys
+    /// are locked before the others, so that a futile attempt holds up nobody.
+    pub is_doubtful: Vec<bool>,
     /// An item that only reads, and whose key a plain write has changed. It is read between the locks and the
     /// validation, and may change at any other time.
     pub read_once: Option<usize>,
@@ -71,7 +75,12 @@ impl Transaction {
         let key_group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
         let is_standalone = core.cluster.is_none();
         let now = core.now();
+        let is_doubtful = |item: &Item| {
+            let needed = if item.write.is_some() { needed } else { Needed::Majority };
+            !core.replicas().is_quorum_up(core.shards.partitioner().hash(&item.key), needed)
+        };
         Transaction {
+            is_doubtful: items.iter().map(is_doubtful).collect(),
             // The rows of a standalone node do not show whether a conditional write has made them.
             is_worth_locking: vec![is_standalone; items.len()],
             items,
@@ -125,6 +134,25 @@ impl Transaction {
         merged.first_attempt_ms = Some(oldest_ms);
         merged.take_record(core, records);
         merged
+    }
+
+    /// True if the transaction will probably fail, although others on the key with the fingerprint `popular` will not.
+    pub(super) fn would_hold_up_group(&self, popular: u64) -> bool {
+        let mut doubtful = self.doubtful_keys().peekable();
+        doubtful.peek().is_some() && doubtful.all(|key| KeyHash::of(key).fingerprint() != popular)
+    }
+
+    /// Takes note of the keys that a group has found doubtful, in case this member goes on alone.
+    pub(super) fn adopt_doubts(&mut self, group: &Transaction) {
+        for key in group.doubtful_keys() {
+            if let Some(at) = self.items.iter().position(|item| *item.key == *key) {
+                self.is_doubtful[at] = true;
+            }
+        }
+    }
+
+    fn doubtful_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.items.iter().zip(&self.is_doubtful).filter(|(_, is_doubtful)| **is_doubtful).map(|(item, _)| &*item.key)
     }
 
     /// Takes the record key for the next attempt.

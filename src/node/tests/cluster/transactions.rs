@@ -4,6 +4,7 @@ mod expiry;
 mod groups;
 mod limits;
 mod overtaken;
+mod popular_keys;
 mod scans;
 mod versions;
 

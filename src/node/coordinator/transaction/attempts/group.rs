@@ -36,7 +36,10 @@ pub(in crate::node::coordinator::transaction) struct Validated {
 
 impl Attempt<'_> {
     /// Begins, locks and validates. The items of the attempt's transaction stand for the keys of the group.
-    pub(in crate::node::coordinator::transaction) async fn prepare_group(&mut self) -> Result<Validated, Stop> {
+    pub(in crate::node::coordinator::transaction) async fn prepare_group(
+        &mut self,
+        members: &[&[Item]],
+    ) -> Result<Validated, Stop> {
         self.begin().await?;
         let items = &self.transaction.items;
         self.failed_items.extend((0..items.len()).filter(|at| self.transaction.sizes.of(&items[*at].key) > 0));
@@ -45,8 +48,26 @@ impl Attempt<'_> {
             return Err(Stop::Failed(Failure::Contended));
         }
         let expected = self.read().await?;
-        self.lock().await?;
+        match self.lock().await {
+            Ok(()) => {}
+            Err(stop @ Stop::Failed(_)) => self.drop_refused_locks(stop, members)?,
+            Err(stop) => return Err(stop),
+        }
         self.validate_group(&expected).await
+    }
+
+    /// Gives up the keys whose locks have failed for good. Returns `stop` unless some members can commit without them.
+    fn drop_refused_locks(&mut self, stop: Stop, members: &[&[Item]]) -> Result<(), Stop> {
+        for at in &self.failed_items {
+            self.transaction.is_doubtful[*at] = true;
+        }
+        let is_each_outcome_known =
+            self.may_reuse_record && self.to_unlock.len() + self.failed_items.len() == self.locks.len();
+        if !is_each_outcome_known || members.iter().all(|items| self.has_failed_key(items)) {
+            return Err(stop);
+        }
+        self.locks.retain(|at| !self.failed_items.contains(at));
+        Ok(())
     }
 
     /// Reads every key again. One that fails does not end the attempt, because other members may not need it.
@@ -54,7 +75,7 @@ impl Attempt<'_> {
         let registers = self.registers;
         let items = &self.transaction.items;
         let now_ms = self.transaction.now_ms(registers);
-        let indexes: Vec<usize> = (0..items.len()).collect();
+        let indexes: Vec<usize> = (0..items.len()).filter(|at| !self.failed_items.contains(at)).collect();
         let mut rows = Vec::new();
         for wave in registers.waves(&indexes, |at| registers.read_directly(&items[*at].key, Command::Peek)) {
             for (&at, read) in wave {
@@ -92,8 +113,11 @@ impl Attempt<'_> {
         }
         let committed = if group.accepted() > 0 { self.commit_group(&group, &keys).await } else { Ok(Vec::new()) };
         let if_skipped = self.fates_after(&CONFLICT, members);
+        let is_aborted = matches!(committed, Err(Stop::Retry(Failure::Contended)));
         let fate = |((items, turn), if_skipped): ((&&[Item], Option<TransactionResult>), Fate)| match turn {
             Some(result) => fate_of(&group, items, result, &committed),
+            // Whoever has aborted the group has also removed its intents, so their keys are not to blame.
+            None if self.has_failed_key(items) && is_aborted => Fate::Again(Failure::Contended),
             None if self.has_failed_key(items) => if_skipped,
             None => Fate::Alone(Failure::Contended),
         };
