@@ -48,6 +48,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use self::args::flag::Syntax;
+use self::args::overview::{overview, requested_topic};
 use self::args::subcommand::{expand_help_and_version, move_command_first};
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
@@ -137,14 +138,18 @@ fn install_panic_hook() {
 fn dispatch() -> Result<ExitCode, StartError> {
     let mut argv: Vec<OsString> = std::env::args_os().skip(1).collect();
     move_command_first(&mut argv, commands::completion::syntax_of);
+    let out = &mut std::io::stdout();
+    if let Some(text) = requested_topic(&argv) {
+        print_to(out, &text);
+        return Ok(ExitCode::SUCCESS);
+    }
     let argv = expand_help_and_version(argv);
     if let Some((command, rest)) = client::command(&argv) {
         return client::run(command, rest);
     }
     let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>().map_err(|bad| {
-        StartError::usage(format!("argument {bad:?} is not valid UTF-8"), "kvstore -help lists all flags")
+        StartError::usage(format!("argument {bad:?} is not valid UTF-8"), "kvstore help settings lists all flags")
     })?;
-    let out = &mut std::io::stdout();
     match argv.split_first().map(|(word, rest)| (&**word, rest)) {
         Some(("sim", rest)) => {
             return match help_if_requested(rest, &args::sim_syntax(), out) {
@@ -165,7 +170,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
     }
     let args = args::parse(&argv)?;
     if args.help {
-        print_to(out, &args::help());
+        print_to(out, &overview());
         return Ok(ExitCode::SUCCESS);
     }
     if args.version {

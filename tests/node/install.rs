@@ -40,6 +40,7 @@ fn shells_complete_commands_and_their_flags() {
         for (line, want) in [
             ("ex", "export"),
             ("help ba", "backup"),
+            ("help se", "settings"),
             ("-po", "-port"),
             ("-port 1 -di", "-dir"),
             ("export -", "-continue"),

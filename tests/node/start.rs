@@ -109,8 +109,8 @@ fn usage_errors_exit_2_with_a_suggestion() {
         (&["start"], "\"start\" is not a flag", "-help"),
         (&["sim"], "sim needs a -seed", "kvstore sim -seed 72"),
         (&["sim", "-seed", "soon"], "-seed \"soon\" is not a number", "kvstore sim -seed 72"),
-        (&["-port"], "-port needs a value", "-help"),
-        (&["-"], "unknown flag -", "-help"),
+        (&["-port"], "-port needs a value", "help settings"),
+        (&["-"], "unknown flag -", "help settings"),
         (&["-port", "+17081"], "NET_PORT (-port): \"+17081\" is not allowed", "from 1 to 65535"),
         (&["-memtable-size", "3"], "unknown flag -memtable-size", "set MEMTABLE_SIZE in the environment or in .env"),
         (&["-env-file", ""], "-env-file \"\" does not exist", "NAME=value"),
@@ -448,7 +448,10 @@ fn help_and_version() {
     let help = output(command(dir.path()).arg("-h"));
     assert!(help.status.success() && help.stderr.is_empty());
     let text = String::from_utf8(help.stdout).expect("UTF-8");
-    assert!(text.contains("-port <value>") && text.contains("MEMTABLE_SIZE"), "{text}");
+    assert_eq!(text, include_str!("../golden/help/overview.txt"));
+    for line in ["help settings", "--help settings"] {
+        command(dir.path()).run(line).exits(0).says("-port <value>").says("MEMTABLE_SIZE");
+    }
     let version = output(command(dir.path()).arg("--version"));
     assert_eq!(version.stdout, format!("kvstore {}\n", env!("CARGO_PKG_VERSION")).as_bytes());
 }

@@ -3,7 +3,7 @@
 
 pub(super) mod flag;
 mod help_text;
-mod overview;
+pub(super) mod overview;
 pub(super) mod parser;
 pub(super) mod shell;
 pub(super) mod subcommand;
@@ -62,12 +62,6 @@ pub(super) fn node_syntax() -> Syntax {
         HELP,
     ]);
     Syntax { flags, operands: Operands::None, ..Syntax::default() }
-}
-
-/// Returns the text of `-help`, which is generated from the settings table.
-#[must_use]
-pub(crate) fn help() -> String {
-    overview::overview(&node_syntax())
 }
 
 /// The arguments of `kvstore sim`.
@@ -164,8 +158,8 @@ fn usage_error(error: ArgError, argv: &[String]) -> StartError {
     StartError::usage(message, hint)
 }
 
-const ALL_FLAGS: &str = "kvstore -help lists all flags";
-const ALL_COMMANDS: &str = "kvstore -help lists all commands and flags";
+const ALL_FLAGS: &str = "kvstore help settings lists all flags";
+const ALL_COMMANDS: &str = "kvstore -help lists all commands";
 
 #[cfg(test)]
 mod tests {
@@ -221,11 +215,11 @@ mod tests {
         for (line, error, hint) in [
             ("-prot 1", "unknown flag -prot", "did you mean -port?"),
             ("--pears x", "unknown flag -pears", "did you mean -peers?"),
-            ("-zzz", "unknown flag -zzz", "-help"),
+            ("-zzz", "unknown flag -zzz", "help settings"),
             ("serve", "\"serve\" is not a flag", "-help"),
-            ("-port", "-port needs a value", "-help"),
-            ("-version=maybe", "-version is a switch", "-help"),
-            ("-", "unknown flag -", "-help"),
+            ("-port", "-port needs a value", "help settings"),
+            ("-version=maybe", "-version is a switch", "help settings"),
+            ("-", "unknown flag -", "help settings"),
             ("-insecure-no-auth false", "\"false\" is not a flag", "-help"),
             ("-memtable-size 3", "unknown flag -memtable-size", "set MEMTABLE_SIZE in the environment or in .env"),
             ("--data-dir d", "unknown flag -data-dir", "did you mean -dir?"),
@@ -272,19 +266,5 @@ mod tests {
             assert_eq!((&*found.error, found.exit), (error, 2), "{line}");
             assert_eq!(found.hint, SIM_USAGE);
         }
-    }
-
-    #[test]
-    fn help_begins_with_examples_and_lists_each_setting_once() {
-        let help = help();
-        assert_eq!(help.lines().nth(2), Some("Examples:"));
-        assert!(help.lines().all(|line| line.len() <= 120), "{help}");
-        let entries: Vec<&str> = help.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).collect();
-        for row in SETTINGS {
-            let own: Vec<_> = entries.iter().filter(|entry| entry.rsplit(' ').next() == Some(row.env)).collect();
-            assert_eq!(own.len(), 1, "{}", row.env);
-            assert!(row.flag.is_none_or(|flag| own[0].starts_with(&format!("-{flag}"))), "{own:?}");
-        }
-        assert!(subcommand::HEADINGS.iter().all(|(_, heading)| help.contains(heading)), "{help}");
     }
 }

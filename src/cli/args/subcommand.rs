@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use super::flag::{Operands, Syntax};
 use crate::base::spelling;
 
-/// A subcommand, as `kvstore -help` lists it.
+/// A subcommand, as `kvstore help commands` lists it.
 pub(in crate::cli) struct Subcommand {
     pub(in crate::cli) name: &'static str,
     pub(super) usage: &'static str,
@@ -25,7 +25,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 33] = [
+pub(in crate::cli) static COMMANDS: [Subcommand; 33] = [
     command("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
     command("put", "kvstore put KEY [VALUE]", "store a value", &["set", "write", "store", "add", "insert"]),
     command("del", "kvstore del KEY..", "delete keys", &["delete", "remove", "rm", "unset", "erase"]),

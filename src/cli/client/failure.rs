@@ -49,7 +49,7 @@ fn refusal_hint(error: &Error, status: u16) -> &'static str {
         }
         (_, 401 | 403) => "CLIENT_TOKEN or CLIENT_TOKEN_FILE holds the token to send",
         (_, 500..) => "kvstore status shows the state of the nodes",
-        _ => "kvstore help lists the commands and how they are used",
+        _ => "kvstore help COMMAND says how a command is used",
     }
 }
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use super::{dev, status, verify};
 use crate::cli::args::flag::Syntax;
+use crate::cli::args::overview::TOPICS;
 use crate::cli::args::subcommand::COMMANDS;
 use crate::cli::{StartError, args, backups, bench, client, help_if_requested, offline, write_output};
 
@@ -80,7 +81,11 @@ fn syntax() -> Syntax {
 fn candidates(before: &[&str], word: &str) -> Vec<String> {
     let is_flag = word.starts_with('-');
     if !is_flag && matches!(before, [] | ["help", ..]) {
-        return COMMANDS.iter().map(|command| command.name.to_owned()).collect();
+        let mut names: Vec<String> = COMMANDS.iter().map(|command| command.name.to_owned()).collect();
+        if before == ["help"] {
+            names.extend(TOPICS.map(|topic| topic.name.to_owned()));
+        }
+        return names;
     }
     // What follows `--` is a key, a value or the command of `lock`.
     let Some(syntax) = syntax_of(before).filter(|_| !before.contains(&"--")) else {
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_command_has_its_golden_help() {
-        for name in COMMANDS.map(|command| command.name) {
+        for name in COMMANDS.iter().map(|command| command.name) {
             let help = syntax_of(&[name]).expect(name).help();
             assert!(help.lines().all(|line| line.len() <= 120), "{help}");
             // These texts change with every new setting or workload. Tests beside their tables check them.
@@ -170,5 +175,6 @@ mod tests {
         ] {
             assert_eq!(offered(line), want, "{line}");
         }
+        assert_eq!(offered("help "), offered("") + "commands settings ");
     }
 }

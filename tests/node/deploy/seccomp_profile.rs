@@ -153,7 +153,7 @@ fn every_command_runs_under_the_shipped_profile() {
 
 #[test]
 fn no_command_is_left_out() {
-    let help = output(command(scratch().path()).arg("-help")).stdout;
+    let help = output(command(scratch().path()).args(["help", "commands"])).stdout;
     let help = String::from_utf8_lossy(&help);
     let usages = help.lines().filter_map(|line| line.strip_prefix("       kvstore "));
     let listed: BTreeSet<_> = usages.map(|line| line.split(' ').next()).collect();

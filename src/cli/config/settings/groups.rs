@@ -1,4 +1,4 @@
-//! Pure. The settings by task, in the order in which `kvstore -help` lists them. Each is in exactly one group.
+//! Pure. The settings by task, in the order in which `kvstore help settings` lists them. Each is in one group.
 
 const NODE: &[&str] = &["NET_PORT", "KVSTORE_DIR", "NET_LISTEN", "NET_HOST_NAMES", "CORS_ORIGINS", "KVSTORE_URL"];
 

@@ -2,7 +2,7 @@
 //!
 //! A flag overrides the environment, which overrides `.env`, which overrides the default.
 //!
-//! `-help` and the error messages are generated from the table, and a test compares docs/configuration.md with it. An
+//! The help and the error messages are generated from the table, and a test compares docs/configuration.md with it. An
 //! invalid value is rejected even if a source of higher precedence overrides it, because it would otherwise cause a
 //! failure later, when the override is removed. Checks that involve several settings, such as a quorum above the
 //! replication factor, are in [`crate::cli::config::cluster`].
