@@ -83,13 +83,11 @@ impl<'a> RequestGenerator<'a> {
         self.encoder.queue_request(target, space, step, out)
     }
 
-    /// Whether the request may be sent twice without harm (RFC 9110 9.2.2).
+    /// Whether the request only reads, so that it may be sent twice. A repeated PUT or DELETE could undo a later write.
     #[must_use]
     pub(crate) fn may_repeat(&self, request: RequestInfo) -> bool {
         match &self.plan.work {
-            Workload::Custom { method, .. } => {
-                matches!(method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")
-            }
+            Workload::Custom { method, .. } => matches!(method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE"),
             Workload::Transfer { .. } => false,
             Workload::Mix { .. } | Workload::MultiGet { .. } | Workload::Queue { .. } => {
                 matches!(request.op, Op::Get | Op::Scan)

@@ -29,6 +29,9 @@ pub(crate) struct Session {
     sent: usize,
     /// Where in `out` the newest request begins.
     newest: usize,
+    /// The number of requests that were queued since the last write to the socket, and where in `out` they begin.
+    unsent_requests: usize,
+    unsent_start: usize,
     receive_state: ReceiveState,
     /// The beginning of a response that has not arrived completely.
     partial_response: Vec<u8>,
@@ -85,6 +88,8 @@ impl Session {
             out: Vec::new(),
             sent: 0,
             newest: 0,
+            unsent_requests: 0,
+            unsent_start: 0,
             receive_state: ReceiveState::Nothing,
             partial_response: Vec::new(),
             parser: ResponseParser::new(RESPONSE_BYTES_MAX),
@@ -99,11 +104,15 @@ impl Session {
             self.sent = 0;
         }
         self.newest = self.out.len();
+        if self.unsent_requests == 0 {
+            self.unsent_start = self.newest;
+        }
         (&mut self.out, &mut self.follow)
     }
 
     pub(crate) fn push_pending(&mut self, pending: PendingRequest) {
         self.used = true;
+        self.unsent_requests += 1;
         self.pending.push_back(pending);
     }
 
@@ -127,6 +136,7 @@ impl Session {
 
     pub(crate) fn wrote(&mut self, bytes: usize) {
         self.sent += bytes;
+        self.unsent_requests = 0;
     }
 
     /// Records that the connection has opened for the request that was waiting for it.
@@ -205,21 +215,28 @@ impl Session {
     /// Decides whether to retry after the connection was lost, because a server may close a seemingly idle connection
     /// just as a request is sent.
     ///
-    /// If the server has responded before, but sent nothing for the only pending request, keeps that request for the
-    /// next connection and returns true. With several pending requests none is kept, because it is unknown which of
-    /// them the server has seen.
-    pub(crate) fn keep_request(&mut self, not_before: Instant) -> bool {
-        if self.receive_state != ReceiveState::Complete || self.pending.len() != 1 {
+    /// Keeps the pending requests for the next connection, and returns true, if no byte of them was written, or if the
+    /// only one `is_read`. The server must have responded before, and sent nothing for these.
+    pub(crate) fn keep_requests(&mut self, is_read: bool, not_before: Instant) -> bool {
+        if self.receive_state != ReceiveState::Complete {
             return false;
         }
+        let start = match self.pending.len() {
+            0 => return false,
+            count if count == self.unsent_requests => self.unsent_start,
+            1 if is_read => self.newest,
+            _ => return false,
+        };
         let mut out = std::mem::take(&mut self.out);
-        out.drain(..self.newest);
+        out.drain(..start);
         self.pending[0].marks = PhaseTimes::default();
         *self = Session {
             state: State::Closed(not_before),
             follow: self.follow,
             used: true,
             listed: self.listed,
+            newest: self.newest - start,
+            unsent_requests: self.pending.len(),
             pending: std::mem::take(&mut self.pending),
             out,
             ..Session::new(self.target, self.method)

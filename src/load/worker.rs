@@ -262,11 +262,11 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Retries the request in flight on a new connection, if it is idempotent. Returns true if it does.
+    /// Moves the pending requests to a new connection, if that cannot repeat a write. Returns true if it does.
     fn retry(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
-        let may = |pending: PendingRequest| self.requests.generator.may_repeat(pending.asked);
-        let repeats = !self.schedule.is_stopped() && session.oldest().is_some_and(may) && session.keep_request(now);
+        let is_read = session.oldest().is_some_and(|pending| self.requests.generator.may_repeat(pending.asked));
+        let repeats = !self.schedule.is_stopped() && session.keep_requests(is_read, now);
         if repeats {
             self.reopen(at, now);
         }

@@ -365,15 +365,20 @@ fn warmup_is_not_counted_and_a_stop_ends_the_run() {
     assert_eq!(stats.ended(), 50);
     assert_eq!(stats.bytes_in, 50 * OK.len() as u64);
 }
+
+fn plan_with_method(method: &str) -> LoadPlan {
+    let mut plan = LoadPlan { connections: 1, ..plan() };
+    if let Workload::Custom { method: own, .. } = &mut plan.work {
+        *own = method.to_owned();
+    }
+    plan
+}
+
 /// Servers close idle connections without notice, and some after every response.
 #[test]
-fn idempotent_request_is_retried_after_a_close() {
-    for (method, repeats) in [("GET", true), ("DELETE", true), ("POST", false)] {
-        let mut plan = plan();
-        plan.connections = 1;
-        plan.requests = Some(3);
-        let Workload::Custom { method: of, .. } = &mut plan.work else { panic!("a request that is spelt out") };
-        *of = method.to_string();
+fn only_a_read_is_sent_again_after_a_close() {
+    for (method, repeats) in [("GET", true), ("PUT", false), ("DELETE", false), ("POST", false)] {
+        let plan = LoadPlan { requests: Some(3), ..plan_with_method(method) };
         let (mut worker, mut server) = unanswered(&plan);
         worker.received(0, ms(1), OK);
         server.step(&mut worker, ms(1));
@@ -393,6 +398,22 @@ fn idempotent_request_is_retried_after_a_close() {
         let (_, stats, _, _) = worker.finish(ms(4));
         let failed = if repeats { 1 } else { 2 };
         assert_eq!((stats.ended(), stats.failed()), (3, failed), "{method}");
+    }
+}
+
+#[test]
+fn writes_that_a_closed_connection_has_not_taken_go_to_the_next() {
+    for pipeline in [1, 3] {
+        let plan = LoadPlan { pipeline, ..plan_with_method("PUT") };
+        let (mut worker, mut server) = unanswered(&plan);
+        // The responses make the worker queue further requests, but it sees the close before it writes them.
+        worker.received(0, ms(1), &OK.repeat(pipeline));
+        worker.ended(0, ms(1));
+        server.silent = false;
+        server.step(&mut worker, ms(1));
+        assert_eq!(numbers(&server.sent), [0, 1, 2, 3, 4, 5, 6]);
+        let (_, stats, _, _) = worker.finish(ms(2));
+        assert_eq!((stats.ended(), stats.failed()), (7, 0));
     }
 }
 
