@@ -75,6 +75,7 @@ impl ClientBuilder {
     }
 
     /// Sets the most calls in progress, by default 10,000. Further calls fail at once with [`Error::Unavailable`].
+    /// Calls that are stuck at a silent node do not count while another node answers.
     pub fn max_calls(mut self, max_calls: usize) -> Self {
         self.max_calls = max_calls;
         self

@@ -94,26 +94,39 @@ impl Cluster {
         if timeouts.timeout.is_zero() {
             return Err(Error::invalid_argument("timeout must be above zero"));
         }
-        let Ok(_call) = self.calls.try_acquire() else {
-            let calls = self.max_calls;
-            return Err(Error::unavailable(format!(
-                "the client has {calls} calls in progress, which is its max_calls"
-            )));
-        };
+        let slot = self.take_slot()?;
         self.rebalance();
         lock(&self.hedges).count_call();
         let mut call = self.patience.begin_call();
-        let result = self.retry(request, timeouts, call.started_at).await;
+        let result = self.retry(request, timeouts, call.started_at, slot).await;
         call.is_finished = true;
         result
     }
 
-    async fn retry(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
+    /// Counts a call towards `max_calls`, until the slot is dropped.
+    fn take_slot(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.calls.try_acquire().map_err(|_| {
+            let calls = self.max_calls;
+            Error::unavailable(format!("the client has {calls} calls in progress, which is its max_calls"))
+        })
+    }
+
+    async fn retry(
+        &self,
+        request: &Request,
+        timeouts: Timeouts,
+        started_at: Instant,
+        slot: SemaphorePermit<'_>,
+    ) -> Result<Answer, Error> {
+        let mut slot = Some(slot);
         let mut closing = self.closing();
         let mut backoff = FIRST_BACKOFF;
-        let mut result = self.attempt(request, timeouts, started_at).await;
+        let mut result = self.attempt(request, timeouts, started_at, &mut slot).await;
         while let Err(failure @ Error::Unavailable { .. }) = &result {
             self.check_certificates()?;
+            if slot.is_none() {
+                slot = Some(self.take_slot()?);
+            }
             let pause = pause_after(failure, &self.best_node(), backoff);
             if started_at.elapsed() + pause > timeouts.retry_for || self.would_shut_out_calls(failure) {
                 break;
@@ -124,7 +137,7 @@ impl Cluster {
             }
             backoff = LONGEST_BACKOFF.min(2 * backoff);
             if lock(&self.budget).take(failure, Instant::now()) {
-                result = self.attempt(request, timeouts, started_at).await;
+                result = self.attempt(request, timeouts, started_at, &mut slot).await;
                 if !result.as_ref().is_err_and(Error::is_unavailable) {
                     lock(&self.budget).give_back();
                 }
@@ -159,13 +172,24 @@ impl Cluster {
         }
     }
 
-    async fn attempt(&self, request: &Request, timeouts: Timeouts, started_at: Instant) -> Result<Answer, Error> {
+    /// Sends a request once. If it gets stuck at a silent node, it gives up its turn and the call's `slot`.
+    async fn attempt(
+        &self,
+        request: &Request,
+        timeouts: Timeouts,
+        started_at: Instant,
+        slot: &mut Option<SemaphorePermit<'_>>,
+    ) -> Result<Answer, Error> {
         let time_left = timeouts.retry_for.max(timeouts.timeout).saturating_sub(started_at.elapsed());
         let Ok(permits) = timeout(time_left, self.take_turn(request, started_at)).await else {
             return Err(Error::unavailable("the request has waited too long behind others of this client"));
         };
         let mut permits = Some(permits);
-        let result = self.exchange(request, timeouts.timeout, || permits = None).await;
+        let release = || {
+            permits = None;
+            *slot = None;
+        };
+        let result = self.exchange(request, timeouts.timeout, release).await;
         if result.as_ref().is_err_and(Error::is_node_failure) {
             self.probe_silent_nodes();
         }

@@ -131,6 +131,25 @@ async fn calls_at_a_frozen_node_hold_up_no_others() -> TestResult {
 }
 
 #[tokio::test]
+async fn calls_at_a_frozen_node_do_not_count_towards_max_calls() -> TestResult {
+    let (first, second) = (Stub::start(frozen).await?, Stub::start(healthy).await?);
+    let kv = Client::builder([&first.address]).timeout(Duration::MAX).max_calls(1).build()?;
+    let stuck = tokio::spawn(kv.delete("a").into_future());
+    first.wait_until(|log| log.count("/delete") == 1).await?;
+    kv.set_nodes([&first.address, &second.address])?;
+    // The first call counts until it is overdue.
+    soon(async {
+        while kv.delete("a").await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await?;
+    assert!(!stuck.is_finished());
+    assert_eq!([first.count("/delete"), second.count("/delete")], [1, 1]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_node_stays_overdue_after_its_read_has_lost() -> TestResult {
     let (first, second) = (Stub::start(healthy).await?, Stub::start(healthy).await?);
     let kv = client(&[&first])?;
