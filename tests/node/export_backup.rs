@@ -5,6 +5,7 @@ mod failures;
 mod formats;
 mod incremental;
 mod rejects;
+mod repeats;
 mod rotation;
 mod sources;
 mod system_calls;

@@ -97,7 +97,7 @@ fn bulk_command(mut syntax: Syntax, quiet: Flag) -> Syntax {
             "timeout",
             "duration",
             "60s",
-            "how long to wait for an answer; export and import also retry a request for this long",
+            "how long to wait for an answer; export and import also retry a refused request for this long",
         ),
         quiet,
     ]);

@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::BACKUP_BUSY_TEXT;
@@ -11,6 +12,8 @@ use crate::remote::connection::{ClientError, Response};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     Read,
+    /// A write that is never sent again once it may have been applied, because that could undo a later write. This
+    /// includes `if=absent`, which is true again after a deletion.
     Write,
     /// A write whose condition names a version. It is applied at most once, however often it is sent.
     IdempotentWrite,
@@ -89,6 +92,8 @@ impl Error {
             Some("no_such_endpoint") => (Kind::NotDone, "no such endpoint"),
             _ if body["outcome"] == "unknown" => (Kind::Unknown, message),
             _ if is_failed_write && !is_refusal(response, &body) => (Kind::Unknown, message),
+            // The outcome may describe only the failed items, while the others are stored.
+            _ if is_failed_write && !body["failed_items"].is_null() => (Kind::Unknown, message),
             _ => (Kind::NotDone, message),
         };
         let message = format!("{node}: {message}");
@@ -116,6 +121,17 @@ impl Error {
             Cause::Refused(status) | Cause::NotANode(status) => Some(status),
             Cause::NoAnswer(_) | Cause::Malformed => None,
         }
+    }
+
+    /// Returns the indexes of the items that a node has refused for the moment, if it has stored the rest of a batch of
+    /// `count` items. If any item has an unknown outcome, the node reports that item's code, which is none of these.
+    pub(super) fn refused_items(&self, count: usize) -> Option<Vec<usize>> {
+        if !matches!(self.code(), "overloaded" | "stopping" | "unavailable" | "joining") {
+            return None;
+        }
+        let indexes = Vec::<usize>::deserialize(&self.body["failed_items"]).ok()?;
+        let is_valid = (1..count).contains(&indexes.len()) && indexes.iter().all(|index| *index < count);
+        is_valid.then_some(indexes)
     }
 
     pub(crate) fn is_busy_with_backup(&self) -> bool {
@@ -149,14 +165,6 @@ fn is_refusal(response: &Response, body: &Value) -> bool {
     let is_plain_503 = response.status == 503 && body.is_null() && !says_unknown;
     let is_failed_backup = body["error"] == "backup_failed" || body["error"] == "disk_full";
     response.ours && is_plain_503 || is_failed_backup
-}
-
-/// True if this client or a proxy has stopped waiting for a node, which may still begin the request.
-pub(super) fn is_left_open(outcome: &Result<Response, ClientError>) -> bool {
-    match outcome {
-        Ok(response) => matches!(response.status, 502 | 504) && !response.ours,
-        Err(failure) => failure.sent && failure.error.kind() == io::ErrorKind::TimedOut,
-    }
 }
 
 /// True if the request may be sent to another node after this connection error.
@@ -194,11 +202,27 @@ mod tests {
             (503, false, error_body("stopping", "not_applied"), write, Kind::NotDone),
             (503, true, "it may have been stored; outcome: unknown".to_owned(), write, Kind::Unknown),
             (503, true, r#"{"error":"Service Unavailable"}"#.to_owned(), write, Kind::Unknown),
+            (503, true, r#"{"outcome":"not_applied","failed_items":[1]}"#.to_owned(), write, Kind::Unknown),
             (507, true, r#"{"error":"disk_full"}"#.to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), write, Kind::NotDone),
             (404, false, "<html>".to_owned(), read, Kind::NotDone),
         ] {
             assert_eq!(error(status, ours, &body, kind).kind, want, "{status} {body} {kind:?}");
+        }
+    }
+
+    #[test]
+    fn items_count_as_refused_only_if_none_is_in_doubt_and_the_list_fits_the_batch() {
+        for (code, failed, want) in [
+            ("overloaded", "[0,2]", Some(vec![0, 2])),
+            ("uncertain", "[0,2]", None),
+            ("overloaded", "null", None),
+            ("overloaded", "[]", None),
+            ("overloaded", "[3]", None),
+            ("overloaded", "[0,1,2]", None),
+        ] {
+            let body = format!(r#"{{"error":"{code}","outcome":"unknown","failed_items":{failed}}}"#);
+            assert_eq!(error(503, true, &body, RequestKind::Write).refused_items(3), want, "{body}");
         }
     }
 

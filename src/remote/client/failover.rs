@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::error::{is_declined, is_from_node, is_left_open, may_fail_over};
+use super::error::{is_declined, is_from_node, may_fail_over};
 use super::{Client, Error, RequestKind};
 use crate::http::Method;
 use crate::remote::connection::{ClientError, Response};
@@ -80,7 +80,7 @@ impl Client {
         let timeout = self.options.timeout;
         self.choose_node(untried).map_err(|error| ClientError { sent: false, error })?;
         if untried.len() == 1 {
-            return self.send_to_current(request, timeout);
+            return self.send_to_current(request, kind, timeout);
         }
         if kind == RequestKind::Read && request.method == Method::Get {
             let response = self.read_hedged(untried, request).map_err(|error| ClientError { sent: true, error })?;
@@ -89,7 +89,7 @@ impl Client {
                 return Ok(response);
             }
         }
-        self.send_to_current(request, timeout.min(FAILOVER_CONNECT_TIMEOUT))
+        self.send_to_current(request, kind, timeout.min(FAILOVER_CONNECT_TIMEOUT))
     }
 
     /// Switches to the first of `untried` that answers `/ready`, with any status, unless the current node has answered
@@ -139,8 +139,13 @@ impl Client {
 
     /// Sends a request to the current node. During a token rotation, a request that gets a 401 is repeated with the
     /// other token.
-    fn send_to_current(&mut self, request: &mut Request, connect_timeout: Duration) -> Result<Response, ClientError> {
-        let server = self.connect(connect_timeout).map_err(|error| ClientError { sent: false, error })?;
+    fn send_to_current(
+        &mut self,
+        request: &mut Request,
+        kind: RequestKind,
+        connect_timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        let server = self.connect(kind, connect_timeout).map_err(|error| ClientError { sent: false, error })?;
         let response = self.send(&server, request)?;
         if response.status != 401 || !self.credentials.switch_token() {
             return Ok(response);
@@ -149,7 +154,7 @@ impl Client {
     }
 
     /// Connects to the current node, unless a connection is open. It stays with an address that has answered.
-    fn connect(&mut self, timeout: Duration) -> io::Result<Server> {
+    fn connect(&mut self, kind: RequestKind, timeout: Duration) -> io::Result<Server> {
         let node = &self.options.nodes[self.node_index];
         let addresses = match &self.server {
             Some(server) if self.connection.is_open_to(server) => return Ok(server.clone()),
@@ -157,14 +162,30 @@ impl Client {
             None => resolve(node)?,
         };
         self.credentials.reload();
-        self.connection.open(node, &addresses, timeout)
+        let server = self.connection.open(node, &addresses, timeout)?;
+        if self.is_bulk && kind == RequestKind::Write {
+            self.check_not_stopping(&server, timeout)?;
+        }
+        Ok(server)
+    }
+
+    /// Asks on a new connection whether the node is stopping. Such a node may close the connection just as its first
+    /// request arrives, which would end a bulk command with an unknown outcome.
+    fn check_not_stopping(&mut self, server: &Server, timeout: Duration) -> io::Result<()> {
+        let mut probe = Request::new(Method::Get, "/ready");
+        self.credentials.authorize(&mut probe);
+        let response = self.connection.send(server, &probe, timeout).map_err(|failure| failure.error)?;
+        if response.status == 503 && memchr::memmem::find(&response.body, b"stopping").is_some() {
+            self.has_reached_node = true;
+            return Err(io::Error::other("the node is stopping"));
+        }
+        Ok(())
     }
 
     fn send(&mut self, server: &Server, request: &mut Request) -> Result<Response, ClientError> {
         self.credentials.authorize(request);
-        let outcome = self.connection.send_within_rate(server, request, self.options.timeout, self.rate_wait_max);
-        self.has_open_attempt |= request.method != Method::Get && is_left_open(&outcome);
-        Ok(self.accept(server.clone(), request, outcome?))
+        let response = self.connection.send_within_rate(server, request, self.options.timeout, self.rate_wait_max)?;
+        Ok(self.accept(server.clone(), request, response))
     }
 
     /// Records that `server` has answered, and finds out whether the response comes from a node.

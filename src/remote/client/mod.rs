@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -50,8 +51,6 @@ pub(crate) struct Client {
     rate_wait_max: Duration,
     /// True once any node has answered. Until then, silence is taken for a wrong address.
     pub(crate) has_reached_node: bool,
-    /// True once an attempt of a write was given up that a node may still begin.
-    pub(crate) has_open_attempt: bool,
     /// The last server that has turned out to be a proxy in front of nodes.
     proxy: Option<Server>,
     credentials: Credentials,
@@ -70,7 +69,6 @@ impl Client {
             options,
             is_bulk: false,
             has_reached_node: false,
-            has_open_attempt: false,
             proxy: None,
             node_index: 0,
             server: None,
@@ -125,7 +123,8 @@ impl Client {
     }
 
     /// Configures the client for an operation on all data. Requests use a majority of the replicas unless the command
-    /// line says otherwise, and transient failures are retried until the timeout has passed.
+    /// line says otherwise. Transient failures are retried until the timeout has passed, unless they leave the outcome
+    /// of a [`RequestKind::Write`] unknown.
     pub(crate) fn for_bulk(self) -> Client {
         // The parallel batches of an import can keep each other waiting for longer than any timeout.
         Client { is_bulk: true, rate_wait_max: Duration::MAX, ..self }
@@ -234,29 +233,38 @@ impl Client {
     }
 
     /// Sends the items of a batch, if there are any. If they delete the keys of a prefix, the node logs that.
-    pub(crate) fn batch(
-        &mut self,
-        items: &[impl serde::Serialize],
-        deleted_prefix: Option<&[u8]>,
-    ) -> Result<(), Error> {
-        if items.is_empty() {
-            return Ok(());
+    pub(crate) fn batch<T: Serialize>(&mut self, items: &[T], deleted_prefix: Option<&[u8]>) -> Result<(), Error> {
+        self.send_items(items.iter().collect(), deleted_prefix)
+    }
+
+    fn send_items<T: Serialize>(&mut self, mut items: Vec<&T>, deleted_prefix: Option<&[u8]>) -> Result<(), Error> {
+        let mut pause = BACKOFF_MIN;
+        while !items.is_empty() {
+            let request = self.batch_request(&items, deleted_prefix);
+            let Err(error) = self.call(request, RequestKind::Write) else { break };
+            // By default, nginx refuses a body of more than 1 MiB.
+            if error.status() == Some(413) && error.kind == Kind::NotDone && items.len() > 1 {
+                let second_half = items.split_off(items.len() / 2);
+                self.send_items(items, deleted_prefix)?;
+                items = second_half;
+                continue;
+            }
+            // Only the refused items are sent again. They are fewer each time, so this needs no deadline.
+            let Some(refused) = error.refused_items(items.len()).filter(|_| self.is_bulk) else { return Err(error) };
+            items = refused.into_iter().map(|index| items[index]).collect();
+            self.sleep(pause);
+            pause = BACKOFF_MAX.min(pause * 2);
         }
+        Ok(())
+    }
+
+    fn batch_request(&self, items: &[impl Serialize], deleted_prefix: Option<&[u8]>) -> Request {
         let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
-        let body = body.expect("batch items always serialize");
         let target = self.with_consistency("/batch".to_owned(), "w", self.options.w);
         let length = deleted_prefix.map(|prefix| prefix.len().to_string());
         let mut request = Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
-        request.body = Some(body);
-        match self.call(request, RequestKind::Write) {
-            // By default, nginx refuses a body of more than 1 MiB.
-            Err(error) if error.status() == Some(413) && error.kind == Kind::NotDone && items.len() > 1 => {
-                let (first, second) = items.split_at(items.len() / 2);
-                self.batch(first, deleted_prefix)?;
-                self.batch(second, deleted_prefix)
-            }
-            outcome => outcome.map(drop),
-        }
+        request.body = Some(body.expect("batch items always serialize"));
+        request
     }
 
     /// Adds the consistency level to `target`: the given replica count or level or, in a bulk operation, a quorum.
@@ -290,10 +298,12 @@ impl Client {
             let is_transient = is_unavailable || error.status().is_none() && (self.has_reached_node || may_be_applied);
             // The time for retries begins at the first failure, which may itself have been a timeout.
             let deadline = *deadline.get_or_insert(self.clock.now() + self.options.timeout);
-            let may_retry = self.is_bulk && is_transient || was_declined && error.code() == "overloaded";
+            let is_safe_to_repeat = kind != RequestKind::Write || error.kind == Kind::NotDone;
+            let is_overloaded = was_declined && error.code() == "overloaded";
+            let may_retry = is_overloaded || self.is_bulk && is_transient && is_safe_to_repeat;
             if !may_retry || self.clock.now() >= deadline {
-                // An earlier attempt may even be what made the condition false. A bulk import, however, only needs to
-                // know that the key exists, not whether its own attempt wrote it.
+                // An earlier attempt may even be what made the condition false. Somebody else has then written the
+                // key since, or the idempotency key would have matched, and a bulk command needs to know no more.
                 let is_conclusive = error.kind == Kind::Unknown || self.is_bulk && error.kind != Kind::NotDone;
                 if may_be_applied && !is_conclusive {
                     error.kind = Kind::Unknown;

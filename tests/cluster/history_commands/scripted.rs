@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::process::Ended;
@@ -37,8 +38,8 @@ fn usual_response(target: &str) -> String {
 
 fn serve(mut stream: &TcpStream, script: Script) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
-        if line.starts_with("GET ") {
-            let target = word_after(&line, "GET ");
+        if let Some(method) = ["GET ", "PUT "].into_iter().find(|method| line.starts_with(method)) {
+            let target = word_after(&line, method);
             stream
                 .write_all(script(target).unwrap_or_else(|| usual_response(target)).as_bytes())
                 .expect("the command reads");
@@ -47,6 +48,10 @@ fn serve(mut stream: &TcpStream, script: Script) {
 }
 
 fn dry_run(flags: &str, script: Script) -> Ended {
+    revert(&format!("-dry-run {flags}"), script)
+}
+
+fn revert(flags: &str, script: Script) -> Ended {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
@@ -54,7 +59,7 @@ fn dry_run(flags: &str, script: Script) -> Ended {
             std::thread::spawn(move || serve(&stream, script));
         }
     });
-    command(scratch().path()).env("KVSTORE_URL", address.to_string()).run(&format!("revert k -dry-run {flags}"))
+    command(scratch().path()).env("KVSTORE_URL", address.to_string()).run(&format!("revert k {flags}"))
 }
 
 #[test]
@@ -83,4 +88,25 @@ fn a_revert_says_if_it_has_read_only_a_majority() {
         (target.starts_with("/scan") && target.contains(TO)).then(|| error(410, "no_history"))
     });
     assert_eq!(ended.exits(0).says("only a majority").out(), "restore k\n");
+}
+
+#[test]
+fn a_write_in_doubt_is_sent_again_only_if_it_names_a_version() {
+    static PUTS: AtomicUsize = AtomicUsize::new(0);
+    /// Leaves the outcome of the first put unknown, and accepts the others.
+    fn answer_put(target: &str) -> Option<String> {
+        target.starts_with("/kv/").then(|| match PUTS.fetch_add(1, Ordering::Relaxed) {
+            0 => response(503, "Connection: close", r#"{"error":"unknown","outcome":"unknown"}"#),
+            _ => response(200, "Connection: close", ""),
+        })
+    }
+    revert(&format!("-to {TO}"), answer_put).exits(4).says(r#"may have been reverted or not: "k""#);
+    assert_eq!(PUTS.swap(0, Ordering::Relaxed), 1);
+
+    let with_tombstone = |target: &str| {
+        let tombstone = response(404, &format!("X-KV-Version: {DELETED}"), r#"{"error":"not_found"}"#);
+        if target.starts_with("/get") { Some(tombstone) } else { answer_put(target) }
+    };
+    revert(&format!("-to {TO}"), with_tombstone).exits(0);
+    assert_eq!(PUTS.load(Ordering::Relaxed), 2);
 }

@@ -44,7 +44,7 @@ fn a_node_that_wakes_up_refuses_only_the_writes_that_were_given_up() {
 }
 
 #[test]
-fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
+fn a_write_passes_over_a_silent_address() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -54,7 +54,7 @@ fn a_write_passes_over_a_silent_address_and_import_warns_of_an_open_attempt() {
     freeze(&node);
     std::thread::scope(|scope| {
         scope.spawn(|| answer_probe(&listener, &node));
-        run("import -q -timeout 5s").exits(0).says("may still store them");
+        run("import -q -timeout 5s").exits(0);
     });
     // A listener whose queue is full ignores further clients. The import's connection is still in that queue.
     socket2::SockRef::from(&listener).listen(0).unwrap();

@@ -13,6 +13,7 @@ pub(super) struct BatchGroup {
     pub(super) batches: [Vec<Row>; IMPORT_BATCHES],
     /// The value of `-skip` that resumes at the first row of this group, if the input is a file.
     pub(super) resume_skip: Option<u64>,
+    pub(super) first_key: String,
     pub(super) last_key: String,
     /// The length of each batch's rows in the input.
     batch_bytes: [usize; IMPORT_BATCHES],
@@ -22,6 +23,9 @@ impl BatchGroup {
     /// Adds a row that has this length in the input, and returns true if its batch is now full.
     pub(super) fn add(&mut self, row: Row, length: usize) -> bool {
         let at = usize::from(Partitioner::UNGROUPED.hash(row.key.as_bytes()).shard(IMPORT_BATCHES as u16));
+        if self.rows() == 0 {
+            self.first_key.clone_from(&row.key);
+        }
         self.batch_bytes[at] += length;
         self.last_key.clone_from(&row.key);
         self.batches[at].push(row);

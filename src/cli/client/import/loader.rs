@@ -10,13 +10,13 @@ use super::rejects::Rejects;
 use super::{Import, SkippedRows, send_rows};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::IMPORT_BATCHES;
+use crate::base::quote::quoted;
 use crate::base::time::Instant;
 use crate::cli::StartError;
-use crate::cli::client::failure::prepend_hint;
+use crate::cli::client::failure::{explain, prepend_hint};
 use crate::cli::client::ndjson::Row;
 use crate::cli::client::progress::Progress;
-use crate::cli::client::warn;
-use crate::remote::client::{Client, Error, Options};
+use crate::remote::client::{Client, Error, Kind, Options};
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::threads::{self, Background};
 use crate::rt::threaded::{Clock, sleep};
@@ -24,17 +24,12 @@ use crate::rt::threaded::{Clock, sleep};
 /// How long the first row of a group waits for more input before the group is sent.
 const INPUT_WAIT_MAX: Duration = Duration::from_millis(250);
 
-const OPEN_ATTEMPT_WARNING: &str = "a node has not answered an attempt to store some rows; it may still store them, \
-    and so undo later writes to their keys; wait until kvstore status shows all nodes before you change those keys";
-
 pub(super) struct Loader {
     options: Options,
     /// Empty while a group is being sent, and in a dry run.
     senders: Vec<Client>,
     /// The level that the input asks for, and that `senders` use.
     level: ConsistencyLevel,
-    /// True if a node may still begin a request that was given up.
-    has_open_attempt: bool,
     is_dry_run: bool,
     sending: Option<Background<Sent>>,
     next: BatchGroup,
@@ -61,7 +56,6 @@ impl Loader {
             options: options.clone(),
             senders: if import.is_dry_run { Vec::new() } else { senders(options)? },
             level: ConsistencyLevel::Default,
-            has_open_attempt: false,
             is_dry_run: import.is_dry_run,
             sending: None,
             next: BatchGroup::default(),
@@ -143,18 +137,13 @@ impl Loader {
 
     fn finish_sending(&mut self) {
         let Some(Sent { senders, group, results }) = self.sending.take().map(Background::join) else { return };
-        self.has_open_attempt |= senders.iter().any(|sender| sender.has_open_attempt);
         self.senders = senders;
         for skipped in results.iter().flatten() {
             self.skipped.expired += skipped.expired;
             self.skipped.present += skipped.present;
         }
         if let Some(worst) = results.into_iter().filter_map(Result::err).max_by_key(|error| error.kind) {
-            let resume = match group.resume_skip {
-                Some(skip) => format!("-skip {skip} resumes after the rows that are certainly stored"),
-                None => "the copy is incomplete".to_owned(),
-            };
-            self.failure = Some(prepend_hint(&resume, worst.into()));
+            self.failure = Some(group_failure(&group, worst));
         } else {
             self.confirm_address();
             self.progress.add(group.rows() as u64, group.bytes(), &group.last_key);
@@ -165,9 +154,6 @@ impl Loader {
     pub(super) fn finish(mut self, rejects: Rejects, read: Result<(), StartError>) -> Result<(), StartError> {
         self.flush();
         self.progress.clear_line();
-        if self.has_open_attempt {
-            warn(false, OPEN_ATTEMPT_WARNING);
-        }
         let outcome = self.check().and(read);
         if outcome.is_ok() {
             self.print_summary();
@@ -186,6 +172,32 @@ impl Loader {
         };
         self.progress.end(if self.is_dry_run { "would import" } else { "imported" }, &more);
     }
+}
+
+/// Says which rows an error has left unstored or in doubt, and how to go on.
+fn group_failure(group: &BatchGroup, error: Error) -> StartError {
+    if error.kind != Kind::Unknown {
+        let resume = match group.resume_skip {
+            Some(skip) => format!("-skip {skip} resumes after the rows that are certainly stored"),
+            None => "the copy is incomplete".to_owned(),
+        };
+        return prepend_hint(&resume, error.into());
+    }
+    let first = quoted(group.first_key.as_bytes());
+    let last = quoted(group.last_key.as_bytes());
+    let rows = match group.rows() {
+        1 => format!("the row with the key {first}"),
+        count => format!("the {count} rows from the key {first} to the key {last}"),
+    };
+    let resume = match group.resume_skip {
+        Some(skip) => format!("resume with -skip {skip}"),
+        None => "run the command again".to_owned(),
+    };
+    let hint = format!(
+        "{rows} may be stored or not, and later rows were not sent; a node may still store them, so wait until \
+         kvstore status shows all nodes; then {resume}, which sends them again even if others have changed their keys"
+    );
+    explain(error, &hint)
 }
 
 fn senders(options: &Options) -> Result<Vec<Client>, StartError> {

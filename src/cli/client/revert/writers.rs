@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use super::change::Change;
 use crate::base::limits::REVERT_CONNECTIONS;
+use crate::base::quote::quoted;
 use crate::cli::StartError;
-use crate::remote::client::{Client, Error, Options};
+use crate::cli::client::failure::explain;
+use crate::remote::client::{Client, Error, Kind, Options};
 use crate::rt::threaded::threads;
 
 pub(super) struct Writers {
@@ -45,14 +47,21 @@ impl Writers {
         };
         let results = threads::each(self.clients.iter_mut().zip(shares), run_share, || ());
         let mut failures = Vec::new();
+        let mut keys_in_doubt = Vec::new();
         for (change, result) in changes.into_iter().zip(results.into_iter().flatten()) {
             match result {
                 Some(Ok(value)) => take(change, value)?,
-                Some(Err(error)) => failures.push(error),
+                Some(Err(error)) => {
+                    if error.kind == Kind::Unknown {
+                        keys_in_doubt.push(quoted(change.key.as_bytes()));
+                    }
+                    failures.push(error);
+                }
                 None => {}
             }
         }
-        failures.into_iter().max_by_key(|error| error.kind).map_or(Ok(()), |worst| Err(worst.into()))
+        let Some(worst) = failures.into_iter().max_by_key(|error| error.kind) else { return Ok(()) };
+        Err(explain(worst, &format!("these keys may have been reverted or not: {}", keys_in_doubt.join(", "))))
     }
 
     pub(super) fn sleep(&mut self, pause: Duration) {

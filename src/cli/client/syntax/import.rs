@@ -18,7 +18,7 @@ pub(super) fn syntax() -> Syntax {
          the application write to kvstore.",
         TOKEN_NOTE,
         "Exit codes: 0 done, 1 done except for what is reported as left out, or -compare has found differences, \
-         2 usage, 3 not done or only partly done, 4 unknown: the last request may have been applied",
+         2 usage, 3 not done or only partly done, 4 unknown: some rows may be stored, and were not sent again",
     ];
     Syntax { notes, ..bulk_command(own, switch("q", "print no progress")) }
 }
