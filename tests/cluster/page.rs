@@ -87,7 +87,17 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     node.kill();
     browser.run(POLL_NOW);
     wait_for_element_text(browser, "#sentence", "does not answer: start it");
-    wait_for_element_text(browser, ".stale", "no TLS");
+    old_figures_show_their_age(browser);
+}
+
+fn old_figures_show_their_age(browser: &mut Browser) {
+    wait_for_element_text(browser, "tbody", "unknown figures from");
+    wait_for_element_text(browser, ".charts", "Busiest core –");
+    browser.run(&format!("{{ const real = Date.now; Date.now = () => real() + 3 * 3600_000 }} {POLL_NOW}"));
+    wait_for_element_text(browser, "#others", ", 3 h ago.");
+    wait_for_element_text(browser, "tbody", "unknown figures from 3 h ago");
+    assert_eq!(browser.run("document.querySelectorAll('.curve:not([d=\"\"])').length"), 0);
+    assert_no_overflow(browser);
 }
 
 #[test]

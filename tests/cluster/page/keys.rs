@@ -1,5 +1,7 @@
 //! The key browser and the hot keys in Chromium, against a real node.
 
+use std::path::Path;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -21,6 +23,16 @@ struct User {
 }
 
 impl User {
+    /// Starts a node with these settings, and logs in at its page. Returns `None` if Chromium is not installed.
+    fn start(dir: &Path, settings: &[(&str, &str)]) -> Option<User> {
+        let mut browser = Browser::start()?;
+        let node = Node::start(dir, &[settings, &[("CLIENT_TOKEN", TOKEN)]].concat(), &["-cores", "1"]);
+        browser.open(node.port, "/ui");
+        let mut user = User { browser, node };
+        user.log_in(TOKEN);
+        Some(user)
+    }
+
     fn post(&self, target: &str, body: &str) -> Answer {
         let answer = self.node.request(&format!("POST {target}"), &format!("Authorization: Bearer {TOKEN}"), body);
         assert_eq!(answer.status, 200, "{}", answer.text());
@@ -62,6 +74,24 @@ impl User {
         }
     }
 
+    /// Clicks twice at the place of an element, and waits in between until the list shows `words`.
+    fn double_click(&mut self, selector: &str, words: &str) {
+        let place = self.on(selector, "getBoundingClientRect().toJSON()");
+        let [x, y] = ["x", "y"].map(|axis| place[axis].as_f64().expect("a number") + 5.0);
+        for count in [1, 2] {
+            for kind in ["mousePressed", "mouseReleased"] {
+                let event = json!({"type": kind, "x": x, "y": y, "button": "left", "clickCount": count});
+                self.browser.call("Input.dispatchMouseEvent", event);
+            }
+            self.sees("#entries", words);
+        }
+    }
+
+    /// Moves the browser's clock by this many days.
+    fn shift_clock(&mut self, days: i32) {
+        self.browser.run(&format!("{{ const real = Date.now; Date.now = () => real() + {days} * 86_400_000 }}"));
+    }
+
     fn types(&mut self, text: &str) {
         self.browser.call("Input.insertText", json!({"text": text}));
     }
@@ -81,8 +111,10 @@ impl User {
         self.press("Enter");
         self.sees("#members", "localhost");
         self.browser.run("confirm = () => true");
-        self.on("summary", "focus()");
-        self.press("Enter");
+        if self.on("#keys", "open") == false {
+            self.on("summary", "focus()");
+            self.press("Enter");
+        }
         self.sees("#path", "All keys");
     }
 
@@ -209,16 +241,16 @@ fn an_earlier_value_is_put_back(user: &mut User) {
     user.sees("#changes", MARKUP);
     assert_no_overflow(&mut user.browser);
     user.post("/delete?key=past", "");
-    user.click("#changes button", "Conflict");
+    user.click(".put-back", "Conflict");
 
     user.list("pa*");
     user.sees("#listed", "no wildcards");
     user.list("past");
-    user.sees("#listed", "History of this key");
+    user.sees("#deleted", "History of the key past");
     user.on("#deleted", "click()");
     user.sees("#changes", "deleted");
-    user.click("#older", "no earlier writes");
-    user.click("#changes li:last-child button", "Put back.");
+    user.click("#older", "ends with the oldest write");
+    user.click("#changes li:last-child .put-back", "Put back.");
     let row = user.row("past");
     assert_eq!((&row["base64"], &row["ends"]), (&first["base64"], &first["ends"]));
 }
@@ -242,8 +274,10 @@ fn tokens_get_only_their_rights(user: &mut User) {
     user.sees("#top", "Hot keys");
     assert_eq!(user.on("#keys", "querySelectorAll('#create, #save, #delete, #value:read-write').length"), 0);
     user.store("app/k", b"newer");
-    user.click("#history", "no earlier writes");
+    user.click("#history", "ends with the oldest write");
     assert_eq!(user.on("#changes", "querySelectorAll('button').length"), 0);
+    user.on("#close", "click()");
+    user.on("#path button", "click()");
     user.lose_token();
     user.log_in(PREFIX_TOKEN);
     user.sees("#entries", "app/ prefix b\"]/ prefix");
@@ -284,5 +318,138 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
         let refusal = format!("status of {status}");
         user.browser.complaints.retain(|complaint| !complaint.contains(&refusal));
     }
+    assert_eq!(user.browser.complaints, [""; 0]);
+}
+
+fn an_expired_value_is_not_put_back(user: &mut User) {
+    user.store("lease", b"expires in a day");
+    user.post("/put", r#"{"key":"lease","value":"permanent"}"#);
+    // Only the node's clock counts, so the value is still offered.
+    user.shift_clock(2);
+    user.open("lease");
+    user.click("#history", "oldest write");
+    user.sees("#changes li:last-child", "· expires ");
+    // Now the time passes while the list is shown.
+    user.shift_clock(2);
+    user.click(".put-back", "has expired or is about to");
+    assert_eq!(user.row("lease")["value"], "permanent");
+}
+
+fn earlier_values_can_be_told_apart(user: &mut User, downloads: &Path) {
+    let long = format!("a{}", "é".repeat(300));
+    let large = vec![0xff; 129 << 10];
+    for value in [&large, long.as_bytes(), b"a\0"] {
+        user.store("cut", value);
+    }
+    user.open("cut");
+    user.click("#history", "oldest write");
+    user.sees("#changes", r#""a\u0000" JSON string"#);
+    user.sees("#changes", "éé… These are the first 511 of 601 bytes. Show all");
+    user.on(".whole", "click()");
+    assert_eq!(user.on("pre:focus", "textContent"), long);
+    assert_no_overflow(&mut user.browser);
+    user.browser.call("Page.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": downloads}));
+    user.on(".whole", "click()");
+    wait_until("the download", || {
+        let bytes = std::fs::read(downloads.join("value.bin")).map_err(|error| error.to_string())?;
+        (bytes == large).then_some(()).ok_or(format!("{} bytes", bytes.len()))
+    });
+}
+
+fn history_has_local_times_and_reaches_every_deleted_key(user: &mut User) {
+    user.store("level/", b"deleted");
+    user.store("level/below", b"v");
+    user.post("/delete?key=level/", "");
+    let listed = user.node.request("GET /history?key=level/", &format!("Authorization: Bearer {TOKEN}"), "");
+    let writes: Value = serde_json::from_slice(&listed.body).expect("JSON");
+    user.browser.call("Emulation.setTimezoneOverride", json!({"timezoneId": "Asia/Kathmandu"}));
+    let local = user.browser.run(&format!("new Date({}).toLocaleString()", writes[0]["time"]));
+    user.list("level/");
+    user.sees("#entries", "below");
+    assert_eq!(user.on("#deleted", "hidden"), false);
+    user.click("#deleted", "The list ends with the oldest write that history has kept.");
+    assert_eq!(user.on("#changes small", "textContent.split(' · ')[0]"), local);
+    user.click("#current", "This key has no value.");
+    user.list("never");
+    user.sees("#deleted", "History of the key never");
+    user.click("#deleted", "History has no writes of this key.");
+}
+
+#[test]
+#[ignore = "long run"]
+fn history_shows_what_was_written_and_destroys_nothing() {
+    let dir = scratch();
+    let Some(user) = &mut User::start(dir.path(), &[("HISTORY", "1h")]) else {
+        return;
+    };
+    earlier_values_can_be_told_apart(user, &dir.path().join("downloads"));
+    history_has_local_times_and_reaches_every_deleted_key(user);
+    an_expired_value_is_not_put_back(user);
+    user.browser.complaints.retain(|complaint| !complaint.contains("status of 40"));
+    assert_eq!(user.browser.complaints, [""; 0]);
+}
+
+fn a_key_has_a_link_that_reload_and_back_follow(user: &mut User) {
+    let key = "a/b/c &#+%é";
+    user.store(key, b"v");
+    user.list("");
+    user.is_at("a/");
+    user.double_click("#entries button", "b/");
+    assert_eq!(user.browser.run("location.hash"), "#prefix=a/");
+    user.on("#entries button", "click()");
+    user.sees("#entries", "c &");
+    user.on("#entries button", "click()");
+    user.sees("#editor h3", key);
+    let link = user.browser.run("location.hash");
+    assert_eq!(link, "#prefix=a/b/&key=a/b/c+%26%23%2B%25%C3%A9");
+
+    user.browser.call("Page.reload", json!({}));
+    user.sees("#sentence", "This node needs a token");
+    user.log_in(TOKEN);
+    user.sees("#editor h3", key);
+    user.browser.run("history.go(-2)");
+    user.sees("#entries", "b/ prefix");
+    assert_eq!(user.on("#editor", "textContent"), "");
+    user.browser.run(&format!("location.hash = {link}"));
+    user.sees("#editor h3", key);
+    // This node keeps no history.
+    user.click("#history", "The node answers 410");
+    user.on("#current", "click()");
+    user.sees("#editor", "Size 1 B");
+}
+
+fn a_draft_outlasts_back_and_a_change_of_token(user: &mut User) {
+    user.store("draft", b"");
+    user.open("draft");
+    user.on("#value", "focus()");
+    user.types("typed");
+    user.browser.run("new Promise(asked => { confirm = () => (setTimeout(asked), false); history.back() })");
+    assert_eq!(user.browser.run("location.hash"), "#prefix=draft&key=draft");
+    user.lose_token();
+    user.sees("#others", "Your unsaved text is kept.");
+    user.log_in(TOKEN);
+    user.click("#save", "Saved.");
+    assert_eq!(user.row("draft")["value"], "typed");
+    user.on("#value", "focus()");
+    user.types("more");
+    assert_eq!(user.on("#outcome", "textContent"), "");
+
+    user.on("#create", "click()");
+    user.types("/new");
+    user.lose_token();
+    user.log_in(TOKEN);
+    assert_eq!(user.on("#name", "value"), "draft/new");
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_place_and_the_draft_are_not_lost() {
+    let dir = scratch();
+    let Some(user) = &mut User::start(dir.path(), &[]) else {
+        return;
+    };
+    a_key_has_a_link_that_reload_and_back_follow(user);
+    a_draft_outlasts_back_and_a_change_of_token(user);
+    user.browser.complaints.retain(|complaint| !complaint.contains("status of 4"));
     assert_eq!(user.browser.complaints, [""; 0]);
 }

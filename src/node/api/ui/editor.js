@@ -1,7 +1,7 @@
 // The part of the key browser that shows, creates, edits and deletes one key.
 
-import { digits, el, size, small, span } from "./helpers.js";
-import { NOTATIONS, parseKey, preview, showKey } from "./notation.js";
+import { digits, el, localTime, size, small, span } from "./helpers.js";
+import { NOTATIONS, beginning, notationOf, parseKey, showKey } from "./notation.js";
 import { createKey, deleteKey, hasExpired, listHistory, putBack, readKey, updateKey } from "./requests.js";
 
 /** Longer values make a text area slow, so only their beginning is shown. */
@@ -16,21 +16,56 @@ export const input = (id, value) => el("input", { id, value, ...VERBATIM });
 export const labelled = (text, control) => el("label", {}, small(text), control);
 export const say = (node, textContent = "", className = "") => Object.assign(node, { textContent, className });
 
+const heading = (key) => el("h3", {}, showKey(key));
+
 function facts({ bytes: { length }, version, ttl }) {
   const fact = (name, text) => el("div", {}, small(name), text);
-  const expiry = ttl ? `${new Date(Date.now() + ttl * 1000).toLocaleString()} (in ${span(ttl)})` : "never";
+  const expiry = ttl ? `${localTime(Date.now() + ttl * 1000)} (in ${span(ttl)})` : "never";
   return el("div", { class: "row facts" }, fact("Version", version),
     fact("Size", length < 1024 ? size(length) : `${size(length)} (${digits(length)} bytes)`), fact("Expires", expiry));
 }
 
+function download(bytes) {
+  const href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  el("a", { href, download: "value.bin" }).click();
+  URL.revokeObjectURL(href);
+}
+
+/** Shows up to `length` bytes of a value for reading. If that cuts it, a button shows or downloads all of it. */
+function preview(bytes, length) {
+  const shown = beginning(bytes, length);
+  const notation = notationOf(shown);
+  const text = el("pre", { tabindex: 0 }, notation.show(shown));
+  const element = el("div", { class: "preview" }, text, notation !== NOTATIONS[0] && small(notation.name));
+  if (shown.length === bytes.length) return element;
+  const isShort = bytes.length <= EDIT_BYTES_MAX;
+  const whole = el("button", { class: "whole" }, isShort ? "Show all" : "Download");
+  whole.onclick = () => {
+    if (!isShort) return download(bytes);
+    const all = preview(bytes, bytes.length);
+    element.replaceWith(all);
+    all.firstChild.focus();
+  };
+  text.append("…");
+  element.append(el("div", { class: "row" }, small(`These are the first ${digits(shown.length)} of ${digits(bytes.length)} bytes.`), whole));
+  return element;
+}
+
 /** Shows a value or a deletion. A value that has not expired gets a button if there is an `onclick`. */
 function historyItem(entry, onclick) {
-  const { time, version, bytes, deleted } = entry;
-  const head = (what) => small(`${time} · ${version} · ${what}`);
+  const { time, version, bytes, deleted, ends } = entry;
+  const head = (...words) => small([localTime(time), version, ...words].filter(Boolean).join(" · "));
   if (deleted) return el("li", {}, head("deleted"));
   const isLive = !hasExpired(entry);
-  return el("li", {}, head(isLive ? size(bytes.length) : "expired"), el("pre", {}, preview(bytes, HISTORY_PREVIEW_BYTES)),
-    isLive && onclick && Object.assign(el("button", {}, "Put back"), { onclick }));
+  return el("li", {}, head(size(bytes.length), ends && `${isLive ? "expires" : "expired"} ${localTime(ends)}`),
+    preview(bytes, HISTORY_PREVIEW_BYTES), isLive && onclick && Object.assign(el("button", { class: "put-back" }, "Put back"), { onclick }));
+}
+
+/** Returns what stands below a page of history. */
+function historyNote(entries, isFirstPage, isLastPage) {
+  if (!isLastPage) return entries.length ? "" : "This page has no writes, but older ones may.";
+  if (entries.length) return "The list ends with the oldest write that history has kept.";
+  return isFirstPage ? "History has no writes of this key." : "History has no older writes of this key.";
 }
 
 /** A text area with a choice of notation. Changing the notation never changes the bytes. */
@@ -41,7 +76,7 @@ class ValueField {
   constructor(original) {
     this.original = original;
     this.select.onfocus = () => this.#offerNotations();
-    this.#show(original, NOTATIONS.find((it) => it.show(original) !== undefined));
+    this.#show(original, notationOf(original));
   }
 
   /** Disables the notations that cannot show the value, so that the arrow keys skip them. */
@@ -80,71 +115,100 @@ export class Editor {
   #message = el("p", { id: "outcome", role: "status" });
   element = el("div", { id: "editor", tabindex: -1, role: "group", "aria-label": "Key" }, this.#form, this.#message);
   #field;
+  /** The fields for the name and the TTL of a new key. */
+  #inputs = [];
   #isWriting = false;
   /** Counts the views, so that a late response does not replace a newer one. */
   #views = 0;
+  /** The `key` that is shown, if any, and whether its `history` is. */
+  view = {};
 
-  /** `mayWrite` is a promise. `onWrite` is called after each write, and `onClose` to take over the focus. */
-  constructor({ mayWrite, onWrite, onClose }) {
-    Object.assign(this, { mayWrite, onWrite, onClose });
+  constructor() {
+    this.element.oninput = () => say(this.#message);
     this.element.onkeydown = (event) => {
       if (event.key === "Escape" && !event.isComposing) this.#close();
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#form.querySelector("#save")?.click();
     };
   }
 
-  hasDraft() {
-    return this.#field?.isChanged();
+  /**
+   * Connects the editor to a key browser. `mayWrite` is a promise. `onWrite` is called after each write, `onView` when
+   * `view` changes, and `onClose` to take over the focus.
+   */
+  attach({ mayWrite, onWrite, onView, onClose }) {
+    Object.assign(this, { mayWrite, onWrite, onView, onClose });
   }
 
-  /** Empties the editor, unless a write is running or the user keeps a draft. Returns true if it did. */
-  #clear() {
+  hasDraft() {
+    return this.#field?.isChanged() || this.#inputs.some((it) => it.value !== it.defaultValue);
+  }
+
+  #forgetDraft() {
+    this.#field = undefined;
+    this.#inputs = [];
+  }
+
+  /** Empties the editor for `view`, unless a write is running or the user keeps a draft. Returns true if it did. */
+  #switchTo(view) {
     if (this.#isWriting || (this.hasDraft() && !confirm("Discard your changes?"))) return false;
     this.#views++;
-    this.#field = undefined;
+    this.#forgetDraft();
     this.#form.replaceChildren();
     say(this.#message);
+    this.view = view;
+    this.onView();
     return true;
   }
 
+  /** Shows a view, unless it is shown already. */
+  goTo({ key, history }) {
+    if (key === this.view.key && history === this.view.history) return;
+    if (!key) this.#close();
+    else if (history) this.openHistory(key);
+    else this.open(key);
+  }
+
   #close(outcome) {
-    if (!this.#clear()) return;
+    if (!this.#switchTo({})) return;
     say(this.#message, outcome, "good");
     this.onClose();
   }
 
   /** Shows a key. `outcome` describes the write that preceded this. */
   async open(key, outcome = "") {
-    if (!this.#clear()) return;
+    if (!this.#switchTo({ key })) return;
     const view = this.#views;
+    const ways = [button("history", "History", () => this.openHistory(key)), button("reload", "Reload", () => this.open(key))];
     say(this.#message, "Reading …");
     this.element.focus();
     try {
       const [row, mayWrite] = await Promise.all([readKey(key), this.mayWrite]);
       if (view !== this.#views) return;
-      this.#showRow(row, mayWrite);
+      this.#showRow(row, mayWrite, ways);
       say(this.#message, `${outcome} ${row.warning ?? ""}`.trim(), row.warning ? "warn" : "good");
     } catch (error) {
-      const why = error.code === "not_found" ? `${showKey(key)} has been deleted or has expired.` : error.message;
-      if (view === this.#views) say(this.#message, `${outcome} ${why}`, "bad");
+      if (view !== this.#views) return;
+      this.#show([heading(key)], ways);
+      say(this.#message, `${outcome} ${error.code === "not_found" ? "This key has no value." : error.message}`, "bad");
     }
   }
 
-  #showRow(row, mayWrite) {
+  /** `ways` are the buttons that lead to other views. */
+  #showRow(row, mayWrite, ways) {
     const isShort = row.bytes.length <= EDIT_BYTES_MAX;
-    const value = isShort ? this.#valueField(row.bytes, mayWrite) : [el("pre", { tabindex: 0 }, preview(row.bytes, PREVIEW_BYTES)),
-      small(`This is only the beginning. For values above ${size(EDIT_BYTES_MAX)}, use kvstore get and kvstore put.`)];
-    this.#show([el("h3", {}, showKey(row.key)), facts(row), ...value], [
+    const value = isShort ? this.#valueField(row.bytes, mayWrite) : [preview(row.bytes, PREVIEW_BYTES),
+      small(`To change a value above ${size(EDIT_BYTES_MAX)}, use kvstore put.`)];
+    this.#show([heading(row.key), facts(row), ...value], [
       mayWrite && isShort && button("save", "Save", () => this.#save(row)),
       mayWrite && button("delete", "Delete", () => this.#delete(row)),
-      button("history", "History", () => this.openHistory(row.key)),
-      button("reload", "Reload", () => this.open(row.key))]);
+      ...ways]);
   }
 
   /** Shows one page of a key's history. `newest` is the first entry of the earlier pages. */
   async openHistory(key, cursor, newest) {
-    if (!this.#clear()) return;
+    if (!this.#switchTo({ key, history: true })) return;
     const view = this.#views;
+    const ways = [button("current", "Current value", () => this.open(key)), button("reload", "Reload", () => this.openHistory(key))];
     say(this.#message, "Reading …");
     this.element.focus();
     try {
@@ -152,25 +216,28 @@ export class Editor {
       if (view !== this.#views) return;
       newest ??= entries[0];
       const items = entries.map((it) => historyItem(it, mayWrite && it !== newest && (() => this.#putBack(key, it, newest))));
-      this.#show([el("h3", {}, showKey(key)), el("ul", { id: "changes", "aria-label": "History" }, items)], [
-        next && button("older", "Older", () => this.openHistory(key, next, newest)),
-        button("reload", "Reload", () => this.openHistory(key))]);
-      say(this.#message, next ? "" : "History has no earlier writes of this key.");
+      const older = next && button("older", "Older", () => this.openHistory(key, next, newest));
+      this.#show([heading(key), el("ul", { id: "changes", "aria-label": "History" }, items)], [older, ...ways]);
+      say(this.#message, historyNote(entries, !cursor, !next));
     } catch (error) {
-      if (view === this.#views) say(this.#message, error.message, "bad");
+      if (view !== this.#views) return;
+      this.#show([heading(key)], ways);
+      say(this.#message, error.message, "bad");
     }
   }
 
   async #putBack(key, entry, newest) {
     const conflict = "Conflict: the key has changed since this list was read, so nothing was written. Choose Reload.";
-    if (!confirm(`Put back the value that ${showKey(key)} had at ${entry.time}?`)) return;
+    const expiry = entry.ends ? ` The key then expires at ${localTime(entry.ends)}.` : "";
+    if (!confirm(`Put back the value that ${showKey(key)} had at ${localTime(entry.time)}?${expiry}`)) return;
     if (await this.#write(() => putBack(key, entry, newest), conflict)) this.open(key, "Put back.");
   }
 
   /** Shows the form for a new key that begins with `prefix`. */
   create(prefix) {
-    if (!this.#clear()) return;
+    if (!this.#switchTo({})) return;
     const [name, ttl] = [input("name", showKey(prefix)), input("ttl", "")];
+    this.#inputs = [name, ttl];
     const save = async () => {
       let key;
       const write = () => createKey((key = parseKey(name.value)), this.#field.bytes(), ttl.value.trim());
@@ -193,7 +260,6 @@ export class Editor {
     field.select.onchange = () => {
       try {
         field.changeNotation();
-        say(this.#message);
       } catch (error) {
         say(this.#message, error.message, "bad");
       }
@@ -218,7 +284,7 @@ export class Editor {
     say(this.#message, "Writing …");
     try {
       await write();
-      this.#field = undefined;
+      this.#forgetDraft();
       await this.onWrite();
       return true;
     } catch (error) {
@@ -229,9 +295,10 @@ export class Editor {
     }
   }
 
-  /** Text that was typed during a write would be lost, so the value is read-only meanwhile. */
+  /** Text that was typed during a write would be lost, so the fields are read-only meanwhile. */
   #setWriting(isWriting) {
     this.#isWriting = isWriting;
     if (this.#field) this.#field.area.readOnly = isWriting;
+    for (const field of this.#inputs) field.readOnly = isWriting;
   }
 }

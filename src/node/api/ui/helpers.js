@@ -16,6 +16,7 @@ export const share = (n) => (n === undefined ? NONE : percent(n / 100));
 export const listed = (words) => new Intl.ListFormat("en").format(words.length > 4 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
 export const micros = (us) => (us < 1e3 ? `${us} µs` : us < 1e6 ? `${us / 1e3} ms` : `${us / 1e6} s`);
 export const millis = (us) => `${digits(us / 1e3)}\u00a0ms`;
+export const localTime = (time) => new Date(time).toLocaleString();
 
 export function size(bytes) {
   const power = Math.max(0, Math.floor(Math.log2(bytes) / 10));

@@ -8,6 +8,30 @@ import { allowedPrefixes, listLevel, mayWrite } from "./requests.js";
 /** Splits a prefix after each delimiter, and drops the rest: "a/b/c" gives "a/" and "b/". */
 const levelsOf = (prefix, delimiter) => (delimiter ? prefix.split(delimiter).slice(0, -1).map((it) => it + delimiter) : []);
 
+/** Returns the fragment of the URL for a place and a view. A fragment is never sent, so no key gets into a log. */
+function fragmentOf({ prefix, delimiter }, { key, history }) {
+  const fields = new URLSearchParams();
+  if (prefix) fields.set("prefix", prefix);
+  if (delimiter !== "/") fields.set("delimiter", delimiter);
+  if (key) fields.set("key", key);
+  if (history) fields.set("view", "history");
+  return fields.toString().replaceAll("%2F", "/");
+}
+
+/** Returns the place and the view that the URL names. The pages of a list are kept in the tab's history instead. */
+function readLocation() {
+  const fields = new URLSearchParams(location.hash.slice(1));
+  const place = { prefix: fields.get("prefix") ?? "", delimiter: fields.get("delimiter") ?? "/", cursors: history.state ?? [] };
+  const key = fields.get("key");
+  if (!key) return { place, view: {} };
+  return { place, view: fields.get("view") === "history" ? { key, history: true } : { key } };
+}
+
+/** Ignores the second click of a double click, which would hit whatever the first has put in that place. */
+function ignoreSecondClick(event) {
+  if (event.detail > 1 && event.target.closest("button:not(#previous, #next)")) event.stopPropagation();
+}
+
 class KeyBrowser {
   #prefix = input("prefix", "");
   #delimiter = input("delimiter", "/");
@@ -15,19 +39,40 @@ class KeyBrowser {
   #entries = el("ul", { id: "entries", "aria-label": "Keys and prefixes" });
   #message = el("p", { id: "listed", role: "status" });
   #pager = el("div", { class: "row" });
+  #deleted = button("deleted", "", () => this.editor.openHistory(this.#deleted.value));
   /** What is listed. `cursors` has the cursor of each page after the first, up to the current one. */
   #place = { prefix: "", delimiter: "/", cursors: [] };
 
-  constructor() {
+  constructor(editor) {
     const form = el("form", { class: "row" }, labelled("Prefix", this.#prefix), labelled("Delimiter", this.#delimiter), el("button", {}, "List"));
     form.onsubmit = (event) => this.#onSubmit(event);
     this.#entries.onkeydown = (event) => this.#onKey(event);
-    this.editor = new Editor({ mayWrite: mayWrite(), onWrite: () => this.#list({}), onClose: () => this.#focus() });
+    this.#deleted.hidden = true;
+    this.editor = editor;
+    editor.attach({ mayWrite: mayWrite(), onWrite: () => this.#list({}), onView: () => this.#remember(), onClose: () => this.#focus() });
     const create = button("create", "New key", () => this.editor.create(this.#place.prefix));
     this.editor.mayWrite.then((may) => form.append(may ? create : small("This token may only read.")));
-    const list = el("div", {}, this.#path, this.#entries, this.#message, this.#pager);
+    const list = el("div", {}, this.#path, this.#entries, this.#message, this.#pager, this.#deleted);
     this.element = el("div", {}, form, el("div", { class: "panes" }, list, this.editor.element));
-    this.#list({});
+    this.element.addEventListener("click", ignoreSecondClick, { capture: true });
+  }
+
+  /** Shows what the URL names. If the user keeps a draft instead, the URL names its key again. */
+  restore() {
+    const { place, view } = readLocation();
+    this.#prefix.value = showKey(place.prefix);
+    this.#delimiter.value = showKey(place.delimiter);
+    this.#list(place);
+    this.editor.goTo(view);
+    this.#remember();
+  }
+
+  /** Adds what is shown to the tab's history, unless the URL names it already. */
+  #remember() {
+    const { place, view } = readLocation();
+    const fragment = fragmentOf(this.#place, this.editor.view);
+    const isCurrent = fragment === fragmentOf(place, view) && this.#place.cursors.at(-1) === place.cursors.at(-1);
+    if (!isCurrent && this.element.isConnected) history.pushState(this.#place.cursors, "", fragment ? `#${fragment}` : location.pathname);
   }
 
   #onSubmit(event) {
@@ -44,6 +89,8 @@ class KeyBrowser {
     const all = [...this.#entries.querySelectorAll("button")];
     const at = all.indexOf(event.target);
     const to = { ArrowUp: at - 1, ArrowDown: at + 1, Home: 0, End: all.length - 1 }[event.key];
+    // Holding Enter would go down one level after another.
+    if (event.key === "Enter" && event.repeat) return event.preventDefault();
     if (to !== undefined) all[to]?.focus();
     else if (event.key === "ArrowLeft") this.#enter(levelsOf(this.#place.prefix.slice(0, -1), this.#place.delimiter).join(""));
     else return;
@@ -67,7 +114,9 @@ class KeyBrowser {
   /** Lists another place, and focuses the list unless the user has moved the focus meanwhile. */
   async #go(change) {
     const focused = document.activeElement;
-    await this.#list(change);
+    const listing = this.#list(change);
+    this.#remember();
+    await listing;
     if ([focused, document.body].includes(document.activeElement)) this.#focus();
   }
 
@@ -80,15 +129,18 @@ class KeyBrowser {
     const link = (text, depth) => Object.assign(el("button", {}, text), { onclick: () => this.#enter(levels.slice(0, depth).join("")) });
     this.#path.replaceChildren(link("All keys", 0), ...levels.map((it, at) => link(showKey(it), at + 1)));
     this.#showPager(place, page.next);
+    this.#offerHistory(place, page);
     if (page.error) return this.#showError(page.error);
     this.#showEntries(page.entries, levels.join(""));
     let none = place.cursors.length ? "There are no further keys." : "There are no keys here.";
     if (place.prefix.endsWith("*")) none += " A prefix has no wildcards, so leave out the *.";
     say(this.#message, page.warning ?? (page.entries.length ? "" : none), page.warning && "warn");
-    // A deleted key is in no list, so its name is typed as the prefix.
-    const isUnlisted = place.prefix && !place.cursors.length && page.entries[0]?.key !== place.prefix;
-    const isLevel = page.entries.length && place.prefix === levels.join("");
-    if (isUnlisted && !isLevel) this.#message.append(" ", button("deleted", "History of this key", () => this.editor.openHistory(place.prefix)));
+  }
+
+  /** A deleted key is in no list, so its name is typed as the prefix. It may also be the name of a level. */
+  #offerHistory({ prefix, cursors }, { entries }) {
+    const isUnlisted = prefix && entries && !cursors.length && entries[0]?.key !== prefix;
+    Object.assign(this.#deleted, { hidden: !isUnlisted, value: prefix, textContent: `History of the key ${showKey(prefix)}` });
   }
 
   #showError(error) {
@@ -125,12 +177,16 @@ class KeyBrowser {
 
 let browser;
 
-/** Starts the key browser when its section is first opened with a token. */
-export function onToggle() {
-  if (!byId("keys").open || browser?.element.isConnected) return;
-  browser = new KeyBrowser();
+export const hasDraft = () => browser?.editor.hasDraft();
+
+/** Starts the key browser unless it is shown. After a change of token, only a draft is kept. */
+export function start() {
+  if (browser?.element.isConnected) return;
+  browser = new KeyBrowser(hasDraft() ? browser.editor : new Editor());
   byId("browser").replaceChildren(browser.element);
+  browser.restore();
 }
 
-addEventListener("beforeunload", (event) => browser?.element.isConnected && browser.editor.hasDraft() && event.preventDefault());
+addEventListener("popstate", () => browser?.element.isConnected && browser.restore());
+addEventListener("beforeunload", (event) => hasDraft() && event.preventDefault());
 await new Promise((onload, onerror) => document.head.append(Object.assign(el("link", { rel: "stylesheet", href: "ui/keys.css" }), { onload, onerror })));

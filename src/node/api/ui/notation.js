@@ -56,5 +56,13 @@ export const NOTATIONS = [
   { name: "Hexadecimal", show: hex, parse: parseHex },
 ];
 
-/** Returns about the first `length` bytes of a value, for reading only. */
-export const preview = (bytes, length) => decode(bytes)?.slice(0, length) ?? hex(bytes.subarray(0, length));
+/** Returns the most readable notation that preserves the bytes. */
+export const notationOf = (bytes) => NOTATIONS.find((it) => it.show(bytes) !== undefined);
+
+/** Returns at most `length` bytes, without splitting a character of UTF-8. */
+export function beginning(bytes, length) {
+  const isContinuation = (byte) => byte >> 6 === 0b10;
+  let end = length;
+  while (end > length - 3 && isContinuation(bytes[end])) end--;
+  return bytes.subarray(0, end);
+}

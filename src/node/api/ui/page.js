@@ -1,8 +1,8 @@
 // The status page. It polls GET /cluster every two seconds, derives rates and findings from it, and renders them.
 
 import {
-  DAY_SECONDS, NONE, SLICES, bar, byId, colour, copiesOf, count, digits, el, inZone, line, listed, micros, millis, nameOf,
-  percent, pill, rate, send, setToken, share, show, size, small, span, sum, svg, token, zonesOf,
+  DAY_SECONDS, NONE, SLICES, bar, byId, colour, copiesOf, count, digits, el, inZone, line, listed, localTime, micros, millis,
+  nameOf, percent, pill, rate, send, setToken, share, show, size, small, span, sum, svg, token, zonesOf,
 } from "./helpers.js";
 
 const INTERVAL_MS = 2000;
@@ -26,7 +26,7 @@ const READ_KINDS = [["GET", "read_times"], ["/mget", "mget_times"], ["/scan", "s
 // ---- Rates
 
 const hasTold = (member) => member.age_ms !== undefined;
-const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
+const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down" && member.state !== "unknown";
 const isShortOfCpu = (member) => isFresh(member) && member.cores_waiting + member.cores_full > 0;
 const isUp = (member) => member.state === "up";
 const isAway = (member) => member.state === "down" || member.state === "mismatch";
@@ -381,7 +381,7 @@ function how(member) {
   const own = { clock_skew: "bad", disk_full: "bad", damaged: "bad", disk_low: "warn", joining: "note", stopping: "note" };
   const status = isDamaged(member) && !own[member.status] ? "damaged" : member.status;
   const age = hasTold(member) ? `figures from ${span(member.age_ms / 1000)} ago` : "has reported no figures";
-  return [pill(member.state, { up: "good", suspect: "warn" }[member.state] ?? "bad"),
+  return [pill(member.state, { up: "good", suspect: "warn", unknown: "" }[member.state] ?? "bad"),
     member.role && member.role !== "member" && pill(member.role, "note"),
     isFresh(member) && own[status] && pill(status === "joining" ? "starting" : status.replace("_", " "), own[status]),
     !isUp(member) && member.why && small(member.why), !isFresh(member) && small(age)];
@@ -390,7 +390,7 @@ function how(member) {
 function disk({ data_bytes, disk_bytes, disk_free_bytes, history_bytes, history_since }) {
   const free = disk_free_bytes / disk_bytes;
   const room = disk_bytes > 0 ? [bar(1 - free, free < DISK_FREE_MIN ? "warn" : ""), small(`${size(disk_free_bytes)} free (${percent(free)})`)] : [];
-  const past = history_since ? [line(`${size(history_bytes)} of history`), small(`since ${new Date(history_since * 1000).toLocaleString()}`)] : [];
+  const past = history_since ? [line(`${size(history_bytes)} of history`), small(`since ${localTime(history_since * 1000)}`)] : [];
   return [line(`${size(data_bytes)} of data`), ...room, ...past];
 }
 
@@ -477,17 +477,43 @@ function draw(cluster) {
   const { me, n, w, r, replicas, epoch, change } = cluster;
   const quorums = cluster.local_quorum?.default ? fact("consistency", "local_quorum") : [fact("W", w), fact("R", r)];
   show("facts", me && fact("seen from", me), fact("N", replicas ? `${n} (${replicas})` : n), quorums, epoch > 0 && fact("epoch", epoch));
-  tell(findings(cluster));
-  byId("keys").hidden = false;
   const hasRing = needsRing(cluster.members);
   const progress = change && placement?.moving(change);
   show("cluster", el("div", progress ? {} : { hidden: "" }, progress), tiles(cluster), table(cluster), hasRing && placement?.ring(cluster));
   if (!placement && (change || hasRing)) import("./placement.js").catch(() => LOAD_FAILED).then((it) => (placement = it)).then(refresh);
 }
 
+/** Shows why the node's state is unknown. The members of its `last` answer appear as ones that have stopped reporting. */
+function drawFailure(failure, last) {
+  const problem = ["bad", `${location.host} ${failure}, or open this page at another member.`];
+  if (!last) return tell([problem], "No answer");
+  const elapsedMs = Date.now() - last.at;
+  tell([problem, ["warn", `The figures below are from ${localTime(last.at)}, ${span(elapsedMs / 1000)} ago.`]], "No answer");
+  const aged = (member) => ({ ...member, state: "unknown", why: "", latency_us: null, age_ms: hasTold(member) ? member.age_ms + elapsedMs : undefined });
+  draw({ ...last.cluster, members: last.cluster.members.map(aged) });
+}
+
+// ---- The key browser
+
+/** Its module, once it is needed. */
+let keyBrowser;
+
+async function startKeyBrowser() {
+  if (!byId("keys").open) return;
+  keyBrowser = await import("./keys.js").catch(() => show("browser", "Reload the page."));
+  if (!byId("keys").hidden) keyBrowser?.start();
+}
+
+/** Opens the key browser if the URL names a place in it. */
+function followLink() {
+  if (location.hash) byId("keys").open = true;
+}
+
 // ---- Polling
 
 let timer;
+/** The last `cluster` that the node has sent, and the time `at` which it came. */
+let lastAnswer;
 /** Counts the requests, so that an outdated response can be dropped. */
 let asked = 0;
 
@@ -507,11 +533,12 @@ async function ask() {
 /** Shows the login form. Polling stops until a token is entered. */
 function lock(isWrong) {
   setToken("");
-  [tracks, history] = [new Map(), []];
+  [tracks, history, lastAnswer] = [new Map(), [], undefined];
   for (const id of ["facts", "browser", "cluster", "top"]) show(id);
-  Object.assign(byId("keys"), { hidden: true, open: false });
+  byId("keys").hidden = true;
   const words = isWrong ? "The node does not know this token" : "This node needs a token";
-  tell([[isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."]], "Token needed");
+  const request = [isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."];
+  tell(keyBrowser?.hasDraft() ? [request, ["note", "Your unsaved text is kept."]] : [request], "Token needed");
   byId("login").hidden = false;
   byId("token").focus();
 }
@@ -526,8 +553,15 @@ async function refresh() {
   byId("login").hidden = true;
   byId("cluster").className = cluster ? "" : "stale";
   record(cluster ?? { members: [] });
-  if (cluster) draw(cluster);
-  else tell([["bad", `${location.host} ${failure}, or open this page at another member.`]], "No answer");
+  if (cluster) {
+    lastAnswer = { cluster, at: Date.now() };
+    tell(findings(cluster));
+    draw(cluster);
+    byId("keys").hidden = false;
+    startKeyBrowser();
+  } else {
+    drawFailure(failure, lastAnswer);
+  }
   (await import("./top.js")).refresh(token);
 }
 
@@ -539,7 +573,9 @@ byId("login").addEventListener("submit", (event) => {
   if (/^[ -~]+$/.test(token)) refresh();
   else lock(true);
 });
-byId("keys").addEventListener("toggle", () => import("./keys.js").then((it) => it.onToggle(), () => show("browser", "Reload the page.")));
+byId("keys").addEventListener("toggle", startKeyBrowser);
+addEventListener("hashchange", followLink);
 // Browsers slow down the timers of a tab that is hidden.
 document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
+followLink();
 refresh();

@@ -5,6 +5,12 @@ import { send } from "./helpers.js";
 const PAGE_ENTRIES = 50;
 /** The longest value must arrive within this time. */
 const TIMEOUT_MS = 30_000;
+/** A value must outlast the write that puts it back. This also covers the `Date` header's lack of milliseconds. */
+const PUT_BACK_MARGIN_MS = 5000;
+
+/** How far the node's clock was ahead of the browser's at the last response. */
+let clockOffsetMs = 0;
+const nodeTime = () => Date.now() + clockOffsetMs;
 
 /** Resolves to a successful response, or throws an error with the node's `code` and the `status`. A body makes it a POST. */
 async function request(path, parameters, body) {
@@ -12,6 +18,8 @@ async function request(path, parameters, body) {
   const options = { headers: { Accept: "application/json" }, signal: AbortSignal.timeout(TIMEOUT_MS) };
   if (body) Object.assign(options, { method: "POST", body: JSON.stringify(body) });
   const response = await send(`${path}?${query.join("&")}`, options).catch(() => undefined);
+  const date = Date.parse(response?.headers.get("Date"));
+  if (date) clockOffsetMs = date - Date.now();
   if (response?.ok) return response;
   const { error: code, message, outcome } = (await response?.json().catch(() => undefined)) ?? {};
   const status = response?.status;
@@ -74,8 +82,13 @@ export async function listHistory(key, cursor) {
   return { entries: entries.map((it) => (it.deleted ? it : { ...it, bytes: bytesOf(it) })), next };
 }
 
-export const hasExpired = ({ ends }) => ends <= Date.now();
+export const hasExpired = ({ ends }) => ends <= nodeTime();
 
-/** Writes an entry of the history again with its expiry, if `newest` still describes the key. A tombstone may have been purged. */
-export const putBack = (key, { bytes, ends }, newest) =>
-  request("put", { if: newest.deleted || hasExpired(newest) ? "absent" : newest.version, ends, ttl: !ends && "none" }, { key, base64: base64(bytes) });
+/** Writes an entry of the history again with its expiry, if `newest` still describes the key. */
+export async function putBack(key, { bytes, ends }, newest) {
+  // A put whose expiry has passed deletes the key.
+  if (ends <= nodeTime() + PUT_BACK_MARGIN_MS) throw new Error("That value has expired or is about to, so nothing was written.");
+  // A tombstone may have been purged, so its version is no safe condition.
+  const condition = newest.deleted || hasExpired(newest) ? "absent" : newest.version;
+  return request("put", { if: condition, ends, ttl: !ends && "none" }, { key, base64: base64(bytes) });
+}
