@@ -4,7 +4,7 @@ permissions:
   contents: read
 env:
   # A new compiler brings new lints and other instruction counts, so it is raised by a commit.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   ci:
     runs-on: ubuntu-24.04
@@ -14,6 +14,9 @@ jobs:
         with:
           fetch-depth: 0 # the compatibility tests build the previous release
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Cache the previous release and the compiled dependencies
         uses: actions/cache@v6
         with:

@@ -40,6 +40,7 @@ mod tests {
 
     struct NoopWaker;
 
+    #[expect(clippy::manual_noop_waker, reason = "the test counts its references")]
     impl Wake for NoopWaker {
         fn wake(self: Arc<Self>) {}
     }

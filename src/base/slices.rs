@@ -74,6 +74,11 @@ impl Slices {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
+    #[must_use]
+    pub(crate) fn includes(&self, other: &Slices) -> bool {
+        self.0.iter().zip(&other.0).all(|(own, other)| other & !own == 0)
+    }
+
     pub(crate) fn union(&mut self, other: &Slices) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine |= theirs;
@@ -110,8 +115,8 @@ impl Slices {
     #[must_use]
     pub(crate) fn to_bytes(&self) -> [u8; SLICES_BYTES] {
         let mut bytes = [0; SLICES_BYTES];
-        for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
-            chunk.copy_from_slice(&word.to_le_bytes());
+        for (chunk, word) in bytes.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *chunk = word.to_le_bytes();
         }
         bytes
     }

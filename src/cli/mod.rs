@@ -91,7 +91,6 @@ impl StartError {
 }
 
 /// The entry point of the program. Runs the command line of the process, and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     install_panic_hook();
     if let Some(code) = client::lock::run_if_watchdog() {

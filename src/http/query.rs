@@ -29,7 +29,7 @@ impl BadPercent {
 #[inline(always)]
 pub(crate) fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
     let mut rest = query.unwrap_or_default();
-    while let Some(at) = find(rest, [b'%']) {
+    while let Some(at) = find(rest, *b"%") {
         rest = match &rest[at + 1..] {
             [high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => rest,
             _ => return Err(BadPercent),

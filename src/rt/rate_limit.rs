@@ -26,7 +26,7 @@ impl RateLimit {
         let interval = nanos(Duration::from_secs(1)) / self.per_second;
         let full_at_max = (now + TOKEN_RATE_BURST).0 - interval;
         let advance = |full_at: u64| (full_at <= full_at_max).then(|| full_at.max(now.0) + requests * interval);
-        let taken = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
+        let taken = self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, advance);
         taken.map(drop).map_err(|full_at| Duration::from_nanos(full_at - full_at_max))
     }
 }

@@ -41,7 +41,6 @@ pub(crate) struct Browser {
 
 impl Browser {
     /// Starts the browser. Logs a line and returns `None` if Chromium is not installed.
-    #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
     pub(crate) fn start() -> Option<Browser> {
         let version = Command::new("chromium").arg("--version").output();
         if !version.is_ok_and(|output| output.status.success()) {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Returns the path of a program in `package`, or prints why the test is skipped.
-#[expect(clippy::print_stderr, reason = "a skipped test says why")]
 pub(crate) fn program(package: &str, program: &str) -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("conda");
     std::fs::create_dir_all(&root).expect("target is writable");

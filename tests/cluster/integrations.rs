@@ -24,7 +24,6 @@ struct Fixture {
 
 impl Fixture {
     /// Starts the nodes, unless one of `programs` is missing.
-    #[expect(clippy::print_stderr, reason = "a skipped test says why")]
     fn start(programs: &[&str]) -> Option<Fixture> {
         for program in programs {
             if Command::new(program).arg("--version").output().is_err() {

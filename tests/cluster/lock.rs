@@ -171,7 +171,6 @@ impl Fixture {
     }
 
     /// Runs a shell script on a terminal, and returns the terminal and its keyboard, unless `script` is missing.
-    #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
     fn on_terminal(&self, script: &str) -> Option<(Running, ChildStdin)> {
         if Command::new("script").arg("-V").output().is_err() {
             println!("skipped: script is not installed");

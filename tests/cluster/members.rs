@@ -21,7 +21,6 @@ fn with_verification(cluster: &mut SixNodes, act: impl FnOnce(&mut SixNodes)) {
 }
 
 /// Runs the clients of `kvstore verify` against all nodes while `act` runs, and checks the history that they recorded.
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
     let plan = Plan { clients: 3, ..plan("k") };
     let clock = Clock::start();

@@ -37,7 +37,6 @@ deref_to_nodes!(Networks);
 
 impl Networks {
     /// Creates `count` namespaces, or prints why the test is skipped.
-    #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
     pub(crate) fn unless_skipped(count: usize) -> Option<Networks> {
         let made = Networks::new(count);
         made.inspect_err(|why| println!("skipped: {why}")).ok()

@@ -32,7 +32,6 @@ const REQUESTS_PER_STEP: u64 = 200;
 const PRELOADED_KEYS: usize = 40;
 
 /// Returns the program of a released commit if it has been built and can run here. Otherwise it prints why not.
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn released(commit: &str) -> Option<PathBuf> {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("target/released/{commit}/kvstore"));
     if !has_io_uring() {

@@ -104,7 +104,6 @@ fn for_each_format(name: &str, check: impl Fn(&Path, Vec<Row>)) {
 }
 
 /// Like [`for_each_format`], but `check` first gets the folder that holds the fixture.
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn for_each_folder(name: &str, check: impl Fn(&Path, &Path, Vec<Row>)) {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/stored");
     let entries = std::fs::read_dir(stored).expect("the fixtures");

@@ -1,8 +1,6 @@
 //! Byte-level tests of HTTP: golden scenarios, split input, pipelining, random mutations and a comparison with a second
 //! parser, and the same again through the sockets of the real binary.
 
-#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod clients;
 mod conditions;
 mod connections;

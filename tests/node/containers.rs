@@ -8,7 +8,6 @@ use crate::process::{Node, free_port, output, scratch};
 
 /// Starts a node that finds these files, each with its text, in its control group. They are on a private mount over the
 /// real hierarchy, so the kernel enforces nothing. `None` if that cannot be done here.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn start_with(files: &[(&str, &str)], cwd: &Path, flags: &[&str]) -> Option<Node> {
     let mut mount = "group=$(findmnt -nfo TARGET -t cgroup2) && mount -t tmpfs none $group".to_owned();
     for (name, text) in files {

@@ -64,7 +64,6 @@ pub(crate) fn hold(call: libc::c_long) -> io::Result<Arc<File>> {
 
 /// Runs `body`, and calls `before` whenever a program that it has started makes `call`. These programs must end with
 /// `body`. Returns `None` if the test has to be skipped.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 pub(crate) fn intercept<T: Send>(
     call: libc::c_long,
     body: impl FnOnce() -> T + Send,

@@ -20,7 +20,6 @@ use crate::process::{Node, has_io_uring};
 type Rows = BTreeMap<String, String>;
 
 /// Runs `test` with io_uring, and then in a thread whose programs have to use epoll.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn on_both_backends(test: impl Fn() + Sync) {
     if has_io_uring() {
         test()

@@ -135,7 +135,6 @@ const CURLS: &[(&str, &str)] = &[
 ];
 
 /// Runs each command and checks its output. All node addresses in the commands are replaced with that of one test node.
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn run_by_curl(commands: &[(&str, &str)]) {
     if Command::new("curl").arg("--version").output().is_err() {
         println!("skipped: curl is not installed");

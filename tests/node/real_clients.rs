@@ -26,7 +26,6 @@ pub(crate) fn runs(program: &str, arguments: &[&str]) -> bool {
 }
 
 /// Whether a client is there; if not, the log says so.
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 pub(crate) fn is_installed(what: &str, runs: bool) -> bool {
     if !runs {
         println!("skipped: {what} is not installed");
@@ -95,7 +94,7 @@ fn requests() {
 #[test]
 #[ignore = "long run"]
 fn fetch() {
-    if is_installed("Node.js 18", runs("node", &["-e", "fetch"])) {
+    if is_installed("Node.js", runs("node", &["-e", "fetch"])) {
         puts_reads_and_deletes("node", "with_fetch.mjs");
     }
 }

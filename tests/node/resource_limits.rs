@@ -188,7 +188,6 @@ fn a_write_that_the_disk_rejects_does_not_stay_in_the_page_cache() {
 /// Runs a node on a file system that has free space, on a disk that has none, as happens with thin provisioning. The
 /// disk is a file on tmpfs. While the node runs, the blocks of its WAL are deallocated from that file and the tmpfs is
 /// filled.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn refuse_a_write(is_buffered: bool) {
     const LOST: &str = "a value that the disk refuses";
     let dir = scratch();

@@ -34,7 +34,6 @@ fn start_held(cwd: &Path, data: &str) -> io::Result<(Node, Receiver<HeldCall>)> 
 }
 
 /// Sends a put, and calls `check` once the node waits for the sync of it.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldCall, Receiver<HeldCall>)) {
     // On a disk that writes through its cache the node would use O_DSYNC, and make no call that could be held up.
     let (dir, Ok(memory)) = (scratch(), tempfile::tempdir_in("/dev/shm")) else {

@@ -72,7 +72,6 @@ pub(crate) fn has_io_uring() -> bool {
 }
 
 /// Whether enough of the disk is free that nodes keep history tables.
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 pub(crate) fn has_room_for_history() -> bool {
     let printed = output(Command::new("stat").args(["-f", "-c", "%a %b %f", env!("CARGO_TARGET_TMPDIR")])).out();
     let blocks: Vec<u64> = printed.split_whitespace().flat_map(str::parse).collect();

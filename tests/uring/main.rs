@@ -5,8 +5,6 @@
 
 #![expect(
     clippy::disallowed_methods,
-    clippy::print_stdout,
-    clippy::print_stderr,
     reason = "the clients of these tests are plain threads, and files are inspected directly"
 )]
 

@@ -3,7 +3,7 @@
 import { once } from "node:events";
 
 import { errorOf, Unavailable, UnknownOutcome } from "./errors.js";
-import { deferred, onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
+import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
 
 /** @import * as http from "node:http" */
 /** @import { Socket } from "node:net" */
@@ -155,7 +155,7 @@ export class Exchange {
    */
   async #wait(step) {
     const { signal } = this.#request;
-    const { promise, resolve, reject } = deferred();
+    const { promise, resolve, reject } = Promise.withResolvers();
     const cancelTimeout = startTimeout(this.#timeoutMs, () => reject(new Timeout("timed out")));
     this.#interrupt = reject;
     step.then(resolve, reject);

@@ -7,7 +7,7 @@ import https from "node:https";
 import net from "node:net";
 import tls from "node:tls";
 
-import { deferred, startTimeout, Timeout } from "./waiting.js";
+import { startTimeout, Timeout } from "./waiting.js";
 
 /** @typedef {http.RequestOptions & { isWanted?: () => boolean }} ConnectOptions */
 
@@ -178,7 +178,7 @@ export class Pool {
    * @param {dns.LookupAddress[]} untried @returns {Promise<net.Socket>}
    */
   async #connectToAny(untried) {
-    const { promise, resolve, reject } = deferred();
+    const { promise, resolve, reject } = Promise.withResolvers();
     /** @type {Set<net.Socket>} */
     const connecting = new Set();
     /** @type {NodeJS.Timeout | undefined} */

@@ -2,7 +2,7 @@
 
 import { Unavailable } from "./errors.js";
 import { Exchange } from "./exchange.js";
-import { deferred, OVERDUE_MS, startTimeout } from "./waiting.js";
+import { OVERDUE_MS, startTimeout } from "./waiting.js";
 
 /** @import { Request } from "./exchange.js" */
 /** @import { Node } from "./node.js" */
@@ -54,7 +54,7 @@ export class Race {
   /** Returns the winner, or nothing once an exchange is `Unavailable` or OVERDUE_MS have passed. */
   async wait() {
     if (this.#winner === undefined && this.exchanges.size > 0) {
-      const { promise, resolve } = deferred();
+      const { promise, resolve } = Promise.withResolvers();
       this.#wake = resolve;
       const cancelTimeout = startTimeout(OVERDUE_MS, resolve);
       await promise;

@@ -4,10 +4,10 @@ import { setImmediate } from "node:timers";
 
 import { Row, rowsOf, target } from "./encoding.js";
 import { hasCode, isKeyUnavailable, KvError, seconds } from "./errors.js";
-import { deferred, onAbort } from "./waiting.js";
+import { onAbort } from "./waiting.js";
 
 /** @import { Cluster, RetryRules, Settings } from "./cluster.js" */
-/** @typedef {ReturnType<typeof deferred> & { key: string, signal: AbortSignal | undefined }} Get */
+/** @typedef {PromiseWithResolvers<any> & { key: string, signal: AbortSignal | undefined }} Get */
 
 // Larger requests would save little, and would sooner exceed a node's limit on the size of an answer.
 const MERGED_GETS_MAX = 100;
@@ -30,7 +30,7 @@ export class Reader {
     if (this.#gets.size === 0) {
       setImmediate(() => this.flush());
     }
-    const { promise, resolve, reject } = deferred();
+    const { promise, resolve, reject } = Promise.withResolvers();
     const row = onAbort(promise, signal, () => reject(signal?.reason));
     const id = `${settings.consistency} ${settings.timeoutMs} ${settings.retryForMs}`;
     const group = this.#gets.get(id) ?? { settings, gets: [] };

@@ -48,7 +48,7 @@ function runAbortCallbacks() {
  * @type {(ms: number, ...signals: (AbortSignal | undefined)[]) => Promise<void>}
  */
 export async function sleep(ms, ...signals) {
-  const { promise, resolve } = deferred();
+  const { promise, resolve } = Promise.withResolvers();
   const timer = setTimeout(resolve, ms);
   await Promise.all([promise, ...signals.map((signal) => onAbort(promise, signal, resolve))]);
   clearTimeout(timer);
@@ -71,17 +71,6 @@ export function startTimeout(ms, giveUp) {
     clearTimeout(timer);
     clearImmediate(afterInput);
   };
-}
-
-/**
- * Stands in for Promise.withResolvers, which Node 20 lacks.
- * @type {() => { promise: Promise<any>, resolve: (value?: unknown) => void, reject: (error: unknown) => void }}
- */
-export function deferred() {
-  let resolve = (/** @type {unknown} */ _value) => {};
-  let reject = resolve;
-  const promise = new Promise((...functions) => ([resolve, reject] = functions));
-  return { promise, resolve, reject };
 }
 
 /** A token bucket. */
@@ -153,7 +142,7 @@ export class RequestQueue {
     if (this.tryEnter()) {
       return;
     }
-    const { promise, resolve, reject } = deferred();
+    const { promise, resolve, reject } = Promise.withResolvers();
     const giveUp = () => {
       if (this.#waiting.delete(resolve)) {
         const message = "the request has waited too long behind others of this client";

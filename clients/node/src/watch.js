@@ -2,7 +2,7 @@
 
 import { target, withRow } from "./encoding.js";
 import { Unavailable } from "./errors.js";
-import { deferred, onAbort, sleep } from "./waiting.js";
+import { onAbort, sleep } from "./waiting.js";
 
 /** @import { WatchOptions } from "./api.js" */
 /** @import { Cluster } from "./cluster.js" */
@@ -15,7 +15,7 @@ const LONGEST_PAUSE_MS = 1000;
 /** @param {Cluster} cluster @param {Query} query @param {AbortSignal} closing @param {WatchOptions} options */
 export async function* watch(cluster, query, closing, { signal, onBreak }) {
   const ending = new AbortController();
-  const ended = deferred();
+  const ended = Promise.withResolvers();
   onAbort(ended.promise, closing, () => ending.abort());
   onAbort(ended.promise, signal, () => ending.abort());
   try {

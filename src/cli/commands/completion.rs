@@ -157,7 +157,7 @@ mod tests {
             let words = ["-candidates"].into_iter().chain(line.split(' '));
             let argv: Vec<String> = words.map(str::to_owned).collect();
             let mut out = Vec::new();
-            completion(&argv, &mut out).expect("candidates");
+            assert_eq!(completion(&argv, &mut out).expect("candidates"), ExitCode::SUCCESS);
             String::from_utf8(out).expect("text").replace('\n', " ")
         };
         for (line, want) in [

@@ -55,7 +55,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
     const SHAPE: Reject = Reject::bad("bad request line; expected: METHOD SP target SP HTTP/1.1");
     let (rest, version) = line.split_last_chunk::<8>().ok_or(SHAPE)?;
     let rest = rest.strip_suffix(b" ").ok_or(SHAPE)?;
-    let space = find(rest, [b' ']).ok_or(SHAPE)?;
+    let space = find(rest, *b" ").ok_or(SHAPE)?;
     let name = &rest[..space];
     let target = &rest[space + 1..];
     let method = parse_method(name);
@@ -138,7 +138,7 @@ fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
     }
     let first = find(target, *b"?%");
     let percent = first.is_some_and(|at| target[at] == b'%');
-    let question = if percent { find(target, [b'?']) } else { first };
+    let question = if percent { find(target, *b"?") } else { first };
     let (path, query) = match question {
         Some(at) => (&target[..at], Some(&target[at + 1..])),
         None => (target, None),

@@ -165,7 +165,7 @@ impl Parser {
                 return Next::NeedMore { consumed: 0 };
             }
             let limited = &input[..input.len().min(HEAD_BYTES_MAX)];
-            if let Some(line_end) = find(limited, [b'\n'])
+            if let Some(line_end) = find(limited, *b"\n")
                 && let Some(line) = limited[..line_end].strip_suffix(b"\r")
                 && let Ok(line) = parse_line(line)
                 && let Some(head) = cache.parse(line, &limited[line_end + 1..])

@@ -37,7 +37,7 @@ impl Throttle {
 
     fn claim_line(&self, now: Instant) -> Option<u64> {
         let next = |at| (now.0 >= at).then(|| (now + THROTTLE_INTERVAL).0);
-        self.0.next_at.fetch_update(Relaxed, Relaxed, next).ok()?;
+        self.0.next_at.try_update(Relaxed, Relaxed, next).ok()?;
         Some(self.0.omitted.swap(0, Relaxed))
     }
 }

@@ -164,8 +164,7 @@ impl Cache {
     /// Creates a cache that takes at most `capacity` bytes of memory.
     pub(crate) fn new(capacity: u64) -> Cache {
         let bytes = Sizing { base: capacity, own: capacity, ..Sizing::default() }.decoded_capacity();
-        let items = bytes.div_ceil(BLOCK_BYTES_TYPICAL) as usize;
-        let decoded = unsync::Cache::with(items, bytes, ByteWeighter, FixedState, DefaultLifecycle::default());
+        let decoded = unsync::Cache::with(bytes, ByteWeighter, FixedState, DefaultLifecycle::default());
         let cache = Cache {
             capacity: Cell::new(capacity),
             rows: RefCell::new(RowCache::new(capacity)),

@@ -58,9 +58,9 @@ fn the_alert_fires_after_failed_nights_even_if_no_backup_has_ever_succeeded() {
         let evening = now();
         wait_until("the next second", || (now() > evening).then_some(()).ok_or_else(String::new));
         night_starts.push(now());
-        for (at, node) in nodes.iter().enumerate() {
-            back_up(node, jobs[at].1[night]);
-            pages[at].extend(scrape([node]));
+        for ((node, (_, nights)), pages) in nodes.iter().zip(&jobs).zip(&mut pages) {
+            back_up(node, nights[night]);
+            pages.extend(scrape([node]));
         }
     }
     let all = jobs.iter().zip(&pages).flat_map(|((job, _), pages)| series(job, pages, &night_starts));

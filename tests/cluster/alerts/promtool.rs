@@ -117,7 +117,6 @@ pub(crate) fn check(workloads: &[Workload]) {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 pub(super) fn test_rules(file: &Path) {
     let mut promtool = Command::new("promtool");
     let Ok(ran) = promtool.args(["test", "rules"]).arg(file).output() else {

@@ -16,7 +16,7 @@ const RUST_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/rust-clie
 const TOKEN: &str = "the-token-of-these-tests";
 
 fn has_node() -> bool {
-    is_installed("Node.js 20", runs("node", &["-e", "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)"]))
+    is_installed("Node.js 26", runs("node", &["-e", "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)"]))
 }
 
 /// Returns a command that runs a script of this folder.

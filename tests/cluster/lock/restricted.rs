@@ -10,7 +10,6 @@ use crate::process::output;
 const IN_NAMESPACE: &str = "unshare --pid --kill-child --mount-proc";
 const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep";
 
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn fixture() -> Option<Fixture> {
     let probe = format!("{IN_NAMESPACE} {AS_NOBODY} prlimit");
     if !output(Command::new("sh").args(["-c", &probe])).status.success() {

@@ -18,7 +18,6 @@ pub(super) enum Program {
 
 impl Program {
     /// The programs that are installed. Prints a line for each of the others.
-    #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
     pub(super) fn installed() -> Vec<Program> {
         let all = [Program::Nginx, Program::Haproxy];
         let is_installed = |program: &Program| {
@@ -118,7 +117,6 @@ impl Proxy {
 }
 
 impl Drop for Proxy {
-    #[expect(clippy::print_stdout, reason = "a failed test shows the proxy's log")]
     fn drop(&mut self) {
         // An error means that the process has ended already.
         self.child.kill().unwrap_or_default();

@@ -40,7 +40,6 @@ impl Page {
         (8081..8081 + self.nodes).map(page).collect()
     }
 
-    #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
     fn run(&self) {
         let Some(mut sandbox) = self.start() else {
             return;

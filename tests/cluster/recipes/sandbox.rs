@@ -32,7 +32,6 @@ pub(super) struct RunResult {
 
 impl Sandbox {
     /// Returns `None`, and prints why, if the machine does not allow a sandbox.
-    #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
     pub(super) fn open() -> Option<Sandbox> {
         let unshare = |script: &str| {
             let mut unshare = Command::new("unshare");

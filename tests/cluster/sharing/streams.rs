@@ -25,7 +25,6 @@ fn expect(dir: &Path, port: u16, script: &str, code: i32) -> String {
     output(shell(dir, port).arg(script)).exits(code).text()
 }
 
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn has_programs(dir: &Path, names: &str) -> bool {
     let has_all = shell(dir, 0).arg(format!("hash {names}")).status().expect("bash starts").success();
     if !has_all {

@@ -75,7 +75,7 @@ fn edit_seeds() -> Vec<Vec<u8>> {
         added: vec![(1, table())],
         removed: vec![(0, 2)],
         flushed_seq: Some(3),
-        promises: Some(vec![([b'k'].into(), Version::ZERO)]),
+        promises: Some(vec![((*b"k").into(), Version::ZERO)]),
         ..Edit::default()
     };
     let mut out = Vec::new();

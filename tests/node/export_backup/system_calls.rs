@@ -8,7 +8,6 @@ use crate::node::commands::url;
 use crate::process::{Ended, Node, Run, command, free_port};
 
 /// Returns a node with three rows and the backup `b`, unless `strace` cannot run.
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn backed_up_node() -> Option<TestNode> {
     let traced = Command::new("strace").arg("true").output();
     if !traced.is_ok_and(|output| output.status.success()) {

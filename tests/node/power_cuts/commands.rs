@@ -66,7 +66,6 @@ fn with_data(test: impl Fn(&[Disk], &Path) + Sync) {
 
 /// Repeats `command`, and cuts the power before ever later `fsync` calls on paths that contain `part`. The last cut
 /// follows the command's end. After each, `check` is told whether the command had finished.
-#[expect(clippy::print_stdout, reason = "a failed or skipped test says why")]
 fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> Ended + Sync, check: impl Fn(bool)) {
     for cut_at in (fastrand::usize(1..=stride())..).step_by(stride()) {
         disks.iter().for_each(Disk::sync);

@@ -25,7 +25,6 @@ const IMAGE_BYTES: u64 = 1 << 30;
 
 /// Runs `test` with new disks, in a thread with its own mount namespace. No other test inherits the mounts, and the
 /// kernel removes them and their loop devices even if this process is killed.
-#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 pub(super) fn with_disks(count: usize, test: impl FnOnce(&[Disk]) + Send) {
     let create = || -> io::Result<Vec<Disk>> {
         // SAFETY: the call takes no pointers, and affects only this thread.

@@ -126,7 +126,7 @@ fn is_any_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         let end = rest.iter().position(|&byte| byte == b']');
         return end.is_some_and(|end| is_ipv6(&rest[..end]));
     }
-    let end = find(host, [b':']);
+    let end = find(host, *b":");
     let name = &host[..end.unwrap_or(host.len())];
     let name = name.strip_suffix(b".").unwrap_or(name);
     let is = |ours: &[u8]| name.eq_ignore_ascii_case(ours);
