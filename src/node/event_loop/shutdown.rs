@@ -2,19 +2,25 @@
 //!
 //! 1. For `SHUTDOWN_DRAIN_PERIOD`, every response says that it is the last on its connection. This phase is skipped if
 //!    there are no connections.
-//! 2. Closing: no connection is accepted, and idle ones are closed.
+//! 2. Closing: no connection is accepted, and idle ones are closed. A new one gets a moment for its first request.
 //! 3. Drained: the core has no clients and no pending requests, and sends no more requests to other cores.
 //! 4. Once all cores are drained, the core closes its inbound links gracefully. Otherwise peers could not tell a
 //!    shutdown from a crash, and a write that they have just forwarded to this node would have the outcome `unknown`.
 //!
 //! `SHUTDOWN_GRACE` limits all phases together.
 
+use std::time::Duration;
+
 use super::EventLoop;
 use super::start::broadcast_drained;
 use crate::base::limits::{CONNECTIONS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD, SHUTDOWN_GRACE};
 use crate::base::time::Instant;
+use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::ConnAction;
 use crate::rt::net::Token;
+
+/// How long a stopping core waits for the first request of a connection.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(250);
 
 /// How far a core has got in its shutdown.
 #[derive(Default)]
@@ -25,6 +31,8 @@ pub(super) struct Shutdown {
     accept_until: Option<Instant>,
     /// True once the core has stopped accepting connections, and closes the idle ones.
     pub closing: bool,
+    /// When the connections are closed that were new at the start of that phase.
+    close_new_at: Option<Instant>,
     /// True if the core refuses new requests from peers, which store hints instead.
     pub refuses_peers: bool,
     drained: bool,
@@ -46,7 +54,7 @@ impl Shutdown {
     /// The next time at which a phase ends.
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
         let peer_wait_until = self.peer_wait_until.filter(|at| *at > now);
-        let ends = [self.accept_until, self.force_close_at, peer_wait_until];
+        let ends = [self.accept_until, self.close_new_at, self.force_close_at, peer_wait_until];
         ends.into_iter().flatten().min()
     }
 }
@@ -67,6 +75,10 @@ impl EventLoop<'_> {
                 return false;
             }
             self.stop_accepting();
+            return true;
+        }
+        if self.shutdown.close_new_at.take_if(|at| *at <= now).is_some() {
+            self.close_idle_connections();
             return true;
         }
         if self.shutdown.drained {
@@ -101,7 +113,17 @@ impl EventLoop<'_> {
             self.on_accepted(token, client.ip());
         }
         self.net.stop_listening();
-        let tokens: Vec<Token> = self.clients.conns.keys().copied().collect();
+        self.shutdown.close_new_at = Some(self.now + FIRST_REQUEST_WAIT);
+        self.close_idle_connections();
+    }
+
+    /// Closes each connection once it is idle. A client that has just connected is about to send its request, and could
+    /// not tell whether a write that met a closed socket was applied.
+    fn close_idle_connections(&mut self) {
+        let now = self.now;
+        let is_new = |conn: &Conn| conn.idle_since().is_some_and(|at| now.since(at) < FIRST_REQUEST_WAIT);
+        let older = self.clients.conns.iter().filter(|(_, conn)| !is_new(conn));
+        let tokens: Vec<Token> = older.map(|(token, _)| *token).collect();
         for token in tokens {
             self.serve_connection(token, |conn, context, input| conn.on_stop(context, input));
         }

@@ -260,6 +260,11 @@ impl Conn {
         self.responder.has_waited_in_stall = !self.is_idle() || net.unread(self.responder.token) != Unread::Nothing;
     }
 
+    /// Returns since when the connection has had no request, unless it has one now.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        self.is_idle().then_some(self.since)
+    }
+
     /// Handles the shutdown of the node: completes the requests that have begun, and then closes the connection.
     pub(crate) fn on_stop(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> ConnAction {
         if self.is_idle() {

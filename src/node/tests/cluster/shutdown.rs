@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, ip_of, put_with, with_majorities};
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::limits::SHUTDOWN_DRAIN_PERIOD;
 use crate::base::test_size::{seeds, sized};
 use crate::http::Method;
 use crate::node::tests::client::{Client, get, post, put};
@@ -51,6 +52,21 @@ fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
             assert_eq!(got, "200 v", "SEED={seed} k{n}");
         }
     }
+}
+
+#[test]
+fn a_client_that_connects_at_the_last_moment_is_answered() {
+    let cluster = TestCluster::running(0);
+    cluster.world.end_stalls();
+    let connect = || Client::connect(&cluster.client, address(A), 0);
+    // This connection makes the node go on accepting for the whole period.
+    let _earlier = connect();
+    cluster.world.run_for(Duration::from_millis(100));
+    cluster.world.stop(ip_of(A));
+    cluster.world.run_for(SHUTDOWN_DRAIN_PERIOD - Duration::from_millis(50));
+    let mut client = connect();
+    cluster.world.run_for(Duration::from_millis(100));
+    assert_eq!(cluster.world.run(&cluster.client, client.request(&put("k", "v"))), "200 close OK");
 }
 
 /// Dirty slices are persisted periodically, and once more at shutdown.
