@@ -299,6 +299,28 @@ pub(crate) enum Bug {
     OverloadNeverRefused,
     /// A node suspects all other members at once, and so proposes every conditional write itself.
     EverybodySuspected,
+    /// The coordinator of a fast write logs its own copy before a peer has confirmed the version.
+    OwnCopyLoggedAtOnce,
+    /// A peer declines the row of a fast write, but stores it.
+    DeclinedRowStored,
+    /// A fast write gets a new version when one peer has declined, although the other may have stored the first.
+    RestartedAfterOneDecline,
+    /// A fast write keeps the version that a peer has declined.
+    DeclinedVersionKept,
+    /// A fast write takes its version from the clock, whatever the coordinator's replica has.
+    OwnReplicaIgnored,
+    /// One peer confirms a fast write, however many replicas there are.
+    OnePeerConfirmsForAll,
+    /// The version of a fast commit is not the next one after that of its pending record.
+    BallotFitsBelowFastCommit,
+    /// A fast commit takes its version from the clock.
+    FastCommitVersionFromClock,
+    /// A fast commit counts although replicas have promised a higher ballot.
+    FastCommitIgnoresPromises,
+    /// A commit skips its prepare phase although the members have changed since its pending record.
+    FastCommitInLaterEpoch,
+    /// A scan returns a row of which it has only the key and the version.
+    ValuelessRowReturned,
 }
 
 thread_local! {

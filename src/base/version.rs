@@ -15,6 +15,9 @@
 //! (`Version::just_below`). The ahead bit marks a ballot that was known to lie in the future. Up to version 0.11.0 it
 //! was one more random bit.
 //!
+//! No machine has enough cores for the two highest core numbers. They mark the two versions of a transaction's record,
+//! between which no other version can lie ([`Version::of_pending_record`]).
+//!
 //! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
 //! does, and it stays within the skew of the wall clocks involved.
 
@@ -48,6 +51,9 @@ const ORIGIN_HAS_META: u32 = 1 << 31;
 /// The bit of an origin that is set if a ballot was ahead of every correct clock.
 const ORIGIN_IS_AHEAD: u32 = 1 << 30;
 const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_ID_BITS);
+/// The core number in the version of a fast commit. That of its pending record is one less.
+const CORE_OF_COMMIT: u32 = (1 << ORIGIN_CORE_BITS) - 1;
+const CORE_OF_PENDING_RECORD: u32 = CORE_OF_COMMIT - 1;
 
 impl Version {
     /// A version that is lower than any that a clock assigns.
@@ -96,6 +102,17 @@ impl Version {
         let random = (rank as u32 + 1) << ORIGIN_ID_BITS;
         assert!(random <= random_mask, "the rank fits the random bits");
         Version { hlc: self.hlc.saturating_sub(1), origin: self.origin & !random_mask | random }
+    }
+
+    /// Returns a version with this timestamp for a pending record. The next higher version is no clock's, so it is
+    /// reserved for the record's commit.
+    pub(crate) fn of_pending_record(self) -> Version {
+        Version { origin: self.origin & !CORE_OF_COMMIT | CORE_OF_PENDING_RECORD, ..self }.with_meta(true)
+    }
+
+    /// Returns the version that is reserved for the commit, if this one is from [`Version::of_pending_record`].
+    pub(crate) fn reserved_for_commit(self) -> Option<Version> {
+        (self.origin & CORE_OF_COMMIT == CORE_OF_PENDING_RECORD).then(|| Version { origin: self.origin + 1, ..self })
     }
 
     /// The smallest version of the given millisecond.

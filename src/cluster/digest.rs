@@ -25,6 +25,11 @@ impl Digest {
         };
         Digest { version: entry.version, sum: protocol::sum(entry) }
     }
+
+    /// Returns the digest of a row whose value has this length and CRC-32.
+    pub(crate) fn of_value(version: Version, bytes: usize, crc: u32) -> Digest {
+        Digest { version, sum: protocol::sum_of_value(bytes, crc) }
+    }
 }
 
 #[cfg(test)]

@@ -11,13 +11,17 @@
 //! reading again from that key on, from a whole quorum and with tombstones. The key is thus decided exactly as if the
 //! scan had begun there, and the first answers play no part.
 //!
-//! After a dispute, each stream keeps asking for tombstones until one of its pages passes without a disagreement. A
+//! A stream may also leave out its values, if an earlier stream reads the same keys with theirs. A key is then disputed
+//! too if its newest row is live, and comes without its value.
+//!
+//! After a dispute, each stream keeps asking for everything until one of its pages passes without a disagreement. A
 //! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
 //!
 //! Replicas never leave out a row with an intent. If it is the newest of its key, a majority scan reads that key by
 //! itself, and continues with the result.
 
 use super::merge::{InvalidPage, Merge, Progress};
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
@@ -73,6 +77,8 @@ enum Locked {
 struct Stream {
     /// The keys from the first to the last page that has omitted rows.
     omitted: Option<KeySpan>,
+    /// The keys that the stream returns without their values.
+    without_values: Option<KeySpan>,
     /// True if the last request was for tombstones too, or the first one will be.
     wants_tombstones: bool,
     /// The number of disagreements at the time of the last request.
@@ -139,6 +145,7 @@ impl LiveMerge {
         self.merge.extend(streams, after);
         self.streams.extend((0..streams).map(|_| Stream {
             omitted: None,
+            without_values: None,
             wants_tombstones: self.resolves_dispute,
             disagreements: None,
         }));
@@ -170,6 +177,15 @@ impl LiveMerge {
         let disagreements = self.merge.disagreements();
         stream.wants_tombstones &= stream.disagreements.replace(disagreements) != Some(disagreements);
         Some(PageWanted { stream: at, after, with_tombstones: stream.wants_tombstones })
+    }
+
+    /// Notes that the page which a stream has just been asked for, and all later ones, come without values.
+    pub(crate) fn leave_out_values(&mut self, at: usize) {
+        let stream = &mut self.streams[at];
+        debug_assert!(!stream.wants_tombstones, "a dispute needs values, or it would never end");
+        stream
+            .without_values
+            .get_or_insert_with(|| KeySpan { after: self.merge.examined(at).map(Box::from), upto: None });
     }
 
     /// Adds a requested page; see [`Merge::add`]. A page is also invalid if it omits the tombstones that were
@@ -253,13 +269,21 @@ impl LiveMerge {
         });
         match progress {
             Progress::Row if is_locked => Step::Locked(self.merge.last_row().key),
-            Progress::Row if !self.omitting.is_empty() && self.is_disputed(covers) => {
+            Progress::Row if self.lacks_value() || !self.omitting.is_empty() && self.is_disputed(covers) => {
                 Step::Disputed(self.merge.last_row().key)
             }
             Progress::Row => Step::Row(self.merge.last_row()),
             Progress::Blocked => Step::Blocked,
             Progress::Done => Step::Done,
         }
+    }
+
+    /// Returns true if the row that the merge has just reached has come without its value.
+    #[inline]
+    fn lacks_value(&self) -> bool {
+        let keys = self.streams[self.merge.last_stream()].without_values.as_ref();
+        keys.is_some_and(|keys| keys.contains(self.merge.last_row().key, self.direction))
+            && !bugs::is_active(Bug::ValuelessRowReturned)
     }
 
     /// Returns true if a stream may have omitted a newer row of the key that the merge has just reached.

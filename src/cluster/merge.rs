@@ -290,6 +290,12 @@ impl Merge {
         self.row(self.emitted)
     }
 
+    /// Returns the stream of that row. Of equal rows, it is that of the first stream.
+    #[inline]
+    pub(super) fn last_stream(&self) -> usize {
+        self.emitted.stream
+    }
+
     /// Returns true if a stream had a row for `key`, the key that the last step has reached.
     pub(super) fn has_returned(&self, at: usize, key: &[u8]) -> bool {
         let stream = &self.streams[at];

@@ -21,17 +21,22 @@
 //! - If some replica holds the write when it ends, a hint is stored for every replica that is not known to hold it,
 //!   including the local one. Hints carry the version of the write, so a superfluous hint is harmless.
 //!
-//! The state machine does not assign the version. It never resends, because the outcome of a second attempt could not
-//! be distinguished from that of the first. It never cancels either: all replicas should get the write, whatever W is.
+//! The state machine does not assign the version, but may have it confirmed first ([`fast_path`]). It never resends a
+//! row that a replica may have stored, because the outcome of a second attempt could not be distinguished from that of
+//! the first. It never cancels either: all replicas should get the write, whatever W is.
+
+pub(crate) mod fast_path;
 
 use std::fmt;
 
+use self::fast_path::FastPath;
 use super::quorum::targets::Targets;
 use super::quorum::{Quorum, ReplicaMask};
 use super::{Target, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
+use crate::base::version::Version;
 
 /// The state of one write, which covers one row or several rows with the same preference list. Each request has one,
 /// owned by the core that coordinates it.
@@ -39,7 +44,9 @@ use crate::base::member::NodeId;
 pub(crate) struct Write {
     targets: Targets,
     quorum: Quorum,
-    /// The replicas to which the write is in flight.
+    /// Present until a peer has confirmed the version of a fast write.
+    fast_path: Option<FastPath>,
+    /// The replicas to which the write is in flight, or will be once its version is confirmed.
     sent: ReplicaMask,
     applied: ReplicaMask,
     /// The replicas whose outcome is unknown: they may have applied the write.
@@ -62,6 +69,12 @@ pub(crate) enum Event {
     Refused(NodeId, Refusal),
     /// This replica may have applied the write: the link broke, or the replica itself does not know the outcome.
     Lost(NodeId),
+    /// This peer has nothing as new as the row of a fast write, and is storing it.
+    Confirmed(NodeId),
+    /// This peer has not stored the row of a fast write. It may name a version that the key does not exceed.
+    Declined(NodeId, Option<Version>),
+    /// The spare peer of a fast write is to be asked too.
+    Hedge,
     /// The replicas with the write's clients are so late that the answer no longer waits for them.
     Late,
     /// The request's deadline has passed.
@@ -84,6 +97,10 @@ pub(crate) enum Refusal {
 pub(crate) enum Action {
     /// Send the write to this replica. An event about the replica follows.
     Send(NodeId),
+    /// Ask this peer to store the row if it has nothing as new. An event about the peer follows.
+    SendIfNewest(NodeId),
+    /// No replica has the row of a fast write. Free it, and begin again above [`Write::declined_bound`].
+    Restart,
     /// Store a hint for this replica.
     Hint(NodeId),
     /// Answer the client.
@@ -120,6 +137,7 @@ impl Write {
         let mut write = Write {
             targets,
             quorum: quorum.unless_injected(Bug::OldQuorumWrites),
+            fast_path: None,
             sent: targets.all & !targets.down,
             applied: 0,
             lost: 0,
@@ -180,11 +198,22 @@ impl Write {
                 }
             }
             Event::Lost(node) => self.lose(self.targets.bit_of(node)),
+            // Another peer has confirmed the version, so this one gets the row whatever it has.
+            Event::Declined(node, _) if self.fast_path.is_none() => {
+                out.extend(self.targets.nodes(self.targets.bit_of(node) & self.sent).map(Action::Send));
+            }
+            Event::Confirmed(_) | Event::Declined(..) | Event::Hedge => {}
             Event::Late => self.has_client = 0,
             // Replicas that have not replied are now treated as if their link had broken.
             Event::Deadline => self.lose(self.targets.all),
         }
         debug_assert_eq!(self.applied & (self.sent | self.lost), 0, "each replica has one state");
+        if self.fast_path.is_some() {
+            self.follow_fast_path(event, out);
+            if self.finished {
+                return;
+            }
+        }
         self.answer(out);
         self.hint(out);
         if self.sent == 0 {
@@ -267,6 +296,8 @@ impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Action::Send(node) => write!(f, "send {node}"),
+            Action::SendIfNewest(node) => write!(f, "send if newest {node}"),
+            Action::Restart => f.write_str("restart"),
             Action::Hint(node) => write!(f, "hint {node}"),
             Action::Answer(outcome) => write!(f, "answer {outcome}"),
             Action::Finished => f.write_str("finished"),
@@ -371,6 +402,7 @@ mod tests {
                     return;
                 }
                 Event::Applied(replica) | Event::Refused(replica, _) | Event::Lost(replica) => replica,
+                Event::Confirmed(_) | Event::Declined(..) | Event::Hedge => unreachable!("this is no fast write"),
             };
             let counts = match self.replies.get(&replica) {
                 None => true,
@@ -424,6 +456,7 @@ mod tests {
                     assert!(self.answer.replace(outcome).is_none(), "{action} again");
                     self.check_answer(outcome);
                 }
+                Action::SendIfNewest(_) | Action::Restart => panic!("{action} without a fast path"),
                 Action::Finished => {
                     assert!(self.answer.is_some() && self.open() == 0);
                     self.finished = true;

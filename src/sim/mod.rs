@@ -18,7 +18,7 @@
 
 mod cas_client;
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod conditional_client;
 mod connection;
 mod counter_client;

@@ -20,6 +20,16 @@ pub(crate) struct Report {
     pub committed: u64,
     /// Transactions that have committed in a group, as far as the nodes have counted them since their last start.
     pub merged: u64,
+    /// Writes that have taken the fast path. This and the next four are counted like `merged`.
+    pub fast_writes: u64,
+    /// Those that have got a new version from the bound of a peer.
+    pub fast_writes_renumbered: u64,
+    /// Those that have begun again with a version query.
+    pub fast_writes_queried: u64,
+    /// Commits that were tried without a prepare phase.
+    pub fast_commits: u64,
+    /// Those that have needed one after all.
+    pub fast_commits_prepared: u64,
     /// Transactions that only read, and were answered.
     pub snapshots: u64,
     /// Transactions with a false condition or bound.
@@ -149,6 +159,11 @@ impl Report {
         self.undecided += other.undecided;
         self.committed += other.committed;
         self.merged += other.merged;
+        self.fast_writes += other.fast_writes;
+        self.fast_writes_renumbered += other.fast_writes_renumbered;
+        self.fast_writes_queried += other.fast_writes_queried;
+        self.fast_commits += other.fast_commits;
+        self.fast_commits_prepared += other.fast_commits_prepared;
         self.snapshots += other.snapshots;
         self.rejected += other.rejected;
         self.in_doubt += other.in_doubt;

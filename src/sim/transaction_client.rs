@@ -14,6 +14,7 @@ use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
+use super::report::Report;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::time::Instant;
 use crate::checker::encoding::Keys;
@@ -84,6 +85,21 @@ pub(super) fn clocks(plan: &Plan) -> Option<Clocks> {
     let skew_ms = plan.skew_ms_max().unsigned_abs() + CLOCK_LAG_MS;
     let origin_ms = wall_ms_at(Instant::default());
     (Duration::from_millis(skew_ms) <= CLOCK_SKEW_MAX / 2).then_some(Clocks { origin_ms, skew_ms })
+}
+
+/// Adds what a node has counted since its start, given its metrics for Prometheus.
+fn count_paths(counts: &mut Report, metrics: &str) {
+    for (count, family, label) in [
+        (&mut counts.merged, "kvstore_merged_transactions_total", ""),
+        (&mut counts.fast_writes, "kvstore_fast_paths_total", "\"write\""),
+        (&mut counts.fast_commits, "kvstore_fast_paths_total", "\"commit\""),
+        (&mut counts.fast_writes_renumbered, "kvstore_fast_path_fallbacks_total", "\"new_version\""),
+        (&mut counts.fast_writes_queried, "kvstore_fast_path_fallbacks_total", "\"version_query\""),
+        (&mut counts.fast_commits_prepared, "kvstore_fast_path_fallbacks_total", "\"prepare\""),
+    ] {
+        let line = metrics.lines().find(|line| line.starts_with(family) && line.contains(label));
+        *count += line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or(0);
+    }
 }
 
 /// Returns the group that a key belongs to.
@@ -163,13 +179,11 @@ impl TransactionClient {
         self.client.finish();
     }
 
-    /// Checks that every node has released all of its records, and counts the transactions that it has merged.
+    /// Checks that every node has released all of its records, and counts the paths that its requests have taken.
     async fn audit_records(&mut self) {
         for node in 1..=self.client.plan.nodes {
             let metrics = self.get(node, "/metrics?format=prometheus", true).await.unwrap_or_default();
-            let merged = metrics.lines().find_map(|line| line.strip_prefix("kvstore_merged_transactions_total"));
-            let merged: Option<u64> = merged.and_then(|rest| rest.rsplit(' ').next()?.parse().ok());
-            self.client.recorder.count(|counts| counts.merged += merged.unwrap_or(0));
+            self.client.recorder.count(|counts| count_paths(counts, &metrics));
             let records = metrics.lines().find(|line| line.starts_with("kvstore_transaction_records"));
             if !records.is_some_and(|line| line.ends_with(" 0")) {
                 let text = format!("node {node} has records left: {records:?}");

@@ -211,7 +211,18 @@ pub struct Miss(Missing);
 
 enum Missing {
     Part(Rc<Table>, Part),
+    /// A blob that is needed to order two rows of the same version.
     Blob(Blob),
+    /// The value of the key's newest row, which has this version.
+    Value(Blob, Version),
+}
+
+/// What the reference to a blob tells about a row.
+#[derive(Clone, Copy)]
+pub(crate) struct RowSummary {
+    pub version: Version,
+    pub value_bytes: usize,
+    pub value_crc: u32,
 }
 
 impl Miss {
@@ -220,8 +231,17 @@ impl Miss {
     pub(crate) fn bytes(&self) -> usize {
         match &self.0 {
             Missing::Part(table, part) => table.location(*part).bytes as usize,
-            Missing::Blob(blob) => blob.value_bytes(),
+            Missing::Blob(blob) | Missing::Value(blob, _) => blob.value_bytes(),
         }
+    }
+
+    /// Describes the key's newest row, if only its value is missing.
+    pub(crate) fn summary(&self) -> Option<RowSummary> {
+        let Missing::Value(blob, version) = &self.0 else {
+            return None;
+        };
+        let (value_bytes, value_crc) = blob.reference.fingerprint();
+        Some(RowSummary { version: *version, value_bytes, value_crc })
     }
 }
 
@@ -297,6 +317,13 @@ impl Store {
     #[must_use]
     pub(crate) fn newest_version(&self) -> Version {
         self.state.borrow().max_version().max(self.acceptor.highest_ballot())
+    }
+
+    /// Like [`Store::newest_version`], for one key. It needs no disk, and is exact for a key that was written lately.
+    pub(crate) fn newest_version_of(&self, key: &[u8]) -> Version {
+        let state = self.state.borrow();
+        let in_memtable = state.active.borrow().get(key).map_or(Version::ZERO, |stored| stored.entry.version);
+        in_memtable.max(state.sealed_max).max(self.acceptor.highest_ballot_of(key))
     }
 
     /// Returns true if the shard may hold intents or transaction records. Once true, it stays so.

@@ -87,7 +87,9 @@ impl Store {
                     loaded.last_read = cache.disk_read(table.block_id(at.offset), at.bytes);
                     table.load(cache, &mut loaded.parts, part).await.map_err(failed)?;
                 }
-                Lookup::Disk(Miss(Missing::Blob(blob))) if blob.value_bytes() <= bytes_max => {
+                Lookup::Disk(Miss(Missing::Blob(blob) | Missing::Value(blob, _)))
+                    if blob.value_bytes() <= bytes_max =>
+                {
                     let value = match blob.cached(cache) {
                         Some(value) => value,
                         None => {
@@ -187,6 +189,10 @@ impl Store {
             None => answer(None, false),
             Some(found) => match self.blob_value(found, loaded) {
                 Ok(value) => answer(Some(resolved(found.entry, value.as_ref())), value.is_some()),
+                // A gap may hide a newer row, which only `answer` finds out.
+                Err(Miss(Missing::Blob(blob))) if self.state.borrow().gaps.is_empty() => {
+                    Ok(Lookup::Disk(Miss(Missing::Value(blob, found.entry.version))))
+                }
                 Err(miss) => Ok(Lookup::Disk(miss)),
             },
         };

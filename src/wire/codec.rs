@@ -53,13 +53,17 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     assert!(rows.len() <= MESSAGE_ROWS_MAX, "{} rows in one message", rows.len());
     put_varint(out, rows.len() as u64);
     for row in rows {
-        // Reserve for the entire row at once. Otherwise the key would double a buffer that a long value has just
-        // filled.
-        let value = row.entry.value().unwrap_or_default();
-        out.reserve(ENTRY_HEAD_BYTES + prefixed_len(value) + prefixed_len(row.key));
-        put_entry(out, &row.entry);
-        put_prefixed(out, row.key);
+        put_row(out, row);
     }
+}
+
+#[inline]
+pub(super) fn put_row(out: &mut Vec<u8>, row: &Row<'_>) {
+    // Reserve for the entire row at once. Otherwise the key would double a buffer that a long value has just filled.
+    let value = row.entry.value().unwrap_or_default();
+    out.reserve(ENTRY_HEAD_BYTES + prefixed_len(value) + prefixed_len(row.key));
+    put_entry(out, &row.entry);
+    put_prefixed(out, row.key);
 }
 
 #[inline]
@@ -89,7 +93,7 @@ pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<Row<'a>
 }
 
 #[inline]
-fn read_row<'a>(cursor: &mut Cursor<'a>) -> Result<Row<'a>, Malformed> {
+pub(super) fn read_row<'a>(cursor: &mut Cursor<'a>) -> Result<Row<'a>, Malformed> {
     let entry = read_entry(cursor)?.ok_or(Malformed)?;
     let key = read_key(cursor)?;
     Ok(Row { key, entry })

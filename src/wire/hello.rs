@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 13      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 14      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //!
 //! X-KV-Call: yes    in a request, instead of X-KV-Dialler: the connection carries one membership RPC
 //! X-KV-Epoch: 5     in both, from epoch 1 on: the sender's epoch
@@ -50,8 +50,10 @@ use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 pub(crate) const PATH: &str = "/internal/peer";
 /// The protocol requested in the `Upgrade` field, with the version of its frames.
 pub(crate) const PROTOCOL: &str = "kvpeer/1";
-/// The protocol version of this release. It differs from that of 0.17.0 in sending only the newest kinds of messages.
-pub(crate) const PROTOCOL_VERSION: u16 = 13;
+/// The protocol version of this release.
+pub(crate) const PROTOCOL_VERSION: u16 = 14;
+/// The first protocol version with `AcceptIfNewest`.
+pub(crate) const PROTOCOL_VERSION_FAST_WRITES: u16 = 14;
 /// The oldest protocol version that a node accepts, which is that of the previous release.
 pub(crate) const PROTOCOL_VERSION_MIN: u16 = 12;
 /// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].
@@ -402,7 +404,7 @@ const SHARDS: &str = "X-KV-Shards";
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
 /// Names the sender's protocol version. Release 0.17.0 discards its history if a member leaves this field out.
-const SPEAKS: &str = "X-KV-Speaks";
+pub(crate) const SPEAKS: &str = "X-KV-Speaks";
 const CALL: &str = "X-KV-Call";
 const EPOCH: &str = "X-KV-Epoch";
 const HEARD: &str = "X-KV-Heard";

@@ -85,7 +85,8 @@ impl<'a> CurrentRow<'a> {
             return false;
         }
         let (meta, state) = self.new_content(write.effect, write.change.as_entry());
-        let is_same_small_value = matches!(state, State::Live { value, .. } if value.len() <= RENEWAL_BYTES_MAX && Some(value) == self.value());
+        let small_value = self.value().filter(|value| value.len() <= RENEWAL_BYTES_MAX);
+        let is_same_small_value = matches!(state, State::Live { value, .. } if Some(value) == small_value);
         matches!(write.effect, Effect::Replace | Effect::KeepValue) && meta.expiry_ms.is_some() && is_same_small_value
     }
 

@@ -87,7 +87,7 @@ impl SharedIncrements {
         let ballot = row.version;
         // A request in doubt that this row leaves out has certainly had no effect if this row is chosen.
         for request in requests.iter_mut().filter(|request| request.is_proposed()) {
-            request.attempts.push(Attempt { ballot, applied: None });
+            request.attempts.push(Attempt { version: ballot, applied: None });
         }
         for (later, Applied { at, count, expiry_ms }) in (0..).zip(self.results.into_iter().rev()) {
             let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
@@ -96,8 +96,8 @@ impl SharedIncrements {
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
                 expiry_ms: expiry_ms.filter(|_| requests[at].wants_expiry()),
             });
-            requests[at].attempts.pop_if(|attempt| attempt.ballot == ballot);
-            requests[at].attempts.push(Attempt { ballot, applied });
+            requests[at].attempts.pop_if(|attempt| attempt.version == ballot);
+            requests[at].attempts.push(Attempt { version: ballot, applied });
         }
         row
     }

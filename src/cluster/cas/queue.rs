@@ -290,7 +290,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 let lineage = renewed.map(|first| Lineage { first, base }).or(lineage_from(ballot));
                 let row = request.new_row(&current, ballot, lineage);
                 let version = renewed.unwrap_or(row.version);
-                request.attempts.push(Attempt { ballot: version, applied: Some(Verdict::written(version)) });
+                request.attempts.push(Attempt { version, applied: Some(Verdict::written(version)) });
                 row
             }
             None => {
@@ -334,7 +334,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             return self.on_failed(why);
         }
         for writer in self.active.extract_if(.., |request| request.is_proposed()) {
-            let is_refused = |attempt: &Attempt| attempt.ballot.with_meta(true) == ballot.with_meta(true);
+            let is_refused = |attempt: &Attempt| attempt.version.with_meta(true) == ballot.with_meta(true);
             let result = if writer.attempts.iter().all(is_refused) {
                 CasResult::Failed(why.clone())
             } else {

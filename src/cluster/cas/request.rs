@@ -19,7 +19,7 @@ pub(super) struct Request<A> {
     pub proposal: Proposal,
     pub deadline: Instant,
     /// The rows that were proposed since this request first took part in one, and that may still take effect. Their
-    /// ballots ascend.
+    /// versions ascend.
     pub attempts: Vec<Attempt>,
     /// The first check at which the request waited for an intent.
     pub blocked_since: Option<Instant>,
@@ -31,7 +31,7 @@ pub(super) struct Request<A> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
     /// The version that clients see in the row. That of a renewal lacks the ballot's metadata bit.
-    pub ballot: Version,
+    pub version: Version,
     /// The request's result if this row takes effect. `None` means that the row holds neither the request nor an
     /// earlier attempt of it.
     pub applied: Option<Verdict>,
@@ -93,7 +93,7 @@ impl<A> Request<A> {
     /// Returns the evaluation if the row shows or hides an effect that this request may already have had.
     fn find_earlier_effect(&self, write: &ConditionalWrite, current: &CurrentRow<'_>) -> Option<Evaluation> {
         let first = current.lineage.first;
-        if let Some(attempt) = self.attempts.iter().find(|attempt| attempt.ballot == first) {
+        if let Some(attempt) = self.attempts.iter().find(|attempt| attempt.version == first) {
             return attempt.applied.map(Evaluation::Done);
         }
         let idempotency_hash = write.change.as_entry().metadata().0.idempotency_hash;
@@ -105,7 +105,7 @@ impl<A> Request<A> {
         {
             return Some(Evaluation::Done(Verdict::written(first)));
         }
-        let is_superseded = self.attempts.first().is_some_and(|attempt| attempt.ballot < first);
+        let is_superseded = self.attempts.first().is_some_and(|attempt| attempt.version < first);
         (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption)).then_some(Evaluation::Superseded)
     }
 

@@ -43,7 +43,7 @@ pub(crate) enum Measured {
     Read,
     /// A write, which waits for the sync of the peer's log.
     Write,
-    /// The version query before a write, which needs no disk and is therefore compared with pings.
+    /// A version query, or the confirmation of a fast write. Neither needs the disk, so they are compared with pings.
     Query,
 }
 
@@ -95,8 +95,10 @@ struct PeerLatency {
     /// The estimates for the round trip, for reads and for writes.
     estimates: [Estimate; ESTIMATES],
     tail: Tail,
+    /// The requests that were sent before this time do not count towards the tail.
+    stall_ended_at: Option<Instant>,
     base_round_trip: BaseRoundTrip,
-    /// 0 unless the peer is slow. Otherwise it grows with the logarithm of the peer's latency.
+    /// See [`Latencies::slowness`].
     slowness: u32,
     is_in_other_zone: bool,
 }
@@ -126,10 +128,23 @@ impl Latencies {
     pub(crate) fn on_response(&mut self, now: Instant, node: NodeId, kind: Measured, took: Duration) {
         self.tick(now);
         self.estimate(node, kind).on_response(nanos(took));
-        if matches!(kind, Measured::Read | Measured::Query) {
-            self.peers[node.index()].tail.add(nanos(took));
-        } else if kind == Measured::Ping {
-            self.peers[node.index()].base_round_trip.on_pong(now, took);
+        let peer = &mut self.peers[node.index()];
+        if kind == Measured::Ping {
+            self.on_pong(now, node, took);
+        } else if kind != Measured::Write && peer.stall_ended_at.is_none_or(|at| now.since(at) >= took) {
+            peer.tail.add(nanos(took));
+        }
+    }
+
+    /// A very late pong shows that the peer has stalled. The requests that have waited meanwhile say nothing about
+    /// later ones, and must not delay the hedge that the silence of another peer needs.
+    fn on_pong(&mut self, now: Instant, node: NodeId, took: Duration) {
+        let has_stalled = took >= self.quiet_after(node);
+        let peer = &mut self.peers[node.index()];
+        peer.base_round_trip.on_pong(now, took);
+        if has_stalled {
+            peer.tail = Tail::default();
+            peer.stall_ended_at = Some(now);
         }
     }
 
@@ -203,7 +218,12 @@ impl Latencies {
 
     /// True if the peer answers some kind of request much later than the fastest peer does.
     fn is_slow(&self, node: NodeId) -> bool {
-        self.peers[node.index()].slowness > 0
+        self.slowness(node) > 0
+    }
+
+    /// Returns 0 unless the peer is slow. Otherwise the number grows with the logarithm of the peer's latency.
+    pub(crate) fn slowness(&self, node: NodeId) -> u32 {
+        self.peers[node.index()].slowness
     }
 
     /// True if the peer has been slow for long enough to justify a change of proposers. During such a change, two

@@ -230,6 +230,15 @@ fn at_most_one_request_in_twenty_is_hedged_whatever_the_distribution() {
 }
 
 #[test]
+fn the_responses_that_a_stall_has_held_up_do_not_delay_hedges() {
+    let mut fixture = Fixture::new();
+    for kind in [Measured::Read, Measured::Ping, Measured::Read] {
+        fixture.respond(2, kind, 1_500_000);
+    }
+    assert_eq!(fixture.delay(), Duration::from_millis(20));
+}
+
+#[test]
 fn requests_beyond_the_budget_are_hedged_late_but_not_never() {
     let mut fixture = Fixture::new();
     fixture.request(FAST);

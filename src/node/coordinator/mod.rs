@@ -5,7 +5,7 @@
 //!
 //! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
 //!   rows no longer share their replicas.
-//! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
+//! - `quorum_query` asks a majority for its newest version, or for Paxos promises. `fast_write` saves that query.
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `median_read` continues a read whose repair full disks have refused. `read_machine` holds either state machine.
@@ -26,6 +26,7 @@
 pub(super) mod batch;
 mod cas;
 pub(super) mod expiry;
+mod fast_write;
 mod local_read;
 mod median_read;
 mod other_cores;

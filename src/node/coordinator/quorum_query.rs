@@ -313,7 +313,8 @@ impl Coordinator {
         let (alive, needed) = replies.tracker.complete_count();
         let failure = replies.refusal.unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, replies.tracker.is_enough() == Some(true)) {
-            // A majority of the old replicas may have missed a write that the new ones have acknowledged.
+            // A round may have passed the replies since. New replicas get its row but not its promise, so they would
+            // acknowledge a write that loses to it.
             (QueryPurpose::Write(request), true) if replies.placement.number != core.replicas().epoch() => {
                 self.coordinate_write(core, request)
             }

@@ -43,6 +43,7 @@ impl Coordinator {
             (To::Read(ticket), Reply::EpochChecked { is_current }) => self.on_epoch_checked(core, ticket, is_current),
             (To::ReadRepair(ticket), Reply::Applied(outcome)) => self.on_local_repair(core, ticket, outcome),
             (To::Write(ticket), Reply::Applied(outcome)) => self.on_local_write(core, ticket, outcome),
+            (To::Write(ticket), Reply::Done) => self.retry_own_copy(core, ticket),
             (To::Split(ticket), reply) => self.on_split_reply(core, ticket, &reply),
             (To::Delayed(ticket), Reply::Done) => self.run_delayed(core, ticket),
             (To::Query(ticket), reply) => self.on_query_reply(core, ticket, None, reply),

@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 use crate::cluster::{read, write};
 use crate::node::core::Core;
 use crate::node::messages::address::{CoordinatorTicket, Timer};
-use crate::node::peer::link::state::PeerResponse;
+
 use crate::node::shared::deadlines::pop_due;
 
 /// The delay before a request is retried that failed only because this node has just started.
@@ -45,7 +45,7 @@ impl Coordinator {
         while let Some(timer) = pop_due(&mut core.timers.checks, now) {
             match timer {
                 Timer::Read(ticket) => self.hedge_read(core, ticket, now),
-                Timer::Write(ticket) => self.stop_awaiting_replicas(core, ticket),
+                Timer::Write(ticket) => self.on_write_late(core, ticket),
                 Timer::Query(ticket) => self.hedge_query(core, ticket),
                 Timer::ForwardedCas(ticket) => self.with_cas(core, |cas, core| cas.check_proposer(core, ticket)),
                 Timer::HeldCas => self.retry_held_cas(core, now),
@@ -58,9 +58,7 @@ impl Coordinator {
                 Timer::Read(ticket) => self.on_read_event(core, ticket, read::Event::Deadline),
                 Timer::Write(ticket) => self.on_write_event(core, ticket, write::Event::Deadline),
                 Timer::Query(ticket) => self.finish_query(core, ticket),
-                Timer::ForwardedCas(ticket) => {
-                    self.with_cas(core, |cas, core| cas.on_forwarded_response(core, ticket, PeerResponse::Lost));
-                }
+                Timer::ForwardedCas(ticket) => self.with_cas(core, |cas, core| cas.abandon(core, ticket)),
                 Timer::Scan(ticket) => self.scans.on_deadline(core, ticket),
                 Timer::HeldCas | Timer::LatePages(_) => unreachable!("these are no deadlines"),
             }

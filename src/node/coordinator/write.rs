@@ -7,7 +7,7 @@
 //!    not this node is a replica. In a cluster, a single key of this core skips that step.
 //! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority,
 //!    of all replicas or of those in this node's zone, first asks that majority for the newest version
-//!    (`quorum_query`).
+//!    (`quorum_query`), or has a peer confirm its version together with the row (`fast_write`).
 //! 4. On a standalone node, `WriteRequest::write_standalone` appends the rows to the write-ahead log, and the write
 //!    ends there.
 //! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
@@ -25,6 +25,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::cas::hung_replicas::CLIENT_REPLICA_WAIT;
+use super::fast_write::{peer_asked_by, plan_fast_path};
 use super::steps::Steps;
 use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs;
@@ -38,6 +40,7 @@ use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
 use crate::cluster::write::Write;
+use crate::cluster::write::fast_path::FastPath;
 use crate::cluster::{REPLICAS_MAX, write};
 use crate::node::core::Core;
 use crate::node::core::outbox::{Handover, MissedWrite};
@@ -50,12 +53,11 @@ use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::failure::{Failure, FreeSpace};
-use crate::wire::protocol::RefusalReason;
+use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::small_list::SmallList;
 
-/// How long a Paxos round that has its majority still waits for the replicas at which its clients are connected. All
-/// other requests for its key wait meanwhile.
-const CLIENT_REPLICA_WAIT_MAX: Duration = Duration::from_millis(200);
+/// The delay after which the row of a fast write is offered again to a local log whose queue was full.
+const OWN_COPY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
@@ -72,10 +74,12 @@ pub(crate) struct WriteRequest {
 
 /// A write that has been sent to its replicas and is not finished.
 pub(super) struct PendingWrite {
-    state_machine: Write,
+    pub state_machine: Write,
     /// Holds the epoch watermark of the links back while the write is in flight.
-    placement: Rc<Placement>,
-    request: WriteRequest,
+    pub placement: Rc<Placement>,
+    pub request: WriteRequest,
+    /// True if peers get the row before the local replica does.
+    is_fast: bool,
     version: Version,
     purpose: Purpose,
     /// The replicas that stored the write below a higher promise. `promised` is the highest of those ballots.
@@ -123,20 +127,29 @@ impl PendingWrite {
                 _ => write::Refusal::Busy,
             });
         }
-        let message = write_message(rows, promise_check);
-        let hash = Some(self.request.hash);
+        self.send_to_peer(core, now, node, ticket, &write_message(rows, promise_check))
+    }
+
+    pub(super) fn send_to_peer(
+        &self,
+        core: &mut Core,
+        now: Option<Instant>,
+        node: NodeId,
+        ticket: u64,
+        message: &Message<'_>,
+    ) -> Result<(), write::Refusal> {
         let tag = CoordinatorTag::Write(ticket).into();
-        core.send(now, node, hash, tag, &message).map_err(|not_sent| match not_sent {
+        core.send(now, node, Some(self.request.hash), tag, message).map_err(|not_sent| match not_sent {
             NotSent::Down => write::Refusal::Closed,
             NotSent::Busy => write::Refusal::Busy,
         })
     }
 
-    /// Begins `CLIENT_REPLICA_WAIT_MAX`, if the write waits only for the replicas of its clients.
+    /// Schedules a look at the replicas of the write's clients, if it waits only for those.
     #[inline(never)] // Keeps the caller small, which plain writes pass through.
     fn limit_wait_for_replicas(&self, core: &mut Core, ticket: u64) {
         if self.state_machine.awaited_beyond_quorum().next().is_some() {
-            let due = core.now() + CLIENT_REPLICA_WAIT_MAX;
+            let due = core.now() + CLIENT_REPLICA_WAIT;
             core.timers.schedule_check(due, Timer::Write(ticket));
         }
     }
@@ -183,29 +196,6 @@ impl Coordinator {
                 epoch: core.replicas().epoch(),
             },
         );
-        Ok(())
-    }
-
-    /// Writes a row to a majority, for the only client that writes its key plainly. `newest` is the highest version
-    /// that this client has seen there, which saves the version query. A Paxos round that it has missed preempts the
-    /// write, which the key's proposer then repeats.
-    pub(super) fn write_own_key(
-        &mut self,
-        core: &mut Core,
-        row: Row<'_>,
-        newest: Version,
-        reply_to: ReplyTo,
-    ) -> Result<(), Failure> {
-        let hash = core.shards.partitioner().hash(row.key);
-        let shard = hash.shard(core.shards.owners.shards());
-        let needed = Required::majority(core.replicas().replication_factor());
-        if core.cluster.is_none() || !core.shards.owns(shard) {
-            return self.route_write(core, shard, needed, &mut [row], reply_to);
-        }
-        let rows = vec![OwnedRow::of(&row)];
-        let request = WriteRequest { client: reply_to, rows, hash, shard, needed, epoch: core.replicas().epoch() };
-        let version = core.shards.next_version_above(newest);
-        self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
         Ok(())
     }
 
@@ -270,7 +260,10 @@ impl Coordinator {
             let version = core.shards.next_version();
             return self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
         }
-        self.query_newest_version(core, request);
+        match plan_fast_path(core, &request) {
+            Some(plan) => self.start_fast_write(core, request, plan),
+            None => self.query_newest_version(core, request),
+        }
     }
 
     /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
@@ -279,10 +272,23 @@ impl Coordinator {
     pub(super) fn start_replication(
         &mut self,
         core: &mut Core,
+        request: WriteRequest,
+        version: Version,
+        purpose: Purpose,
+        client_nodes: impl IntoIterator<Item = NodeId>,
+    ) {
+        self.replicate(core, request, version, purpose, client_nodes, None);
+    }
+
+    /// Like [`Coordinator::start_replication`]. With a `fast_path`, the version has yet to be confirmed.
+    pub(super) fn replicate(
+        &mut self,
+        core: &mut Core,
         mut request: WriteRequest,
         version: Version,
         purpose: Purpose,
         client_nodes: impl IntoIterator<Item = NodeId>,
+        fast_path: Option<FastPath>,
     ) {
         let version = set_versions(request.rows.iter_mut().map(|row| &mut row.entry.version), version);
         let mut targets = [NO_TARGET; REPLICAS_MAX];
@@ -302,15 +308,24 @@ impl Coordinator {
             return self.reply(core, request.client, Reply::Written(Err(failure)));
         }
         let mut steps = self.write_steps.take();
-        let mut state_machine = Write::start(targets, quorum, None, &mut steps.actions);
+        let is_fast = fast_path.is_some();
+        let mut state_machine = match fast_path {
+            Some(fast_path) => Write::start_fast(targets, quorum, fast_path, &mut steps.actions),
+            None => Write::start(targets, quorum, None, &mut steps.actions),
+        };
         for node in client_nodes {
             state_machine.await_replica(node);
         }
         let ticket = self.pending.reserve();
         let now = core.now();
-        core.set_deadline(Timer::Write(ticket), now);
+        if state_machine.spare_peer().is_some() {
+            core.set_hedged_deadline(Timer::Write(ticket), now, steps.actions.iter().filter_map(peer_asked_by));
+        } else {
+            core.set_deadline(Timer::Write(ticket), now);
+        }
         let pending = Pending::Write(PendingWrite {
             state_machine,
+            is_fast,
             version,
             purpose,
             placement,
@@ -332,6 +347,9 @@ impl Coordinator {
         let mut steps = self.write_steps.take();
         pending.state_machine.on(event, &mut steps.actions);
         if pending.purpose == Purpose::Paxos {
+            if let write::Event::Applied(node) = event {
+                self.cas.hung_replicas.on_stored(node, core.now());
+            }
             pending.limit_wait_for_replicas(core, ticket);
         }
         if !steps.actions.is_empty() {
@@ -340,14 +358,33 @@ impl Coordinator {
         self.write_steps.put_back(steps);
     }
 
-    /// Answers a Paxos proposal that waits only for the replicas of its clients.
-    pub(super) fn stop_awaiting_replicas(&mut self, core: &mut Core, ticket: u64) {
-        if let Some(Pending::Write(pending)) = self.pending.get(ticket) {
+    /// Answers a Paxos proposal that waits only for hung replicas of its clients, or hedges a fast write.
+    pub(super) fn on_write_late(&mut self, core: &mut Core, ticket: u64) {
+        let Some(Pending::Write(pending)) = self.pending.get(ticket) else {
+            return;
+        };
+        if pending.purpose == Purpose::Paxos {
+            let now = core.now();
+            let mut are_all_hung = true;
             for node in pending.state_machine.awaited_beyond_quorum() {
-                self.cas.on_late_replica(core, node);
+                are_all_hung &= self.cas.hung_replicas.on_late(node, now);
             }
-            self.on_write_event(core, ticket, write::Event::Late);
+            if are_all_hung {
+                self.on_write_event(core, ticket, write::Event::Late);
+            } else {
+                pending.limit_wait_for_replicas(core, ticket);
+            }
+        } else if let Some(spare) = pending.state_machine.spare_peer() {
+            self.hedge_fast_write(core, ticket, spare);
         }
+    }
+
+    /// Offers the row of a fast write again to the local replica, whose log was too busy for it.
+    pub(super) fn retry_own_copy(&mut self, core: &mut Core, ticket: u64) {
+        let mut steps = self.write_steps.take();
+        steps.actions.extend(core.replicas().me().map(write::Action::Send));
+        self.run_write_actions(core, ticket, &mut steps, None);
+        self.write_steps.put_back(steps);
     }
 
     /// Handles a peer's response to a write.
@@ -399,6 +436,10 @@ impl Coordinator {
             match action {
                 write::Action::Send(node) => match pending.send(core, now, node, ticket) {
                     Ok(()) => {}
+                    // A peer has the row already, so it is too late to refuse the write.
+                    Err(write::Refusal::Busy) if core.replicas().is_me(node) && pending.is_fast => {
+                        core.shards.wake_after(OWN_COPY_RETRY_DELAY, CoordinatorTicket::Write(ticket).into());
+                    }
                     // The local replica is sent the write first, so no replica has it yet. If the others stored it
                     // now, reads through this node would miss a write that it has acknowledged.
                     Err(write::Refusal::Busy)
@@ -410,6 +451,12 @@ impl Coordinator {
                     }
                     Err(refusal) => steps.events.push(write::Event::Refused(node, refusal)),
                 },
+                write::Action::SendIfNewest(node) => {
+                    if let Err(refusal) = pending.send_if_newest(core, now, node, ticket) {
+                        steps.events.push(write::Event::Refused(node, refusal));
+                    }
+                }
+                write::Action::Restart => return self.restart_fast_write(core, ticket),
                 write::Action::Hint(node) => match &mut pending.deferred_hints {
                     Some(nodes) => nodes.push(node),
                     None => pending.store_hint(core, node),
@@ -476,6 +523,8 @@ fn set_versions<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Versio
 fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
     match response {
         PeerResponse::Written | PeerResponse::Preempted(_) => write::Event::Applied(node),
+        PeerResponse::Confirmed => write::Event::Confirmed(node),
+        PeerResponse::Declined(bound) => write::Event::Declined(node, *bound),
         PeerResponse::Refused(RefusalReason::Busy | RefusalReason::Outdated) => {
             write::Event::Refused(node, write::Refusal::Busy)
         }

@@ -33,6 +33,7 @@ use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::digest::Digest;
 use crate::cluster::quorum::Required;
 use crate::cluster::{change, majority};
 use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
@@ -278,6 +279,8 @@ pub(crate) struct VersionBound {
 pub(crate) enum Reply {
     /// The newest entry of a key, which may be a tombstone.
     Got(Result<Option<OwnedEntry>, Failure>),
+    /// The digest of a row whose value is in a blob file, for a peer that wants no more.
+    Digest(Digest),
     /// The version under which a plain write is durable, or why a write of any kind failed.
     Written(Result<Version, Failure>),
     /// The proposer's decision on a conditional write.

@@ -415,6 +415,7 @@ impl InboundLink {
             return Ok(());
         }
         let peer_has_reported = self.peer_has_reported;
+        let peer_epoch = self.watermark.newest;
         let writer = &mut self.reply_writer(id);
         match message {
             _ if reads && !peer_has_reported => Err(RefusalReason::Partial),
@@ -430,7 +431,7 @@ impl InboundLink {
                 Ok(())
             }
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
-            Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
+            Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported, peer_epoch),
             _ => Err(RefusalReason::Unsupported),
         }
     }

@@ -15,12 +15,14 @@ use crate::base::limits::{
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
+use crate::cluster::digest::Digest;
 use crate::cluster::majority;
 use crate::node::messages::address::{PeerRequestId, ReplyTo};
 use crate::node::messages::mesh::{
     CasRequest, CompareRequest, CompareResult, CoreRequest, LocalRequest, PromiseCheck, Reply, ShardFilter,
     VersionBound,
 };
+use crate::node::shards::digest_reply;
 use crate::node::shared::failure::Failure;
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
@@ -90,19 +92,56 @@ impl LinkContext<'_> {
                 Err(failure) => failure_message(failure),
             });
         });
-        if let Lookup::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
+        let Lookup::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? else {
+            return Ok(());
+        };
+        if digest_only && let Some(summary) = miss.summary() {
+            with_message(&digest_reply(&store, key, summary, promise_check), true, |message| writer.send(message));
+        } else {
             self.shards.read_later(store, miss.bytes(), key.into(), hash, promise_check, reply_to);
         }
         Ok(())
     }
 
+    /// Stores the row of a fast write if this replica has nothing as new, and confirms that before the row is durable.
+    /// `is_in_step` is true if the peer has reported its pending rows, and knows the same epoch as this core.
+    fn accept_if_newest(
+        &mut self,
+        writer: &mut ReplyWriter<'_>,
+        row: Row<'_>,
+        is_in_step: bool,
+    ) -> Result<(), RefusalReason> {
+        let hash = self.shards.partitioner().hash(row.key);
+        let shard = hash.shard(self.shards.owners.shards());
+        let is_complete = is_in_step && !self.is_bootstrapping(hash);
+        let Some(store) = self.shards.local(shard).filter(|store| is_complete && !store.is_wiped()) else {
+            writer.send(&Message::Paxos(PaxosMessage::Declined { bound: None }));
+            return Ok(());
+        };
+        let mut bound = store.newest_version();
+        if bound >= row.entry.version {
+            bound = store.newest_version_of(row.key);
+        }
+        if bound >= row.entry.version {
+            if bugs::is_active(Bug::DeclinedRowStored) {
+                self.shards.apply(shard, &[row], PromiseCheck::Enforce, ReplyTo::Discard).ok();
+            }
+            writer.send(&Message::Paxos(PaxosMessage::Declined { bound: Some(bound) }));
+            return Ok(());
+        }
+        self.write(writer.request_id, &[row], PromiseCheck::Enforce)?;
+        writer.send(&Message::Paxos(PaxosMessage::Confirmed));
+        Ok(())
+    }
+
     /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported
-    /// whether it still has rows to send to this node.
+    /// whether it still has rows to send to this node, and `peer_epoch` is the latest epoch that it knows.
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,
         message: &PaxosMessage<'_>,
         peer_has_reported: bool,
+        peer_epoch: u64,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
         match *message {
@@ -115,6 +154,9 @@ impl LinkContext<'_> {
                 Ok(())
             }
             PaxosMessage::Accept { ref rows } => self.write(writer.request_id, rows, PromiseCheck::Enforce),
+            PaxosMessage::AcceptIfNewest { row } => {
+                self.accept_if_newest(writer, row, peer_has_reported && peer_epoch == self.members.placement.number)
+            }
             PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
             PaxosMessage::FencedRead { key, fence } => self.read(writer, key, false, PromiseCheck::Fence(fence)),
             PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
@@ -136,9 +178,11 @@ impl LinkContext<'_> {
                 self.hand_over(writer.request_id, CoreRequest::Cas(Box::new(request)));
                 Ok(())
             }
-            PaxosMessage::VersionBound { .. } | PaxosMessage::Preempted { .. } | PaxosMessage::CasResult(_) => {
-                Err(RefusalReason::Unsupported)
-            }
+            PaxosMessage::VersionBound { .. }
+            | PaxosMessage::Preempted { .. }
+            | PaxosMessage::Confirmed
+            | PaxosMessage::Declined { .. }
+            | PaxosMessage::CasResult(_) => Err(RefusalReason::Unsupported),
         }
     }
 
@@ -281,6 +325,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
                 send(&Message::Got { entry });
             }
         }
+        &Reply::Digest(Digest { version, sum }) => send(&Message::Digest { version, sum }),
         Reply::Page(Ok(page)) => {
             send(&Message::Page {
                 rows: page.rows.iter().collect(),

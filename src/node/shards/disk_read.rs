@@ -5,12 +5,13 @@ use std::rc::Rc;
 use super::Shards;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{BODY_COPIES, MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES_MAX};
+use crate::cluster::digest::Digest;
 use crate::node::messages::address::ReplyTo;
 use crate::node::messages::mesh::{PromiseCheck, Reply};
 use crate::node::shared::failure::Failure;
 use crate::node::shared::memory::MemoryUsage;
 use crate::store::read::Loaded;
-use crate::store::{Lookup, Store};
+use crate::store::{Lookup, RowSummary, Store};
 
 /// The memory for a read of up to `bytes`. A large read must reserve it. A small one is only counted, until this value
 /// is dropped.
@@ -59,7 +60,9 @@ impl Shards {
         self.rt.spawn(async move {
             let _held = generation;
             let mut loaded = Loaded::default();
-            let (got, _grant) = loop {
+            // The reference to a blob has its checksum, so a digest needs only blocks.
+            let mut skips_blob = matches!(reply_to, ReplyTo::PeerDigest(_));
+            let (reply, _grant) = loop {
                 let reserved_bytes = (memory.bytes * BODY_COPIES) as u64;
                 let grant = if memory.is_large {
                     rt.memory_pool().wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT).await
@@ -67,21 +70,36 @@ impl Shards {
                     None
                 };
                 if memory.is_large && grant.is_none() {
-                    break (Err(Failure::Busy), None);
+                    break (Reply::Got(Err(Failure::Busy)), None);
                 }
-                match store.get_within(&key, hash.whole_key(), &mut loaded, memory.bytes).await {
-                    Ok(Lookup::Disk(miss)) => memory = ReadMemory::new(&memory.usage, miss.bytes()),
+                let bytes_max = if skips_blob { 0 } else { memory.bytes };
+                match store.get_within(&key, hash.whole_key(), &mut loaded, bytes_max).await {
+                    Ok(Lookup::Disk(miss)) => {
+                        if skips_blob && let Some(summary) = miss.summary() {
+                            break (digest_reply(&store, &key, summary, promise_check), grant);
+                        }
+                        skips_blob = false;
+                        memory = ReadMemory::new(&memory.usage, miss.bytes());
+                    }
                     Ok(Lookup::Answer(entry)) => {
                         let version = entry.as_ref().map(|entry| entry.version);
-                        break (promise_check.check(&store, &key, version).map(|()| entry), grant);
+                        break (Reply::Got(promise_check.check(&store, &key, version).map(|()| entry)), grant);
                     }
-                    Err(error) => break (Err(logger.unreadable(&error)), grant),
+                    Err(error) => break (Reply::Got(Err(logger.unreadable(&error))), grant),
                 }
             };
             // The event loop takes all replies, and accounts for the memory that it keeps, before it starts another
             // read.
-            mailbox.push((reply_to, Reply::Got(got)));
+            mailbox.push((reply_to, reply));
             drop(memory);
         });
+    }
+}
+
+/// Returns the reply to a request for the digest of the row that has just been looked up.
+pub(crate) fn digest_reply(store: &Store, key: &[u8], row: RowSummary, promise_check: PromiseCheck) -> Reply {
+    match promise_check.check(store, key, Some(row.version)) {
+        Ok(()) => Reply::Digest(Digest::of_value(row.version, row.value_bytes, row.value_crc)),
+        Err(failure) => Reply::Got(Err(failure)),
     }
 }

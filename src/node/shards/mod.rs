@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use self::anti_entropy::Comparisons;
 use self::apply::Gather;
+pub(crate) use self::disk_read::digest_reply;
 use self::owners::ShardMap;
 pub(crate) use self::pages::PageLength;
 use self::pages::Pages;

@@ -115,8 +115,17 @@ metrics! {
     "kvstore_transaction_records": "Records of running and recent transactions that this node stores." {
         TransactionRecords = 69, "transaction_records";
     }
+    "kvstore_fast_paths_total": "Writes to a majority, and commits of transactions, that were tried in one round trip." {
+        FastWrites = 124, "fast_writes", kind = "write";
+        FastCommits = 125, "fast_commits", kind = "commit";
+    }
+    "kvstore_fast_path_fallbacks_total": "Those that had to begin again, by their next step." {
+        FastWritesRenumbered = 126, "fast_writes_with_new_version", step = "new_version";
+        FastWritesQueried = 127, "fast_writes_with_query", step = "version_query";
+        FastCommitsPrepared = 128, "fast_commits_with_prepare", step = "prepare";
+    }
     "kvstore_hedged_requests_total":
-    "Reads and version queries that were also sent to a further replica, because a reply was late." {
+    "Reads and writes that also asked a further replica, because a reply was late." {
         Hedges = 42, "hedged_requests";
     }
     "kvstore_cross_zone_sent_bytes_total":

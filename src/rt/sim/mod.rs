@@ -362,7 +362,6 @@ impl World {
     }
 
     /// Sets the replacement in everything that the node sends.
-    #[cfg(test)]
     pub(crate) fn set_rewrite(&self, node: u16, rewrite: net::Rewrite) {
         self.shared.net.borrow_mut().rewrites.insert(node, rewrite);
     }

@@ -25,7 +25,9 @@ use crate::base::limits::tunables::Tunables;
 use crate::base::time::Instant;
 use crate::node::shared::settings_report::SettingsReport;
 use crate::rt::disk::DiskSettings;
+use crate::rt::sim::net::Rewrite;
 use crate::store::CacheGrowth;
+use crate::wire::hello::{PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, SPEAKS};
 
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -138,6 +140,12 @@ struct Node {
 /// One entry for each core that has returned.
 type CoreExits = Rc<RefCell<Vec<Result<(), Rc<NodeError>>>>>;
 
+/// Returns the replacement by which a node's handshakes name this protocol version.
+pub(crate) fn version_rewrite(version: u16) -> Rewrite {
+    let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());
+    Rewrite { from, to }
+}
+
 /// Returns the address at which clients reach the node.
 pub(super) fn address(node: u16) -> SocketAddr {
     SocketAddr::new(World::ip(node), PORT)
@@ -197,6 +205,16 @@ impl SimCluster {
     fn init_disk(&self, node: u16) {
         for (path, bytes) in (0..self.plan.shards).map(initial_current) {
             self.disk(node).write(&self.plan.options.dir.join(path), &bytes);
+        }
+    }
+
+    /// In every fifth seed, one node announces the protocol of the previous release at every other start. Its peers
+    /// then send it only what that release knows. A secret would reveal the changed handshake.
+    fn announce_release(&self, node: u16) {
+        if self.plan.seed % 5 == 2 && node == 2 && !self.plan.secret {
+            let is_previous = self.node(node).starts.is_multiple_of(2);
+            let version = if is_previous { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
+            self.world.set_rewrite(node, version_rewrite(version));
         }
     }
 
@@ -305,6 +323,7 @@ impl SimCluster {
         let exits = CoreExits::default();
         let has_failed_shard = Rc::new(Cell::new(false));
         self.disk(node).set_limits(self.variation().disk_limits(self.is_healed));
+        self.announce_release(node);
         let rts = self.world.boot(node, cores);
         let memory_pool = rts[0].memory_pool().clone();
         if let Some(bytes) = self.host.request_bytes {

@@ -155,8 +155,9 @@ mod tests {
     fn a_scan_of_a_group_sends_as_much_in_a_large_cluster_as_in_a_small_one() {
         let [small, large] =
             [(3, 1), (9, 4)].map(|(nodes, cores)| ScaleCluster::start(nodes, cores).scan_groups(48).unwrap());
-        // The ratios vary with the order of tasks: 1.14 to 1.30 for the sends, and 1.09 to 1.11 for the bytes.
-        assert!(large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.12 * small.bytes_sent, "{small:?} {large:?}");
+        // The ratio of the sends varies with the order of tasks, from 1.14 to 1.30. Only in the large cluster do values
+        // cross the network, because a member of the small one has every key.
+        assert!(large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.2 * small.bytes_sent, "{small:?} {large:?}");
     }
 
     #[test]

@@ -295,6 +295,10 @@ fn clusters_keep_their_guarantees_under_faults() {
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
         assert!(sum.committed > 500 && sum.merged > 200 && sum.snapshots > 200, "{sum:?}");
         assert!(sum.rejected > 100 && sum.in_doubt > 10, "{sum:?}");
+        assert!(sum.fast_writes > 1_000 && sum.fast_commits > 300, "{sum:?}");
+        for count in [sum.fast_writes_renumbered, sum.fast_writes_queried, sum.fast_commits_prepared] {
+            assert!(count > 2, "{sum:?}");
+        }
         for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
             assert!(count > 30, "{sum:?}");
         }

@@ -1,5 +1,7 @@
 //! Short runs with only the transaction clients, and with the timing that exposes each wrong shortcut of the protocol.
 
+mod fast_paths;
+
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -9,7 +11,7 @@ use crate::base::test_size::sized;
 use crate::checker::transactions::call::Item;
 use crate::sim::cluster::HostResources;
 use crate::sim::plan::Faults;
-use crate::sim::report::Report;
+
 use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
 
 /// The time within which the nodes must finish every interrupted transaction.
@@ -22,6 +24,8 @@ const PAUSE_PERIOD_MS: u64 = 8_000;
 enum Fault {
     /// Its messages are delayed, so that other requests fit between two steps of its transactions.
     Delay,
+    /// Its messages are delayed in the same way, and its clock is 100 ms ahead of that of the node before.
+    DelayAndSkew,
     /// It loses its connections to its peers, and is paused until they have finished its transactions.
     Pause,
     /// It loses power.
@@ -34,7 +38,10 @@ impl Fault {
         cluster.step(&format!("{self:?} node {node}"));
         let peers = cluster.node_ids().filter(|other| *other != node);
         match self {
-            Fault::Delay => {
+            Fault::Delay | Fault::DelayAndSkew => {
+                if self == Fault::DelayAndSkew {
+                    cluster.world.set_skew_ms(node, 100 * i64::from(node - 1));
+                }
                 for peer in peers {
                     let delay = Duration::from_millis([0, 0, 20][rng.usize(..3)]);
                     cluster.world.delay_link(node, peer, delay);
@@ -119,7 +126,7 @@ fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Vi
         timeout: FINISH_WAIT,
         think_ms_max: match fault {
             Fault::Pause => 2 * PAUSE_PERIOD_MS,
-            Fault::Delay | Fault::Crash => 1,
+            Fault::Delay | Fault::DelayAndSkew | Fault::Crash => 1,
         },
         ..plan.clone()
     });
@@ -157,7 +164,7 @@ fn run_phases(
         let now = cluster.world.now();
         // Pauses and crashes come at a random step of working clients.
         let is_due = match fault {
-            Fault::Delay => true,
+            Fault::Delay | Fault::DelayAndSkew => true,
             Fault::Pause => {
                 (pause_ms..pause_ms + 80).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0
             }
@@ -192,7 +199,10 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
 
 /// Searches for a seed whose history is not serializable with the bug, and checks that it passes without.
 fn assert_caught(bug: Bug, replication_factor: u16, fault: Fault, scripts: &[&'static str]) {
-    let run_seed = |seed| run(&Plan { replication_factor, ..plan(seed, 3) }, fault, scripts);
+    assert_caught_by(bug, |seed| run(&Plan { replication_factor, ..plan(seed, 3) }, fault, scripts));
+}
+
+fn assert_caught_by(bug: Bug, run_seed: impl Fn(u64) -> Result<Report, Violation>) {
     bugs::inject(Some(bug));
     let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|violation| violation.0.contains("no serial order")));
     bugs::inject(None);

@@ -28,6 +28,11 @@ impl Acceptor {
         self.promises.borrow().highest()
     }
 
+    /// Returns an upper bound on the ballots that were ever promised for `key`.
+    pub(in crate::store) fn highest_ballot_of(&self, key: &[u8]) -> Version {
+        self.promises.borrow().max_promised(key)
+    }
+
     /// Promises that no row of this key with a version below `ballot` counts on this replica any more. The promise
     /// takes effect at once. `ticket` is completed as for a write when the promise and all earlier writes are durable.
     pub(crate) fn promise(&self, store: &Store, key: &[u8], ballot: Version, ticket: u64) -> Result<(), WriteRejected> {

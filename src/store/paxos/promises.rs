@@ -110,7 +110,7 @@ impl Promises {
     }
 
     /// Returns an upper bound on the ballots that were ever promised for `key`.
-    fn max_promised(&self, key: &[u8]) -> Version {
+    pub(super) fn max_promised(&self, key: &[u8]) -> Version {
         let fulfilled = || self.fulfilled.iter().find_map(|fulfilled| fulfilled.get(&key_token(key)).copied());
         let open = self.open.get(key).map(|open| open.max_promised);
         open.or_else(fulfilled).unwrap_or(self.floor)

@@ -12,7 +12,7 @@
 //! 0a to 0c                                    8b, 8c: see `history`
 //!                                             8d FullShards  count varint, shard u16*
 //! 0d, 0e                                      8e: see `moving`
-//! 10 to 15, 2c                                90 to 92, ac, ad: see `paxos`
+//! 10 to 16, 2c                                90 to 94, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
 //!
@@ -398,6 +398,14 @@ pub(crate) fn sum(entry: &Entry<'_>) -> u32 {
     let mut hasher = new_crc();
     hasher.update(&[u8::from(entry.value().is_some())]);
     hasher.update(entry.value().unwrap_or_default());
+    hasher.finalize()
+}
+
+/// Returns the [`sum`] of a row whose value has this length and CRC-32.
+pub(crate) fn sum_of_value(bytes: usize, crc: u32) -> u32 {
+    let mut hasher = new_crc();
+    hasher.update(&[1]);
+    hasher.combine(&crc32fast::Hasher::new_with_initial_len(crc, bytes as u64));
     hasher.finalize()
 }
 

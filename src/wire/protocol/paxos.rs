@@ -1,5 +1,5 @@
-//! Pure. The messages that order the writes of a key: the Paxos messages of compare-and-set, and the version query of
-//! majority writes.
+//! Pure. The messages that order the writes of a key: the Paxos messages of compare-and-set, and those by which a
+//! write to a majority gets its version.
 //!
 //! ```text
 //! 10 VersionQuery  horizon version, count varint, key*    90 VersionBound  flags u8, version
@@ -7,8 +7,10 @@
 //! 12 Read          flags u8, key                          Got or Digest, or Preempted
 //! 13 Prepare       flags u8, ballot version, key          Got, or Preempted
 //! 15 FencedRead    fence version, key                     Got, or Preempted
+//! 16 AcceptIfNewest  entry, key                           93 Confirmed and then Written,
+//!                                                         or 94 Declined  flags u8, [version]
 //!
-//! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE
+//! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    Declined: 1 BOUND
 //! ```
 //!
 //! [`super::cas`] encodes `Cas` and `CasResult`.
@@ -19,7 +21,7 @@ use crate::base::condition::proposal::{Proposal, Verdict};
 use crate::base::limits::MESSAGE_ROWS_MAX;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
-use crate::wire::codec::{Malformed, put_rows, read_flags, read_key, read_rows, read_version};
+use crate::wire::codec::{Malformed, put_row, put_rows, read_flags, read_key, read_row, read_rows, read_version};
 use crate::wire::small_list::SmallList;
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
@@ -31,6 +33,9 @@ pub(crate) enum PaxosMessage<'a> {
     /// Paxos accept, and any write to a majority. The rows are stored as for `Write`. Once they are durable, the reply
     /// is `Preempted` if a higher ballot was promised for any of them.
     Accept { rows: SmallList<Row<'a>> },
+    /// A version query and an `Accept` in one. If the key has no row and no promise at or above the row's version, the
+    /// replica replies `Confirmed` at once, and goes on as for `Accept`. Otherwise the reply is `Declined`.
+    AcceptIfNewest { row: Row<'a> },
     /// A read that respects promises. It is like a plain read, but the reply is `Preempted` if a ballot above the
     /// replica's row is promised.
     Read { key: &'a [u8], digest_only: bool },
@@ -47,6 +52,11 @@ pub(crate) enum PaxosMessage<'a> {
     /// The reply that the request was preempted. `by` is the ballot that was promised or, for `Prepare`, possibly the
     /// version of a newer row.
     Preempted { by: Version },
+    /// The first of two replies to `AcceptIfNewest`: the row is the newest, and is on its way to the disk.
+    Confirmed,
+    /// The reply to `AcceptIfNewest` if nothing is stored. `bound` is a version that the key does not exceed, or `None`
+    /// if the replica cannot tell.
+    Declined { bound: Option<Version> },
     /// The reply to `Cas`.
     CasResult(Verdict),
 }
@@ -56,20 +66,26 @@ const ACCEPT: u8 = 0x11;
 const READ: u8 = 0x12;
 const PREPARE: u8 = 0x13;
 const FENCED_READ: u8 = 0x15;
+const ACCEPT_IF_NEWEST: u8 = 0x16;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
+const CONFIRMED: u8 = 0x93;
+const DECLINED: u8 = 0x94;
 
 impl<'a> PaxosMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
         match self {
             PaxosMessage::VersionQuery { .. } => VERSION_QUERY,
             PaxosMessage::Accept { .. } => ACCEPT,
+            PaxosMessage::AcceptIfNewest { .. } => ACCEPT_IF_NEWEST,
             PaxosMessage::Read { .. } => READ,
             PaxosMessage::FencedRead { .. } => FENCED_READ,
             PaxosMessage::Prepare { .. } => PREPARE,
             PaxosMessage::Cas { proposal, .. } => cas::proposal_kind(proposal),
             PaxosMessage::VersionBound { .. } => VERSION_BOUND,
             PaxosMessage::Preempted { .. } => PREEMPTED,
+            PaxosMessage::Confirmed => CONFIRMED,
+            PaxosMessage::Declined { .. } => DECLINED,
             PaxosMessage::CasResult(verdict) => cas::verdict_kind(verdict),
         }
     }
@@ -83,6 +99,7 @@ impl<'a> PaxosMessage<'a> {
                 keys.iter().for_each(|key| put_prefixed(out, key));
             }
             PaxosMessage::Accept { rows } => put_rows(out, rows),
+            PaxosMessage::AcceptIfNewest { row } => put_row(out, row),
             PaxosMessage::Read { key, digest_only } => {
                 out.push(u8::from(*digest_only));
                 put_prefixed(out, key);
@@ -106,6 +123,13 @@ impl<'a> PaxosMessage<'a> {
             }
             PaxosMessage::CasResult(verdict) => cas::put_verdict(out, verdict),
             PaxosMessage::Preempted { by } => put_version(out, *by),
+            PaxosMessage::Confirmed => {}
+            PaxosMessage::Declined { bound } => {
+                out.push(u8::from(bound.is_some()));
+                if let Some(bound) = bound {
+                    put_version(out, *bound);
+                }
+            }
         }
     }
 
@@ -122,6 +146,10 @@ impl<'a> PaxosMessage<'a> {
             ACCEPT => {
                 let rows = read_rows(cursor)?;
                 Message::Paxos(Self::Accept { rows }).ending_at(cursor)
+            }
+            ACCEPT_IF_NEWEST => {
+                let row = read_row(cursor)?;
+                Message::Paxos(Self::AcceptIfNewest { row }).ending_at(cursor)
             }
             READ => {
                 let digest_only = flag(cursor)?;
@@ -151,6 +179,11 @@ impl<'a> PaxosMessage<'a> {
             PREEMPTED => {
                 let by = read_version(cursor)?;
                 Message::Paxos(Self::Preempted { by }).ending_at(cursor)
+            }
+            CONFIRMED => Message::Paxos(Self::Confirmed).ending_at(cursor),
+            DECLINED => {
+                let bound = if flag(cursor)? { Some(read_version(cursor)?) } else { None };
+                Message::Paxos(Self::Declined { bound }).ending_at(cursor)
             }
             cas::VERDICT | cas::INTEGER | cas::REJECTED | cas::EXPIRING => {
                 Message::Paxos(Self::CasResult(cas::read_verdict(kind, cursor)?)).ending_at(cursor)

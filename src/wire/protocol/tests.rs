@@ -84,6 +84,29 @@ fn the_messages_for_full_disks_have_stable_bytes() {
 }
 
 #[test]
+fn the_messages_of_a_fast_write_have_stable_bytes() {
+    let version = Version { hlc: 5, origin: 7 };
+    let version_bytes = [&5u64.to_le_bytes()[..], &[7, 0, 0, 0]].concat();
+    let row = Row { key: b"k", entry: Entry { version, state: State::text("xy") } };
+    for (message, kind, body) in [
+        (PaxosMessage::AcceptIfNewest { row }, 0x16, [&[2][..], &version_bytes, b"\x02xy\x01k"].concat()),
+        (PaxosMessage::Confirmed, 0x93, Vec::new()),
+        (PaxosMessage::Declined { bound: None }, 0x94, vec![0]),
+        (PaxosMessage::Declined { bound: Some(version) }, 0x94, [&[1][..], &version_bytes].concat()),
+    ] {
+        assert_encoding(&Message::Paxos(message), kind, &body);
+    }
+}
+
+#[test]
+fn the_checksum_of_a_row_follows_from_that_of_its_value() {
+    for value in ["", "x", &"long".repeat(70_000)] {
+        let entry = Entry { version: Version::ZERO, state: State::text(value) };
+        assert_eq!(sum_of_value(value.len(), crc32fast::hash(value.as_bytes())), sum(&entry));
+    }
+}
+
+#[test]
 fn the_messages_of_a_catch_up_have_stable_bytes() {
     let [request, page, refusal] = samples::catch_up_messages();
     let feed = [9u64.to_le_bytes(), 258u64.to_le_bytes()].concat();

@@ -21,7 +21,8 @@ use std::time::Duration;
 use super::choice::{NextHop, RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
-use crate::base::condition::proposal::{Command, TransactionStep};
+
+use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
@@ -156,19 +157,40 @@ impl Cas {
         if let Command::Step(TransactionStep::Lock { .. } | TransactionStep::Commit(_), _) =
             forwarded.request.cas.proposal.command
         {
-            return self.on_forwarded_response(core, ticket, PeerResponse::Lost);
+            return self.abandon(core, ticket);
         }
         let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
         self.forward_past(core, request, proposer)
     }
 
-    /// Handles the proposer's response to a forwarded request.
+    /// Stops waiting for the response to a forwarded request.
+    pub(in crate::node::coordinator) fn abandon(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
+        let cas = &self.forwarded.get(ticket)?.request.cas;
+        if let Command::Step(TransactionStep::Lock { .. }, id) = cas.proposal.command {
+            self.abandoned_locks.insert(ticket, (cas.key.clone(), id));
+        }
+        self.finish_forwarded(core, ticket, PeerResponse::Lost)
+    }
+
+    /// Handles the proposer's response to a forwarded request. A link gives exactly one, however late.
     pub(in crate::node::coordinator) fn on_forwarded_response(
         &mut self,
         core: &mut Core,
         ticket: u64,
         response: PeerResponse,
     ) -> Option<Step> {
+        match (self.abandoned_locks.remove(&ticket), response) {
+            (None, response) => self.finish_forwarded(core, ticket, response),
+            // The attempt is over, and others would wait for its intent until they take its owner for dead.
+            (Some((key, id)), PeerResponse::Verdict(_)) => {
+                let unlock = Proposal { command: Command::Step(TransactionStep::Unlock, id), needed: Needed::Majority };
+                self.start(core, ReplyTo::Discard, CasRequest::new(key, unlock))
+            }
+            (Some(_), _) => None,
+        }
+    }
+
+    fn finish_forwarded(&mut self, core: &mut Core, ticket: u64, response: PeerResponse) -> Option<Step> {
         let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
         if let Some(order) = proposer.successor_for {
             self.on_successor_response(order, proposer.node, &response, core.now());

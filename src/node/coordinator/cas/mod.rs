@@ -4,6 +4,7 @@
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
 //! - `reachable_records` finds the intents for which waiting is futile.
+//! - `hung_replicas` finds the replicas for which rounds stop waiting.
 //! - `sweep` closes abandoned promises.
 //!
 //! Paxos uses the coordinator's reads, quorum queries and writes. A method of [`Cas`] that needs one of them returns a
@@ -13,6 +14,7 @@ mod any_of;
 mod choice;
 mod forward;
 mod held;
+pub(super) mod hung_replicas;
 mod preempted;
 mod reachable_records;
 mod rounds;
@@ -24,6 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use self::any_of::AnyOf;
 use self::forward::ForwardedCas;
 use self::held::HeldRequests;
+use self::hung_replicas::HungReplicas;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
@@ -34,7 +37,7 @@ use crate::base::condition::proposal::Command;
 use crate::base::member::NodeId;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
-use crate::base::time::Instant;
+
 use crate::base::version::Version;
 use crate::cluster::latency::proposer::Successors;
 use crate::node::core::Core;
@@ -48,13 +51,14 @@ pub(super) struct Cas {
     /// The ticket of each key's round.
     by_key: BTreeMap<Box<[u8]>, u64>,
     forwarded: Slab<ForwardedCas>,
+    /// The key and the transaction of each forwarded lock whose response its attempt no longer awaits, by its ticket.
+    abandoned_locks: BTreeMap<u64, (Box<[u8]>, TransactionId)>,
     pub held: HeldRequests,
     any_of: Slab<AnyOf>,
     preempted: Slab<PreemptedWrite>,
     /// The plain writes that are held back on a standalone node.
     held_writes: VecDeque<WriteRequest>,
-    /// Until when rounds do not wait for each replica that has kept one waiting.
-    late_replicas: BTreeMap<NodeId, Instant>,
+    pub hung_replicas: HungReplicas,
     successors: Successors,
     pub records: ReachableRecords,
     sweep: Sweep,
@@ -74,7 +78,8 @@ impl Cas {
             preempted: Slab::new(),
             held: HeldRequests::default(),
             held_writes: VecDeque::new(),
-            late_replicas: BTreeMap::new(),
+            hung_replicas: HungReplicas::default(),
+            abandoned_locks: BTreeMap::new(),
             successors: Successors::default(),
             records: ReachableRecords::default(),
             sweep: Sweep::default(),
@@ -90,11 +95,6 @@ impl Cas {
     /// True if the forwarded request with this ticket still waits for its response.
     pub(super) fn is_forwarded(&self, ticket: u64) -> bool {
         self.forwarded.get(ticket).is_some()
-    }
-
-    /// Lets the rounds of the next `NETWORK_TIMEOUT` go on without a replica that has kept one waiting.
-    pub(super) fn on_late_replica(&mut self, core: &Core, node: NodeId) {
-        self.late_replicas.insert(node, core.now() + core.replicas().timeout());
     }
 
     /// Ends a request with this reply, so no step follows.
@@ -127,10 +127,8 @@ impl Coordinator {
                 self.send_prepare(core, reply_to, &round.key, ballot, only_adds_data)
             }
             ReplicaRequest::Accept { write, ballot } => {
-                let now = core.now();
-                self.cas.late_replicas.retain(|_, until| now < *until);
                 let nodes = round.client_nodes(core.replicas().me());
-                let awaited: Vec<NodeId> = nodes.filter(|node| !self.cas.late_replicas.contains_key(node)).collect();
+                let awaited: Vec<NodeId> = nodes.filter(|node| !self.cas.hung_replicas.contains(*node)).collect();
                 self.start_replication(core, write, ballot, Purpose::Paxos, awaited)
             }
         }

@@ -6,6 +6,8 @@
 //! of each key. The sources of a failed node end with the rows that they have returned, and other sources continue from
 //! there. After a dispute ([`LiveMerge`]) all sources are replaced, and their pages are discarded.
 //!
+//! A peer whose slices are all read on this node too sends only keys and versions. A newer row there is a dispute.
+//!
 //! A scan holds at most two pages per source, plus the caller's buffer. It is not a snapshot: each row was current at
 //! some moment of the scan, and a key that is present throughout is never missed.
 
@@ -15,7 +17,7 @@ use self::listing::Listing;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::{PastView, Selection};
 use crate::base::limits::{
-    JOINED_PAGES_MAX, LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
+    JOINED_PAGES_MAX, LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
 };
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
@@ -26,6 +28,9 @@ use crate::cluster::live_merge::Isolation;
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
 use crate::node::core::sources::{ScanSource, standalone_sources};
+
+/// The length of a row in a response, until the first rows have shown it.
+const ASSUMED_ROW_BYTES: usize = 1024;
 
 /// The encoder for the rows of a response.
 pub(crate) struct RowWriter {
@@ -80,6 +85,8 @@ pub(crate) struct PageRequest {
 struct Stream {
     source: ScanSource,
     is_abandoned: bool,
+    /// True if local sources read all keys of this peer's source, so that their values need not cross the network.
+    is_read_locally: bool,
     /// The most rows that the next page is asked for.
     rows_max: usize,
 }
@@ -97,6 +104,8 @@ pub(crate) struct ScanMerge {
     merge: LiveMerge,
     rows_left: u64,
     rows_written: u64,
+    /// The length of the response so far, if the scan has a limit.
+    bytes_written: usize,
     /// The bytes of rows that are worth fetching in one round trip. Each source of a peer is asked for its share.
     pub(super) wanted_bytes: usize,
     /// The key of the last row written, recorded only where a limit ends the response.
@@ -171,6 +180,7 @@ impl ScanMerge {
             merge: LiveMerge::new(partitioner, query.direction, now_ms),
             rows_left: query.rows_max.unwrap_or(u64::MAX),
             rows_written: 0,
+            bytes_written: 0,
             wanted_bytes: 0,
             last_key: Vec::new(),
             next_key: None,
@@ -219,6 +229,10 @@ impl ScanMerge {
         let query = &self.query;
         let past = self.at().map(|at| PastView { at, selection: Selection::State });
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
+        let leaves_out_values = stream.is_read_locally && !wanted.with_tombstones;
+        if leaves_out_values {
+            self.merge.leave_out_values(wanted.stream);
+        }
         let range = ScanRange {
             from: query.from.clone(),
             after: query.seek_from(wanted.after.as_deref()).or(wanted.after),
@@ -229,13 +243,18 @@ impl ScanMerge {
             past,
             live_at_ms: (!wanted.with_tombstones && past.is_none()).then_some(self.now_ms),
             projection: match query.writer.projection {
-                Projection::Values if ignores_rows => Projection::Keys,
+                Projection::Values if ignores_rows || leaves_out_values => Projection::Keys,
                 projection => projection,
             },
             ..ScanRange::default()
         };
         let id = self.first_id + wanted.stream;
-        Some(PageRequest { id, range, source: stream.source.clone(), rows_max: self.page_rows(stream) })
+        Some(PageRequest {
+            id,
+            range,
+            source: stream.source.clone(),
+            rows_max: self.page_rows(stream, leaves_out_values),
+        })
     }
 
     /// The slices that are read from a node, where `None` is this node.
@@ -243,7 +262,7 @@ impl ScanMerge {
         let mut read = Slices::NONE;
         for stream in &self.streams {
             if stream.source.node == node && !stream.is_abandoned {
-                read.union(stream.source.slices.as_deref().unwrap_or(&Slices::ALL));
+                read.union(slices_of(&stream.source));
             }
         }
         read
@@ -299,27 +318,48 @@ impl ScanMerge {
     }
 
     /// Adds sources that continue after the given key.
-    pub(crate) fn add_sources(&mut self, sources: Vec<ScanSource>, after: Option<&[u8]>) {
+    pub(crate) fn add_sources(&mut self, mut sources: Vec<ScanSource>, after: Option<&[u8]>) {
+        // Of two equal rows the merge takes that of the first stream, and only a local one is sure to have its value.
+        sources.sort_by_key(|source| source.node.is_some());
+        let local_slices =
+            sources.first().filter(|source| source.node.is_none()).map(|source| slices_of(source).clone());
+        let local_slices = local_slices.filter(|_| self.query.writer.projection == Projection::Values);
         self.merge.extend(sources.len(), after);
         let rows_max = match self.query.listing {
             Some(_) => LISTING_ROWS_PER_ENTRY,
             None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
         };
-        self.streams.extend(sources.into_iter().map(|source| Stream { source, is_abandoned: false, rows_max }));
+        for source in sources {
+            let is_read_locally =
+                source.node.is_some() && local_slices.as_ref().is_some_and(|local| local.includes(slices_of(&source)));
+            self.streams.push(Stream { source, is_abandoned: false, is_read_locally, rows_max });
+        }
     }
 
     /// The number of rows to request for one page. With a limit, a row of the response is in a given one of S sources
     /// with probability R / S. Requesting three standard deviations more than that share makes a second page rare, and
     /// a short scan over many shards does not read 256 rows from each. One additional row shows whether any follow the
     /// last. Pages that contain tombstones grow with the number of dead keys so far.
-    fn page_rows(&self, stream: &Stream) -> usize {
+    fn page_rows(&self, stream: &Stream, leaves_out_values: bool) -> usize {
         let source_count = self.streams.len() as f64;
         let probability = (f64::from(self.replicas_per_key) / source_count).min(1.0);
-        let share = self.rows_left.saturating_add(self.merge.dead_keys()) as f64 * probability;
+        let rows = if leaves_out_values { self.rows_that_fit() } else { self.rows_left };
+        let share = rows.saturating_add(self.merge.dead_keys()) as f64 * probability;
         let guess = share + 3.0 * (share * (1.0 - probability)).sqrt() + 1.0;
         let bytes = if stream.source.node.is_some() { self.wanted_bytes as f64 * probability } else { 0.0 };
         let pages = (bytes as usize).div_ceil(SCAN_PAGE_BYTES).clamp(1, JOINED_PAGES_MAX);
         (guess.ceil() as usize).clamp(1, stream.rows_max.min(pages * SCAN_PAGE_ROWS))
+    }
+
+    /// Estimates the rows that the response will still take. A page without values would otherwise have many more rows
+    /// than fit into the buffer of a scan with a limit.
+    fn rows_that_fit(&self) -> u64 {
+        if !self.is_limited() {
+            return self.rows_left;
+        }
+        let row_bytes = self.bytes_written.checked_div(self.rows_written as usize).filter(|bytes| *bytes > 0);
+        let bytes_left = SCAN_BUFFER_BYTES.saturating_sub(self.bytes_written);
+        self.rows_left.min((bytes_left / row_bytes.unwrap_or(ASSUMED_ROW_BYTES)) as u64)
     }
 
     /// The bytes that arrive if each source sends as many joined pages as it may.
@@ -368,6 +408,7 @@ impl ScanMerge {
             };
             (self.query.writer.row)(out, row, self.rows_written == 0);
             self.rows_written += 1;
+            self.bytes_written = out.len();
             self.rows_left -= 1;
             let is_full = out.len() >= bytes_max;
             if self.rows_left == 0 || is_full && is_limited {
@@ -441,8 +482,11 @@ impl ScanMerge {
 
 /// True if a source reads the keys with this hash.
 fn covers(source: &ScanSource, hash: PlacementHash) -> bool {
-    let slices = source.slices.as_deref().unwrap_or(&Slices::ALL);
-    hash.shard(source.shards) == source.shard && slices.contains(hash.slice())
+    hash.shard(source.shards) == source.shard && slices_of(source).contains(hash.slice())
+}
+
+fn slices_of(source: &ScanSource) -> &Slices {
+    source.slices.as_deref().unwrap_or(&Slices::ALL)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ pub(super) mod group;
 
 use std::time::Duration;
 
+use super::fast_commit::PendingRecord;
 use super::intents::{Intents, Sizes};
 use super::record_pool::RecordSlot;
 use super::registers::Registers;
@@ -26,6 +27,7 @@ use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
 use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
+use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 use crate::rt::memory_pool::Grant;
 
@@ -48,8 +50,8 @@ pub(super) struct Attempt<'a> {
     read_memory: Vec<Grant>,
     /// The items at whose keys a step has failed. A group goes on without the members that have them.
     failed_items: Vec<usize>,
-    /// How long the commit of a group has taken.
-    pub commit_time: Option<Duration>,
+    /// How long a Paxos round takes, as the commit has shown. A fast commit is half of one.
+    pub round_time: Option<Duration>,
 }
 
 /// Why an attempt has not succeeded.
@@ -111,18 +113,19 @@ impl<'a> Attempt<'a> {
         locks: Vec<usize>,
     ) -> Attempt<'a> {
         debug_assert!(locks.is_sorted_by(|a, b| a < b), "each item is locked at most once, and the indexes ascend");
+        let began = registers.rt.now();
         Attempt {
-            id: record.next_id(started_ms),
+            id: record.next_id(started_ms, began),
             record,
             registers,
             transaction,
-            began: registers.rt.now(),
+            began,
             locks,
             to_unlock: Vec::new(),
             may_reuse_record: true,
             read_memory: Vec::new(),
             failed_items: Vec::new(),
-            commit_time: None,
+            round_time: None,
         }
     }
 
@@ -314,13 +317,50 @@ impl<'a> Attempt<'a> {
     async fn decide(&mut self, record: OwnedEntry) -> Result<(), Stop> {
         debug_assert!(self.to_unlock.len() == self.locks.len() && self.may_reuse_record, "all locks are confirmed");
         let registers = self.registers;
-        let id = self.id;
         if registers.is_held() {
             return Err(Stop::Retry(Failure::Busy));
         }
+        let mut may_have_committed = false;
+        if let Some(pending) = self.record_for_fast_commit() {
+            let began = registers.rt.now();
+            let mut result = registers.commit_fast(pending, &record).verdict().await.map(|verdict| verdict.version);
+            if bugs::is_active(Bug::FastCommitIgnoresPromises)
+                && let Err(Failure::Preempted(by)) = result
+            {
+                result = Ok(by);
+            }
+            match result {
+                Ok(version) => {
+                    self.record.newest = version;
+                    self.round_time = Some(2 * registers.rt.now().since(began));
+                    self.keep_intents();
+                    return Ok(());
+                }
+                Err(why) => may_have_committed = why.may_have_applied() || matches!(why, Failure::Preempted(_)),
+            }
+            registers.counters.count(Metric::FastCommitsPrepared);
+        }
+        self.commit_by_round(record, may_have_committed).await
+    }
+
+    /// Returns the pending record if its commit may skip the prepare phase. The write of that record stands in for the
+    /// phase, so it must be no older than one can be: a replica that loses its disk forgets its promises.
+    fn record_for_fast_commit(&self) -> Option<PendingRecord> {
+        let version = self.record.newest;
+        let is_recent = self.registers.rt.now().since(self.began) < self.registers.timeout;
+        // That bug shows only in a commit whose ballot is above its version.
+        let is_usable = is_recent && version.reserved_for_commit().is_some() && !bugs::is_active(Bug::RecordReadAtTime);
+        is_usable.then_some(PendingRecord { id: self.id, version, epoch: self.record.epoch })
+    }
+
+    /// Commits by compare-and-set. If that fails although some commit may have been stored, an abort settles the record.
+    async fn commit_by_round(&mut self, record: OwnedEntry, may_have_committed: bool) -> Result<(), Stop> {
+        let registers = self.registers;
+        let id = self.id;
+        let began = registers.rt.now();
         let mut if_aborted = CONFLICT;
         let row = match registers.commit(id, record).await {
-            Err(failure) if !failure.may_have_applied() => return Err(failure.into()),
+            Err(failure) if !failure.may_have_applied() && !may_have_committed => return Err(failure.into()),
             Err(failure) => {
                 if let Failure::Unanswered(_) = failure {
                     if_aborted = failure.into();
@@ -336,9 +376,18 @@ impl<'a> Attempt<'a> {
         if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
             return Err(if_aborted);
         }
+        self.keep_intents();
+        if state != Ok(Some(RecordState::Committed)) {
+            return Err(Stop::Unknown);
+        }
+        self.round_time = Some(registers.rt.now().since(began));
+        Ok(())
+    }
+
+    /// Keeps the cleanup from undoing an attempt that has committed, or may have.
+    fn keep_intents(&mut self) {
         self.to_unlock.clear();
         self.may_reuse_record = false;
-        if state == Ok(Some(RecordState::Committed)) { Ok(()) } else { Err(Stop::Unknown) }
     }
 
     /// Stores the new values. The result for a key that a plain write has overwritten gets the ballot of its lock,

@@ -12,8 +12,7 @@ use crate::base::time::Instant;
 
 /// The number of groups from which the wait is estimated.
 const RECENT_GROUPS: usize = 8;
-/// A small group holds its key for about this many times as long as its commit takes. That is one Paxos round,
-/// of two round trips.
+/// A small group holds its key for about this many Paxos rounds, each of two round trips.
 const ROUNDS_PER_GROUP: u32 = 4;
 
 /// The times of one group that has committed.
@@ -21,7 +20,8 @@ const ROUNDS_PER_GROUP: u32 = 4;
 pub(super) struct GroupTime {
     /// Includes the wait for the groups of other members.
     pub attempt: Duration,
-    pub commit: Duration,
+    /// The time of a Paxos round on one key.
+    pub round: Duration,
 }
 
 /// The times of the last groups of one queue.
@@ -36,7 +36,7 @@ impl GroupTimes {
 
     /// Returns the group wait, or `None` if no group has committed. `round_trips` are those to the other members.
     pub(super) fn group_wait(&self, round_trips: impl Iterator<Item = Duration>) -> Option<Duration> {
-        let mut small_group = ROUNDS_PER_GROUP * self.0.iter().map(|time| time.commit).min()?;
+        let mut small_group = ROUNDS_PER_GROUP * self.0.iter().map(|time| time.round).min()?;
         let attempt = self.0.iter().map(|time| time.attempt).sum::<Duration>() / self.0.len() as u32;
         let mut members = 1;
         for round_trip in round_trips {
@@ -106,7 +106,7 @@ mod tests {
         ] {
             let mut times = GroupTimes::default();
             for commit_ms in [70, 20, 50] {
-                times.add(GroupTime { attempt: ms(attempt_ms), commit: ms(commit_ms) });
+                times.add(GroupTime { attempt: ms(attempt_ms), round: ms(commit_ms) });
             }
             let wait = times.group_wait(round_trips_ms.into_iter().map(ms));
             assert_eq!(wait, Some(ms(expected_ms)), "{attempt_ms}, {round_trips_ms:?}");
@@ -117,9 +117,9 @@ mod tests {
     fn only_recent_groups_count() {
         let mut times = GroupTimes::default();
         assert_eq!(times.group_wait(std::iter::empty()), None);
-        times.add(GroupTime { attempt: ms(4), commit: ms(1) });
+        times.add(GroupTime { attempt: ms(4), round: ms(1) });
         for _ in 0..RECENT_GROUPS {
-            times.add(GroupTime { attempt: ms(400), commit: ms(100) });
+            times.add(GroupTime { attempt: ms(400), round: ms(100) });
         }
         assert_eq!(times.group_wait(std::iter::empty()), Some(ms(700)));
     }

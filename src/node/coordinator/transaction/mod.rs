@@ -6,12 +6,13 @@
 //! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
 //! - `registers` gives access to keys and records, and `intents` to many locked keys.
-//! - `record_pool` has the record keys that this core reuses.
+//! - `record_pool` has the record keys that this core reuses, and `fast_commit` writes the records.
 //!
 //! Unlike other requests, a transaction is a task. It takes several Paxos rounds, beside which a task costs little, and
 //! its code can thus follow the protocol step by step.
 
 mod attempts;
+mod fast_commit;
 mod group_wait;
 mod intents;
 mod popular;

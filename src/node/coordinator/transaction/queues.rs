@@ -244,10 +244,10 @@ async fn serve(registers: &Registers, id: &QueueId) {
 async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction, mut members: Vec<Member>) {
     let rt = &registers.rt;
     let began = rt.now();
-    let (fates, commit, record) = attempt(registers, id, &mut merged, &mut members).await;
+    let (fates, round, record) = attempt(registers, id, &mut merged, &mut members).await;
     let failure = shared_failure(&fates);
     let queue = id.clone();
-    let time = commit.map(|commit| GroupTime { attempt: rt.now().since(began), commit });
+    let time = round.map(|round| GroupTime { attempt: rt.now().since(began), round });
     let end = move |coordinator: &mut Coordinator, core: &mut Core| {
         if let Some(time) = time {
             coordinator.queue(&queue).times.add(time);
@@ -264,7 +264,7 @@ async fn run_group(registers: &Registers, id: &QueueId, mut merged: Transaction,
     }
 }
 
-/// Returns the fates of the members, the time that a commit has taken, and the record key if it may be reused.
+/// Returns the fates of the members, the time of a Paxos round, and the record key if it may be reused.
 async fn attempt(
     registers: &Registers,
     id: &QueueId,
@@ -279,13 +279,13 @@ async fn attempt(
         members.extend(registers.call(move |coordinator, _| coordinator.queue(&queue).waiting.split_off(0)).await);
     }
     let fates = attempt.decide_group(validated, &items_of(members)).await;
-    let commit_time = attempt.commit_time;
+    let round_time = attempt.round_time;
     // A client's next write must not race with the removal of the intents, which could undo it.
     let record = attempt.clean_up().await;
     for member in members {
         member.transaction.adopt_doubts(merged);
     }
-    (fates, commit_time, record)
+    (fates, round_time, record)
 }
 
 fn items_of(members: &[Member]) -> Vec<&[Item]> {

@@ -2,12 +2,17 @@
 //!
 //! Writing the next record under a key releases the previous one. A key is therefore reused only if its transaction has
 //! left nothing to do. Otherwise it is dropped, and the finisher deletes its record.
+//!
+//! So is a key that has been unused for `NETWORK_TIMEOUT`. A finisher may have written it meanwhile. Only a promise would
+//! tell its owner, and a replica that has lost its disk has the row without the promise.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::base::condition::record::record_key;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::row_meta::TransactionId;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
 use crate::node::core::Core;
@@ -27,7 +32,10 @@ pub(super) struct RecordSlot {
     /// The highest version that the user of the key has seen there.
     pub newest: Version,
     replicas: ReplicaSet,
-    epoch: u64,
+    /// The epoch in which the key was chosen.
+    pub epoch: u64,
+    /// When its last attempt began, or when it was chosen.
+    used_at: Instant,
 }
 
 #[derive(Default)]
@@ -38,8 +46,14 @@ pub(super) struct RecordPool {
 }
 
 impl RecordSlot {
-    /// Returns an id that no attempt has had.
-    pub(super) fn next_id(&mut self, started_ms: u64) -> TransactionId {
+    /// True if the key may be used for another attempt now.
+    pub(super) fn is_fresh(&self, now: Instant, timeout: Duration) -> bool {
+        now.since(self.used_at) < timeout
+    }
+
+    /// Returns the id for an attempt that begins now. No other has had it.
+    pub(super) fn next_id(&mut self, started_ms: u64, now: Instant) -> TransactionId {
+        self.used_at = now;
         self.attempts += 1;
         TransactionId { started_ms, record: self.number, attempt: self.attempts }
     }
@@ -54,10 +68,14 @@ impl RecordPool {
             self.free.clear();
         }
         let replicas = group.map(|group| core.replicas().signature(group));
-        self.free.get_mut(&replicas).and_then(Vec::pop).unwrap_or_else(|| {
-            let number = choose_number(core, replicas, prefers_local);
-            RecordSlot { number, attempts: 0, newest: Version::ZERO, replicas, epoch }
-        })
+        let now = core.now();
+        while let Some(slot) = self.free.get_mut(&replicas).and_then(Vec::pop) {
+            if slot.is_fresh(now, core.replicas().timeout()) {
+                return slot;
+            }
+        }
+        let number = choose_number(core, replicas, prefers_local);
+        RecordSlot { number, attempts: 0, newest: Version::ZERO, replicas, epoch, used_at: now }
     }
 
     pub(super) fn put_back(&mut self, slot: Option<RecordSlot>) {

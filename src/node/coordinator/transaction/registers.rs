@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
-use crate::base::condition::record::{Record, record_key};
+use crate::base::condition::record::record_key;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
-use crate::base::record::{OwnedEntry, Row};
+use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -130,21 +130,6 @@ impl Registers {
         self.start(true, move |coordinator, core, reply_to| {
             let hash = core.shards.partitioner().hash(&key);
             coordinator.read_majority(core, reply_to, &key, hash, Purpose::Plain);
-        })
-    }
-
-    /// Writes a pending record to a majority, with a version above `newest`. A full disk accepts it only if the
-    /// transaction `only_deletes`.
-    pub(super) fn begin(&self, record: &Record<'_>, newest: Version, only_deletes: bool) -> Operation<'_> {
-        let id = record.id;
-        let key = record_key(id.record);
-        let row = if only_deletes { record.to_row_for_full_disk() } else { record.to_row() };
-        self.start(false, move |coordinator, core, reply_to| {
-            let is_reachable = coordinator.cas.records.check(core, id, false);
-            let row = Row { key: &key, entry: row.as_entry() };
-            if let Err(failure) = is_reachable.and_then(|()| coordinator.write_own_key(core, row, newest, reply_to)) {
-                coordinator.reply(core, reply_to, Reply::Written(Err(failure)));
-            }
         })
     }
 
@@ -264,7 +249,7 @@ impl Registers {
         })
     }
 
-    fn start(
+    pub(super) fn start(
         &self,
         is_read: bool,
         start: impl FnOnce(&mut Coordinator, &mut Core, ReplyTo) + 'static,

@@ -193,6 +193,7 @@ impl Peers {
         self.events.push_back(LinkEvent::Handshake(Handshake {
             link_id,
             token,
+            protocol_version: answer.hello.protocol_version,
             node_uuid: answer.hello.node,
             epoch: answer.hello.epoch,
             core: answer.hello.core,
@@ -248,6 +249,7 @@ impl Peers {
         let now = self.rt.now();
         let peer = &mut self.peers[link_id.node.index()];
         peer.shards = shards;
+        peer.protocol_version = handshake.protocol_version;
         peer.mismatch = false;
         peer.has_other_member_list = false;
         peer.rejects_our_identity = false;

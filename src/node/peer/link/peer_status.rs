@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::describe_too_old;
+use crate::wire::hello::{PROTOCOL_VERSION_FAST_WRITES, describe_too_old};
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -31,6 +31,17 @@ impl Peers {
     /// True if nothing has been received from a peer for a moment, perhaps only because it was not asked.
     pub(crate) fn is_quiet(&self, now: Instant, node: NodeId) -> bool {
         node != self.config.me && self.detector.silence(now, node) >= self.latencies.quiet_after(node)
+    }
+
+    /// Notes that a peer is sent a request which it answers at once, like a ping.
+    pub(crate) fn expect_prompt_response(&mut self, now: Instant, node: NodeId) {
+        self.detector.on_ping(now, node);
+    }
+
+    /// True if a peer knows `AcceptIfNewest`, and one for this key would go straight to the core that can judge it.
+    pub(crate) fn takes_fast_write(&self, node: NodeId, hash: PlacementHash) -> bool {
+        let peer = &self.peers[node.index()];
+        peer.protocol_version >= PROTOCOL_VERSION_FAST_WRITES && peer.reaches_owner_of(hash)
     }
 
     /// True if a peer has sent nothing for a moment although it was pinged.

@@ -16,7 +16,7 @@
 //! matters for those decisions as a [`LinkEvent`], which `Membership` handles.
 //!
 //! Every request gets exactly one entry in `Peers::responses`: the peer's response, or `Lost` if the link closes first.
-//! No request is ever sent twice.
+//! A fast write may get `Confirmed` in addition. No request is ever sent twice.
 //!
 //! A link carries at most `PEER_REQUESTS_MAX` requests at a time, and all links to one member together may use only a
 //! part of the memory budget for requests. Beyond these limits, `send` returns `Busy` at once. Responses are
@@ -53,6 +53,7 @@ use crate::rt::reload::Latest;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
 use crate::wire::protocol::moving::MoveRequest;
+use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::secrets::Secrets;
 
@@ -592,12 +593,19 @@ impl Peers {
             }
             return;
         };
+        if let (Message::Paxos(PaxosMessage::Confirmed), RequestTag::Coordinator(CoordinatorTag::Write(_))) =
+            (&message, request.tag)
+        {
+            self.latencies.on_response(now, node, Measured::Query, now.since(request.sent));
+            self.detector.on(now, node, failure_detector::Event::Heard);
+            return self.responses.push(ReceivedResponse { tag: request.tag, node, response: PeerResponse::Confirmed });
+        }
         self.requests.discard(id);
         link.requests -= usize::from(!matches!(request.tag, RequestTag::Watch(_)));
         peer.in_flight_bytes -= request.bytes;
         // A refusal comes at once, and would make an overloaded peer look fast.
         if let Some(kind) = request.measures
-            && !matches!(message, Message::Refused { .. })
+            && !matches!(message, Message::Refused { .. } | Message::Paxos(PaxosMessage::Declined { .. }))
         {
             self.latencies.on_response(now, node, kind, now.since(request.sent));
         }
@@ -635,7 +643,7 @@ impl Peers {
     }
 
     /// Closes a connection, and completes its outstanding requests with `Lost`. If the peer has closed the link
-    /// gracefully, a compare-and-set request completes as refused instead, because the peer has not executed it.
+    /// gracefully, a write completes as refused instead, because the peer has not executed it.
     pub(super) fn close_connection(&mut self, net: &mut Net, node: NodeId, token: Token) {
         self.by_token.remove(&token);
         net.close(token);
@@ -651,7 +659,9 @@ impl Peers {
                     tag: request.tag,
                     node,
                     response: match request.tag {
-                        RequestTag::Coordinator(CoordinatorTag::Cas(_)) if received_goaway => {
+                        RequestTag::Coordinator(CoordinatorTag::Cas(_) | CoordinatorTag::Write(_))
+                            if received_goaway =>
+                        {
                             PeerResponse::Refused(RefusalReason::Closed)
                         }
                         _ => PeerResponse::Lost,

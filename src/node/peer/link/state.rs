@@ -47,6 +47,8 @@ pub(in crate::node::peer) struct Peer {
     pub address: usize,
     /// The peer's number of shards, or 0 before the first handshake.
     pub shards: u16,
+    /// The peer's protocol version, or 0 before the first handshake.
+    pub protocol_version: u16,
     /// True if the peer's last handshake response had a protocol version that this release no longer accepts.
     pub is_too_old: bool,
     /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
@@ -127,6 +129,7 @@ pub(in crate::node::peer) enum LinkEvent {
 pub(in crate::node::peer) struct Handshake {
     pub link_id: LinkId,
     pub token: Token,
+    pub protocol_version: u16,
     /// The identity of the peer's data directory.
     pub node_uuid: u128,
     /// The number of the peer's epoch.
@@ -172,6 +175,10 @@ pub(crate) enum PeerResponse {
         version: Version,
         is_incomplete: bool,
     },
+    /// The peer has found the row of a fast write to be the newest. Another response to the same request follows.
+    Confirmed,
+    /// The peer has not stored the row of a fast write. If it can tell, this is a version that the key does not exceed.
+    Declined(Option<Version>),
     /// The peer's status, or its busiest keys and clients, as JSON.
     NodeStatus(Box<[u8]>),
     /// Changes from the peer's change feed.
@@ -204,6 +211,7 @@ impl Peer {
             links: vec![Link::new(Some(connect_at))],
             address,
             shards: 0,
+            protocol_version: 0,
             is_too_old: false,
             last_error: String::new(),
             mismatch: false,
@@ -239,11 +247,20 @@ impl Peer {
         self.core_for_shard(hash.map(|hash| hash.shard(self.shards)))
     }
 
+    /// True if the link to the core that owns the key is open.
+    pub(super) fn reaches_owner_of(&self, hash: PlacementHash) -> bool {
+        self.shards > 0 && self.links[self.owner_of(hash.shard(self.shards))].is_open()
+    }
+
+    fn owner_of(&self, shard: u16) -> usize {
+        usize::from(shard) * self.links.len() / usize::from(self.shards)
+    }
+
     /// Like [`Peer::core_for`], for one of the peer's shards.
     #[inline]
     pub(super) fn core_for_shard(&mut self, shard: Option<u16>) -> Option<usize> {
         if let Some(shard) = shard.filter(|shard| *shard < self.shards) {
-            let core = usize::from(shard) * self.links.len() / usize::from(self.shards);
+            let core = self.owner_of(shard);
             let link = &mut self.links[core];
             if link.is_open() {
                 return Some(core);
@@ -313,6 +330,7 @@ impl PeerResponse {
                 PeerResponse::Bound { version, is_incomplete }
             }
             Message::Paxos(PaxosMessage::Preempted { by }) => PeerResponse::Preempted(by),
+            Message::Paxos(PaxosMessage::Declined { bound }) => PeerResponse::Declined(bound),
             Message::Paxos(PaxosMessage::CasResult(verdict)) => PeerResponse::Verdict(verdict),
             _ => PeerResponse::Lost,
         }

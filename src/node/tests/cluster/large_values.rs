@@ -82,6 +82,29 @@ fn scans_for_keys_or_a_count_read_no_blob_file_on_any_replica() {
 }
 
 #[test]
+fn a_majority_read_takes_a_large_value_from_one_replica() {
+    let cluster = start();
+    write_all(&cluster, 3);
+    // The first request for a core opens the link to it, and goes through another.
+    for n in 0..KEYS {
+        cluster.request(A, &get(&format!("/kv/k{n}?r=3")));
+    }
+    cluster.world.run_for(SETTLE_TIME);
+    let peer_disks = [B, C].map(|node| cluster.world.disk(ip_of(node)));
+    for disk in &peer_disks {
+        disk.rot_reads(".blob", 1);
+    }
+    for n in 0..KEYS {
+        for replicas in [2, 3] {
+            let found = cluster.request(A, &get(&format!("/kv/k{n}?r={replicas}")));
+            assert!(found == format!("200 {}", value(n)), "k{n}: {found:.40}");
+        }
+    }
+    assert_eq!(cluster.request(A, &get("/scan?r=3")), cluster.request(A, &get("/scan?r=1")));
+    assert!(peer_disks.iter().all(|disk| disk.rotten_reads() == 0));
+}
+
+#[test]
 #[ignore = "long run"]
 fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
     let cluster = start();

@@ -386,8 +386,8 @@ fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
     assert_eq!(values_sent(A, &put("k0", &value)), [1, 0, 0]);
     assert_eq!(values_sent(B, &put("k0", &value)), [0, 2, 0]);
     assert_eq!(values_sent(A, &get("/scan")), [0, 0, 0]);
-    assert_eq!(values_sent(B, &get("/scan")), [1, 0, 0], "replies count too");
-    assert_eq!(cluster.request(A, &put("k0", "v")), "200 OK");
+    assert_eq!(values_sent(B, &get("/scan")), [0, 0, 0]);
+    assert!(values_sent(A, &put_with("if=any", "k0", "v")).contains(&1), "the replies to a prepare count too");
     let before = cluster.metric(A, "cross_zone_bytes");
     let scene = Scene::of(cluster);
     let reads = scene.load(&[A], |_| read(0), Duration::from_millis(300), POLL_PAUSE_MIN);

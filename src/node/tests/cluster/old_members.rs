@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::base::checksummed;
-use crate::rt::sim::net::Rewrite;
+use crate::sim::cluster::version_rewrite;
 use crate::wire::hello::PROTOCOL_VERSION_MIN;
 
 const ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
@@ -14,8 +14,7 @@ fn version_field(version: u16) -> String {
 
 /// Restarts a node, whose handshakes have this protocol version from now on.
 fn boot_as(cluster: &TestCluster, node: u16, version: u16) {
-    let [from, to] = [PROTOCOL_VERSION, version].map(|version| version_field(version).into_bytes());
-    cluster.world.set_rewrite(ip_of(node), Rewrite { from, to });
+    cluster.world.set_rewrite(ip_of(node), version_rewrite(version));
     cluster.boot(node);
     cluster.world.run_for(SETTLE_TIME);
 }
@@ -93,4 +92,17 @@ fn stored_versions_refuse_nobody_and_are_raised() {
     cluster.world.run_for(SETTLE_TIME);
     assert_eq!(cluster.file(A, "MEMBERS"), current);
     cluster.started().expect(A, "POST /incr?key=k&w=3", "", "200 1");
+}
+
+#[test]
+fn a_member_of_the_previous_release_gets_no_fast_write() {
+    let cluster = with_majorities(0).started();
+    for (version, fast_writes) in [(PROTOCOL_VERSION_MIN, 0), (PROTOCOL_VERSION, 1), (PROTOCOL_VERSION_MIN, 1)] {
+        boot_as(&cluster, C, version);
+        // The read opens the links to the cores that own the key.
+        cluster.request(A, &get("/kv/k?r=3"));
+        cluster.world.run_for(SETTLE_TIME);
+        cluster.expect(A, "PUT /kv/k?w=3", "1", "200");
+        assert_eq!(cluster.metric(A, "fast_writes"), fast_writes);
+    }
 }

@@ -1,6 +1,7 @@
 //! Tests of the order of writes to one key, of conditional writes, and of expiry.
 
 use super::*;
+use crate::base::bugs::{self, Bug};
 use crate::base::test_size::seeds;
 
 #[test]
@@ -26,6 +27,25 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
         assert_eq!(cluster.request(A, &put("other", "1")), "200 OK");
         assert_eq!(cluster.request(A, &put_with("w=1", "other", "2")), "200 OK");
         assert_eq!(cluster.request(A, &get("/kv/other")), "200 2");
+    }
+}
+
+#[test]
+fn a_later_write_wins_over_a_future_version_that_only_its_coordinator_can_show() {
+    for (bug, expected) in [(None, "200 later"), (Some(Bug::OwnReplicaIgnored), "200 ahead")] {
+        let mut cluster = with_majorities(0);
+        cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
+        let cluster = cluster.started();
+        cluster.kill_until_clock_forgotten(B);
+        cluster.world.set_skew_ms(ip_of(C), 3_600_000);
+        assert_eq!(cluster.request(C, &put("k", "ahead")), "200 OK");
+        cluster.world.kill(ip_of(C));
+        cluster.boot(B);
+        cluster.world.run_for(SETTLE_TIME);
+        bugs::inject(bug);
+        let written = cluster.request(A, &put("k", "later"));
+        bugs::inject(None);
+        assert_eq!((&*written, &*cluster.request(B, &get("/kv/k"))), ("200 OK", expected));
     }
 }
 

@@ -58,7 +58,7 @@ impl TestCluster {
     }
 
     /// Starts two zones with three replicas each, in which `local_quorum` is the default.
-    fn two_of_three() -> TestCluster {
+    pub(super) fn two_of_three() -> TestCluster {
         TestCluster::in_zones(TWO_SITES, Some("east:3,west:3"), ConsistencyLevel::LocalQuorum)
     }
 

@@ -127,9 +127,7 @@ impl Attempt<'_> {
     /// Commits and applies the group's writes. Returns the keys that a plain write has overwritten meanwhile.
     async fn commit_group<'g>(&mut self, group: &'g Group<'_>, keys: &'g [Box<[u8]>]) -> Result<Vec<&'g [u8]>, Stop> {
         let record = group.record(self.id, self.locks.iter().map(|at| &*keys[*at]));
-        let began = self.registers.rt.now();
         self.decide(record.to_row()).await?;
-        self.commit_time = Some(self.registers.rt.now().since(began));
         if group.accepted() > 1 {
             self.registers.counters.add(Metric::MergedTransactions, group.accepted() as u64);
         }

@@ -25,6 +25,20 @@ fn distant_cluster(shards: u16, adjust: impl FnOnce(&mut TestCluster)) -> TestCl
     cluster
 }
 
+/// Makes each core connect to all cores of the other members.
+fn open_all_links(cluster: &TestCluster) {
+    for node in cluster.nodes() {
+        fill(cluster, node, "w=3", 200);
+    }
+    cluster.world.run_for(NOTICE_TIME);
+}
+
+/// Returns the mean round trips of these requests, which four clients at each member send without a pause.
+fn round_trips_under_load(scene: &Scene, request: Request) -> f64 {
+    let times = scene.load(&[A, B, C].repeat(4), request, 30 * ROUND_TRIP, Duration::from_millis(1)).concat();
+    times.iter().sum::<Duration>().div_duration_f64(times.len() as u32 * ROUND_TRIP)
+}
+
 /// Returns the mean round trips of a request through each member. Its responses must have this status.
 fn round_trips(cluster: &TestCluster, request: &str, status: &str) -> f64 {
     let mut total = Duration::ZERO;
@@ -41,20 +55,71 @@ fn round_trips(cluster: &TestCluster, request: &str, status: &str) -> f64 {
 #[test]
 fn requests_take_the_documented_round_trips() {
     let cluster = distant_cluster(SHARDS, |_| {});
+    open_all_links(&cluster);
     let reads = json!({"items": [{"key": "a"}, {"key": "b"}]});
     let writes = json!({"items": [{"key": "a", "value": "1"}, {"key": "b", "value": "1"}]});
     for (request, expected) in [
-        (put("a", "1"), 2.0),
+        (put("a", "1"), 1.0),
+        ("DELETE /kv/c HTTP/1.1\r\nHost: a\r\n\r\n".to_owned(), 1.0),
         (get("/get?key=a"), 1.0),
         (put_with("if=present", "a", "2"), 2.7),
         (post("/incr?key=a", ""), 2.7),
         (post("/expire?key=a&ttl=1h", ""), 2.7),
-        (post("/txn", &writes.to_string()), 10.0),
+        (post("/txn", &writes.to_string()), 9.0),
         (post("/txn", &reads.to_string()), 2.0),
     ] {
-        let counted = round_trips(&cluster, &request, "200 ");
+        let counted = round_trips(&cluster, &request, "20");
         assert!((0.9 * expected..1.04 * expected).contains(&counted), "{request}: {counted}");
     }
+}
+
+#[test]
+fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
+    let scene = Scene::of(distant_cluster(SHARDS, |_| {}));
+    open_all_links(&scene.cluster);
+    for (node, skew_ms) in [(A, 25), (C, -25)] {
+        scene.cluster.world.set_skew_ms(ip_of(node), skew_ms);
+    }
+    let to_other_keys = round_trips_under_load(&scene, write);
+    let to_one_key = round_trips_under_load(&scene, |_| put("popular", "v"));
+    assert!(to_other_keys < 1.05 && to_one_key < 1.2, "{to_other_keys} and {to_one_key}");
+}
+
+#[test]
+fn a_write_waits_for_one_sync_and_a_transaction_for_six() {
+    let cluster = with_majorities(1);
+    cluster.world.end_stalls();
+    let cluster = cluster.started();
+    open_all_links(&cluster);
+    let transaction = post("/txn", &json!({"items": [{"key": "a", "value": "1"}, {"key": "b"}]}).to_string());
+    // The first rows of these kinds make each shard record a new format.
+    for _ in 0..5 {
+        round_trips(&cluster, &transaction, "200 ");
+    }
+    for node in cluster.nodes() {
+        cluster.world.disk(ip_of(node)).slow_down(ROUND_TRIP);
+    }
+    for (request, expected) in [(put("c", "1"), 1.0), (transaction, 6.0)] {
+        let syncs = round_trips(&cluster, &request, "200 ");
+        assert!((expected..expected + 0.4).contains(&syncs), "{request}: {syncs}");
+    }
+}
+
+#[test]
+fn a_write_to_the_majority_of_a_zone_takes_one_round_trip_within_it() {
+    let sites = TestCluster::two_of_three();
+    sites.world.end_stalls();
+    for from in sites.nodes() {
+        for to in sites.nodes() {
+            let factor = if from / 3 == to / 3 { 1 } else { 3 };
+            sites.world.delay_link(ip_of(from), ip_of(to), factor * ROUND_TRIP / 2);
+        }
+    }
+    open_all_links(&sites);
+    let counted = round_trips(&sites, &put("a", "1"), "200 ");
+    assert!((1.0..1.05).contains(&counted), "{counted}");
+    sites.world.run_for(NOTICE_TIME);
+    assert_eq!(sites.request(4, &get("/kv/a")), "200 1");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! `epoch_fence`.
 
 use super::*;
-use crate::base::bugs::Bug;
+use crate::base::bugs::{self, Bug};
 use crate::base::version::{ORIGIN_CORE_BITS, Version};
 use crate::node::tests::client::with_client;
 use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
@@ -71,4 +71,30 @@ fn gives_each_member_its_own_versions(seed: u64) -> bool {
         (Version::parse(version.as_bytes()).unwrap().origin >> ORIGIN_CORE_BITS) as u8
     });
     c != a && c != b
+}
+
+/// A commit that ignored the change would be wrong only if an abort and the whole move of its record came between two
+/// of its steps. The test therefore looks at the path that it takes.
+#[test]
+fn a_commit_prepares_if_the_members_have_changed_since_its_pending_record() {
+    for (bug, expected) in [(None, 1), (Some(Bug::FastCommitInLaterEpoch), 0)] {
+        let mut cluster = three_members(0);
+        cluster.world.end_stalls();
+        fill(&cluster, A, "w=3", KEYS);
+        cluster.slow_down_streaming(C, 1);
+        for node in [A, B, C] {
+            cluster.world.disk(ip_of(node)).slow_down(Duration::from_millis(10));
+        }
+        bugs::inject(bug);
+        let items: Vec<String> = (0..3).map(|n| format!(r#"{{"key":"t{n}","by":1}}"#)).collect();
+        let transaction = post("/txn", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
+        let mut client = cluster.start_request(A, &transaction.repeat(40));
+        cluster.request_change(B, r#"{"add":["d:1"]}"#);
+        for _ in 0..40 {
+            let response = cluster.world.run(&cluster.client, client.read_response(Method::Post));
+            assert!(response.starts_with("200 "), "{response}");
+        }
+        bugs::inject(None);
+        assert_eq!(cluster.metric(A, "fast_commits_with_prepare").min(1), expected, "{bug:?}");
+    }
 }
