@@ -269,7 +269,6 @@ fn systemd_is_notified_of_readiness_and_shutdown() {
     assert_eq!(receive(), "STOPPING=1");
 }
 
-/// docs/operating.md, "Backing up".
 #[test]
 fn a_copy_of_a_stopped_nodes_directory_is_a_backup() {
     let dir = scratch();

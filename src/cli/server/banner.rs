@@ -125,7 +125,6 @@ mod tests {
     use crate::base::consistency::ConsistencyLevel;
     use crate::cluster::ring::zone_replicas::ZoneReplicas;
 
-    /// The expected text is the banner in docs/operating.md, with the N of a single node.
     #[test]
     fn the_banner_keeps_the_lines_and_order_of_the_original() {
         let settings = Settings { replication_factor: 1, ..Settings::defaults() };

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::tunables::Tunables;
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
@@ -33,7 +33,7 @@ pub(crate) struct Promises {
     open: BTreeMap<Box<[u8]>, OpenPromise>,
     /// The highest ballot promised for each key hash, for promises that have been fulfilled. There are two generations:
     /// since the last sweep, and before it.
-    fulfilled: [BTreeMap<u64, Version>; 2],
+    fulfilled: [Map<u64, Version>; 2],
     /// An upper bound on the ballots of all forgotten promises.
     floor: Version,
     /// An upper bound on the ballots of all promises.
