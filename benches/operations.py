@@ -10,7 +10,6 @@ that is added, run on another core. The CPU times show what limits each step. It
 import argparse
 import contextlib
 import json
-import resource
 import shutil
 import subprocess
 import sys
@@ -26,6 +25,7 @@ from processes import (
     CLIENT_CORE,
     SERVER_CORE,
     Failed,
+    children_cpu_seconds,
     cpu_seconds,
     free_ports,
     peak_memory_mib,
@@ -56,14 +56,9 @@ def run(program: str, *words: str) -> None:
         raise Failed(f"{words[0]} exited with {ended.returncode}: {ended.stderr[-300:].decode(errors='replace')}")
 
 
-def commands_cpu_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
-
-
 def measure(name: str, servers: list[Server], work: Callable[[], object]) -> None:
     def cpu_times() -> list[float]:
-        return [commands_cpu_seconds(), *(cpu_seconds([server.process]) for server in servers)]
+        return [children_cpu_seconds(), *(cpu_seconds([server.process]) for server in servers)]
 
     for server in servers:
         wait_until_idle([server.process], QUIET_S)

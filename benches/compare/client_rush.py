@@ -9,7 +9,6 @@ benches/README.md describes the method. It needs root and Debian's libfuse3-dev,
 import argparse
 import dataclasses
 import json
-import os
 import sys
 import time
 from pathlib import Path
@@ -18,11 +17,10 @@ sys.path.append(str(Path(__file__).parent.parent))
 
 from cloud_volume.volume import COMMON, UNLIMITED, can_mount, mounted
 from overload import ROWS, VOLUME_MIB, allow_many_connections, nodes
-from processes import CLIENT_CORE, Failed, output_of, require
+from processes import CLIENT_CORE, ROOT, Failed, find_installed_tools, output_of, require
 from results import exit_code, markdown_table, rounded, say
 from settings import program
 
-ROOT = Path(__file__).resolve().parents[2]
 LOADS = ROOT / "benches/rush"
 BUILDS = ROOT / "target/rush"
 LANGUAGES = ["python", "node", "rust", "go"]
@@ -75,7 +73,7 @@ def main() -> bool:
     flags = parser.parse_args()
     if not can_mount():
         raise Failed("the modelled volume needs root and libfuse3-dev")
-    os.environ["PATH"] = f"{ROOT}/target/conda/go/bin:{os.environ['PATH']}"
+    find_installed_tools()
     commands = [command_of(language) for language in flags.only]
     allow_many_connections()
     with mounted(VOLUME_MIB) as volume, nodes(flags.program, ROWS["get"], volume.path) as [url]:

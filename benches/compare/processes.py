@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import os
+import resource
 import shutil
 import socket
 import subprocess
@@ -10,6 +11,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[2]
 SERVER_CORE = ["taskset", "-c", "0"]
 CLIENT_CORE = ["taskset", "-c", "1"]
 BOTH_CORES = ["taskset", "-c", "0,1"]
@@ -30,6 +32,11 @@ class Skipped(Exception):
 def require(program: str) -> None:
     if not shutil.which(program):
         raise Skipped(f"{program} is not installed")
+
+
+def find_installed_tools() -> None:
+    """Adds Go, etcd and Valkey to PATH, from where .ci/install puts them."""
+    os.environ["PATH"] = f"{ROOT}/target/conda/go/bin:{os.environ['PATH']}:{ROOT}/target/conda/sources/bin"
 
 
 def free_ports(count: int) -> list[int]:
@@ -85,13 +92,15 @@ def exchange(connection: http.client.HTTPConnection, method: str, path: str, bod
     return content
 
 
-def cpu_ticks(process: Process) -> int:
-    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(") ")[2].split()
-    return int(fields[11]) + int(fields[12])
-
-
 def cpu_seconds(processes: Sequence[Process]) -> float:
-    return sum(map(cpu_ticks, processes)) / os.sysconf("SC_CLK_TCK")
+    # This is the clock that clock_getcpuclockid returns. The times in /proc have steps of 10 ms.
+    return sum(time.clock_gettime(~process.pid << 3 | 2) for process in processes)
+
+
+def children_cpu_seconds() -> float:
+    """Returns the CPU time of the programs that have run to their end."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def bytes_written(process: Process) -> int:
@@ -112,11 +121,11 @@ def wait_until_idle(processes: Sequence[Process], quiet_s: float = 0.2) -> None:
     """Waits for a period of `quiet_s` in which the processes write nothing and use almost no CPU."""
     deadline = time.monotonic() + IDLE_TIMEOUT_S
     while time.monotonic() < deadline:
-        ticks, written = sum(map(cpu_ticks, processes)), sum(map(bytes_written, processes))
+        used_s, written = cpu_seconds(processes), sum(map(bytes_written, processes))
         time.sleep(quiet_s)
         if any(process.poll() is not None for process in processes):
             raise Failed("the server has exited")
-        is_busy = sum(map(cpu_ticks, processes)) - ticks > max(1, 5 * quiet_s)
+        is_busy = cpu_seconds(processes) - used_s > 0.01 + 0.05 * quiet_s
         if not is_busy and sum(map(bytes_written, processes)) == written:
             return
     raise Failed(f"the server is still busy after {IDLE_TIMEOUT_S} s")
