@@ -4,6 +4,7 @@ import re
 import textwrap
 from dataclasses import dataclass
 
+import beside_etcd
 import chart
 import deep
 import ycsb
@@ -24,14 +25,15 @@ from results import markdown_table, rounded
 PAGE = "docs/performance.md"
 CAPTION_COLUMNS = 125
 NOT_MEASURED = "No more than two CPUs and no real cloud volume have been measured."
-PLACES = {LOCAL_DISK: " on the local disk", CLOUD_VOLUME: " on the volume", RATES: ""}
+PLACES = {LOCAL_DISK: " on the local disk", CLOUD_VOLUME: " on the volume", RATES: "", beside_etcd.TITLE: ""}
+COMPARED = [*SERVERS.values(), beside_etcd.ETCD]
 # The beginning of a paragraph on the provenance of figures, up to the version of kvstore.
 ORIGIN = re.compile(r".*[Mm]easured on .*, with kvstore (?:[\d.]*\d|of unknown version)")
 
 
 @dataclass(frozen=True)
 class Line:
-    """A line of a table in which higher figures are better."""
+    """A line of a table that the chart shows."""
 
     table: str
     label: str
@@ -39,9 +41,11 @@ class Line:
     title: str
     # What the README calls this work, if kvstore loses at it.
     work: str
+    is_time: bool = False
 
     def read(self, page: str) -> dict[str, float]:
-        return figures_of(page, self.table, self.label)
+        figures = figures_of(page, self.table, self.label)
+        return {name: value for name, value in figures.items() if name in COMPARED}
 
 
 def ycsb_lines(row: str) -> tuple[Line, Line]:
@@ -55,17 +59,29 @@ def ycsb_lines(row: str) -> tuple[Line, Line]:
     )
 
 
+def cluster_line(name: str, work: str) -> Line:
+    row = beside_etcd.ROWS[name]
+    title = row.title if row.is_distant else f"Cluster: {row.title}"
+    return Line(beside_etcd.TITLE, row.title, title, work, is_time=row.clients == 1)
+
+
+CLUSTER_READS, CLUSTER_WRITES = cluster_line("get", "reads"), cluster_line("put", "writes")
+CLUSTER = [
+    CLUSTER_READS,
+    CLUSTER_WRITES,
+    cluster_line("scan", "scans"),
+    cluster_line("txn", "concurrent transactions"),
+    cluster_line("cas", "conditional writes of one key"),
+    cluster_line("fartxn", "one client's transactions"),
+]
 YCSB = [ycsb_lines(row) for row in sorted(ycsb.WORKLOADS)]
-READS = Line(RATES, REQUESTS["get64"], "Reads from memory per second", "reads from memory")
-WRITES = Line(RATES, REQUESTS["put64"], "Durable writes per second", "durable writes")
+READS = Line(RATES, REQUESTS["get64"], "One node: reads from memory a second", "reads from memory")
+WRITES = Line(RATES, REQUESTS["put64"], "One node: durable writes a second", "durable writes")
 PANELS = [
-    *(line for pair in YCSB for line in pair),
+    *CLUSTER,
     READS,
     WRITES,
-    Line(RATES, REQUESTS["get3"], "Three nodes: quorum reads per second", "quorum reads"),
-    Line(RATES, REQUESTS["put3"], "Three nodes: quorum writes per second", "quorum writes"),
-    Line(RATES, REQUESTS["txn3"], "Three nodes: transactions per second, 64 clients", "concurrent transactions"),
-    Line(RATES, REQUESTS["txn3one"], "Three nodes: transactions per second, 1 client", "one client's transactions"),
+    *(line for pair in YCSB for line in pair),
     Line(LOCAL_DISK, ycsb.LOAD_RATE, "Local disk: MB loaded and compacted per second", "loading"),
     Line(CLOUD_VOLUME, ACTIVE_READS, "Cloud volume: reads of hot keys per second", "reads of hot keys"),
 ]
@@ -86,7 +102,7 @@ def origins(page: str) -> list[str]:
     """Returns the machine and the version of kvstore for each run that the page names."""
     paragraphs = (" ".join(text.split()) for text in re.split(r"\n\n|-->", page))
     found = (ORIGIN.match(text) for text in paragraphs)
-    return [f"{match[0]}." for match in found if match]
+    return list(dict.fromkeys(f"{match[0]}." for match in found if match))
 
 
 def listed(words: list[str]) -> str:
@@ -122,19 +138,38 @@ def losses(page: str) -> str:
     for line in PANELS:
         figures = line.read(page)
         for server, value in figures.items():
-            if server != SERVERS["bare"] and value > figures.get("kvstore", value):
+            ours = figures.get("kvstore", value)
+            if server != SERVERS["bare"] and (value < ours if line.is_time else value > ours):
                 works.setdefault((server, PLACES[line.table]), []).append(line.work)
     faster = [f"{server} is faster at {listed(names)}{place}" for (server, place), names in works.items()]
     link = f"({PAGE}#where-kvstore-loses)"
     return f"{'; '.join(faster)}. There are [more losses]{link}." if faster else f"kvstore also has [losses]{link}."
 
 
+def reads_and_writes(page: str, reads: Line, writes: Line, server: str) -> tuple[str, str]:
+    figures = [line.read(page).get(server) for line in (reads, writes)]
+    if None in figures:
+        raise Failed(f"nothing was published, because the table '{reads.table}' has no GETs or PUTs of {server}")
+    return rounded(figures[0]), rounded(figures[1])
+
+
+def default_cluster(page: str) -> str:
+    reads, writes = reads_and_writes(page, CLUSTER_READS, CLUSTER_WRITES, "kvstore")
+    etcd_reads, etcd_writes = reads_and_writes(page, CLUSTER_READS, CLUSTER_WRITES, beside_etcd.ETCD)
+    return (
+        f"**Three members that share one CPU serve {reads} linearizable reads or {writes} durable writes a second**,"
+        f" with values of 100 bytes. On the same CPU, etcd serves {etcd_reads} or {etcd_writes}."
+    )
+
+
+def one_node(page: str) -> str:
+    reads, writes = reads_and_writes(page, READS, WRITES, "kvstore")
+    valkey_reads, valkey_writes = reads_and_writes(page, READS, WRITES, "Valkey")
+    return f"A single node serves {reads} or {writes}, and Valkey {valkey_reads} or {valkey_writes}."
+
+
 def claim(page: str) -> str:
-    reads, writes = (line.read(page).get("kvstore") for line in (READS, WRITES))
-    if reads is None or writes is None:
-        raise Failed("nothing was published, because GET or PUT has no figure")
-    rates = f"about {rounded(reads)} reads from memory or {rounded(writes)} durable writes per second"
-    headline = f"**One core serves {rates}**, with values of 100 bytes."
+    headline = f"{default_cluster(page)} {one_node(page)}"
     notes = [NOT_MEASURED, losses(page)]
     if len(origins(page)) > 1:
         notes.append(f"These figures are from [different runs]({PAGE}#method).")
@@ -143,10 +178,11 @@ def claim(page: str) -> str:
 
 def image(page: str) -> str:
     panels = [chart.Panel(line.title, line.read(page)) for line in PANELS]
-    sizes = f"The cloud volume is a model; YCSB has {cloud_size('ycsb')} of memory there"
+    notes = ["Longer is better, except for times. The bare server stores nothing."]
     if size := local_size(page):
-        sizes += f", and {size} on the local disk"
-    legend = "Longer is better. etcd uses its HTTP gateway. The bare server stores nothing."
-    notes = [legend, f"{sizes}.", *origins(page)]
+        notes.append(f"On the local disk, YCSB has {size} of memory.")
+    if any(cloud.read(page) for _, cloud in YCSB):
+        notes.append(f"The cloud volume is a model, and YCSB has {cloud_size('ycsb')} of memory there.")
+    notes += origins(page)
     caption = "\n".join(textwrap.fill(note, CAPTION_COLUMNS) for note in notes)
     return chart.draw([panel for panel in panels if panel.values], caption)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent))
 
+import beside_etcd
 import deep
 import journal
 import large
@@ -34,14 +35,15 @@ from cloud_volume import rows as cloud_rows
 from cloud_volume import run as cloud_run
 from cloud_volume import settings as cloud_settings
 from cloud_volume import volume
-from processes import Failed, output_of
+from processes import Failed, find_installed_tools, output_of
 from results import Results, exit_code, say
 from settings import GROUPS, Settings, parse
 
 # The rows that are compared with each of these programs.
 OTHER_PROGRAMS = {
     "kvrocks": [*GROUPS["ycsb"], "deeprate", *GROUPS["cloud"]],
-    **{name: list(published.REQUESTS) for name in ["valkey-server", "valkey-cli", "valkey-benchmark", "etcd"]},
+    **{name: list(published.REQUESTS) for name in ["valkey-server", "valkey-cli", "valkey-benchmark"]},
+    "etcd": GROUPS["cluster"],
 }
 
 
@@ -56,6 +58,7 @@ class Part:
 
 
 PARTS = [
+    Part(GROUPS["cluster"], beside_etcd.run),
     Part(rows.READS, partial(rounds.run, rows.READS)),
     Part(rows.WRITES, partial(rounds.run, rows.WRITES)),
     Part(["scaling"], scaling.run, is_slow=True),
@@ -67,11 +70,20 @@ PARTS = [
 ]
 
 
-def measure_on_cloud_volume(settings: Settings, source: origin.Origin) -> bool:
+def programs_for(selected: Collection[str]) -> list[str]:
+    return [name for name, compared in OTHER_PROGRAMS.items() if set(compared) & set(selected)]
+
+
+def origin_of(settings: Settings, selected: Collection[str]) -> origin.Origin:
+    return origin.describe(settings.bin, programs_for(selected), settings.dir, settings.flags())
+
+
+def measure_on_cloud_volume(settings: Settings) -> bool:
     """Runs the selected rows of the group cloud, as cloud.py would. Their data sets are loaded anew."""
     names = [name for name in cloud_rows.ROWS if cloud_rows.saved_row(name) in settings.rows]
     if not names:
         return True
+    source = origin_of(settings, GROUPS["cloud"])
     if not volume.can_mount():
         say("skipped: the modelled volume needs root and libfuse3-dev")
         with journal.recording(settings.results, list(map(cloud_rows.saved_row, names)), source):
@@ -93,14 +105,12 @@ def measure(settings: Settings) -> bool:
     """Runs the selected rows. Returns whether all measurements have succeeded."""
     if len(os.sched_getaffinity(0)) < 2:
         raise Failed("needs a core for the server and one for the client")
-    needed = [name for name, compared in OTHER_PROGRAMS.items() if set(compared) & set(settings.rows)]
-    if settings.publish and (missing := [name for name in needed if not shutil.which(name)]):
+    if settings.publish and (missing := [name for name in programs_for(settings.rows) if not shutil.which(name)]):
         raise Failed(f"-publish needs {', '.join(missing)}")
     if not settings.bin:
         output_of(["cargo", "build", "--release", "--quiet"])
         settings = replace(settings, bin=str(Path("target/release/kvstore").resolve()))
-    source = origin.describe(settings.bin, needed, settings.dir, settings.flags())
-    print(f"{source.machine}. `{shlex.join(['benches/compare.sh', *sys.argv[1:]])}`\n", flush=True)
+    print(f"{origin_of(settings, []).machine}. `{shlex.join(['benches/compare.sh', *sys.argv[1:]])}`\n", flush=True)
     say(f"saving the samples in {settings.results}")
     succeeded = True
     for part in PARTS:
@@ -108,20 +118,23 @@ def measure(settings: Settings) -> bool:
         if not selected:
             continue
         began = time.monotonic()
-        with journal.recording(settings.results, selected, source) as results:
+        with journal.recording(settings.results, selected, origin_of(settings, selected)) as results:
             part.run(replace(settings, old="") if settings.publish and part.is_slow else settings, results)
         say(f"done in {time.monotonic() - began:.0f} s: {','.join(selected)}")
         succeeded = succeeded and not results.failed
-    return measure_on_cloud_volume(settings, source) and succeeded
+    return measure_on_cloud_volume(settings) and succeeded
 
 
 def main() -> bool:
+    find_installed_tools()
     # The data lies on the disk of the sources, because /tmp may be memory and durable writes are what is measured.
     target = Path("target").resolve()
     target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="compare.", dir=target) as folder:
         all_rows = [row for part in PARTS for row in part.rows] + GROUPS["cloud"]
         settings = parse(Path(folder), all_rows, published.ROWS)
+        if settings.publish:
+            settings = replace(settings, rows=publish.shown_rows(settings.publish, settings.rows))
         succeeded = measure(settings) if settings.rows else True
     if settings.publish:
         saved = journal.read(settings.results)

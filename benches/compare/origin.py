@@ -22,15 +22,6 @@ class Origin:
     flags: str
     command: str = "benches/compare.sh -publish ."
 
-    @property
-    def kvstore(self) -> str:
-        """Returns the first of the versions, which is that of kvstore."""
-        return self.versions.partition(", ")[0]
-
-    @property
-    def command_line(self) -> str:
-        return f"{self.command} {self.flags}".strip()
-
 
 def version_of(program: str) -> str:
     ended = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)

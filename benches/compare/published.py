@@ -1,7 +1,9 @@
 """Selects the rows that the performance page shows, and makes its tables from their samples."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
+import beside_etcd
 import deep
 import scaling
 import ycsb
@@ -10,7 +12,7 @@ from results import Results, markdown_table, rounded
 from settings import expanded
 
 # The names of the servers in the results, and on the page.
-SERVERS = {"kvstore": "kvstore", "kvrocks": "Kvrocks", "valkey": "Valkey", "etcd": "etcd", "bare": "bare server"}
+SERVERS = {"kvstore": "kvstore", "kvrocks": "Kvrocks", "valkey": "Valkey", "bare": "bare server"}
 # The titles of the tables from which the README and the chart take their figures.
 LOCAL_DISK, CLOUD_VOLUME, RATES = "Local disk", "Modelled cloud volume", "Requests per second"
 DEEP_RATES = "Values that compress to half"
@@ -25,14 +27,9 @@ REQUESTS = {
     "batch": "batch of 100, 16 connections",
     "defaultget": "default settings on two cores: GET",
     "defaultput": "default settings on two cores: durable PUT",
-    "get3": "three nodes: quorum GET",
-    "put3": "three nodes: quorum PUT",
-    "if3": "three nodes: conditional PUT",
-    "txn3": "three nodes: transaction",
-    "txn3one": "three nodes: transaction, 1 connection",
 }
 # The rows whose CPU time and latency are shown too.
-MAIN_REQUESTS = ["get64", "put64", "get3", "put3"]
+MAIN_REQUESTS = ["get64", "put64"]
 
 
 def cloud_size(row: str) -> str:
@@ -54,11 +51,6 @@ CLOUD_LINES = {
     "8 cores, during a compaction: p50 ms of writes": ("background", "writes: p50 ms"),
     "8 cores, during a compaction: p99 ms of writes": ("background", "writes: p99 ms"),
 }
-
-YCSB_ROWS = ["ycsbload", *sorted(ycsb.WORKLOADS)]
-DEEP_ROWS = expanded(["deep"])
-MEMORY_ROWS = [*REQUESTS, "scaling"]
-ROWS = [*MEMORY_ROWS, *YCSB_ROWS, *DEEP_ROWS, *expanded(["cloud"])]
 
 
 def table(results: Results, title: str, figures: Mapping[str, str]) -> str:
@@ -90,6 +82,33 @@ def requests(results: Results) -> str:
         table(results, RATES, {label: f"{row} rate" for row, label in REQUESTS.items()}),
         table(results, "CPU time per request, µs", {REQUESTS[row]: f"{row} cpu" for row in MAIN_REQUESTS}),
         table(results, "Latency, p99 in µs", {REQUESTS[row]: f"{row} p99" for row in MAIN_REQUESTS}),
-        scaling.table("A node with two cores", results, "kvstore"),
     ]
     return "\n\n".join(filter(None, tables))
+
+
+def cluster(results: Results) -> str:
+    return "\n\n".join(filter(None, beside_etcd.tables(results)))
+
+
+def two_cores(results: Results) -> str:
+    return scaling.table("A node with two cores", results, "kvstore")
+
+
+@dataclass(frozen=True)
+class Part:
+    """Tables that are measured and published together."""
+
+    rows: list[str]
+    text: Callable[[Results], str]
+
+
+# By the name with which -only selects each.
+PARTS = {
+    "cluster": Part(expanded(["cluster"]), cluster),
+    "memory": Part(list(REQUESTS), requests),
+    "scaling": Part(["scaling"], two_cores),
+    "ycsb": Part(["ycsbload", *sorted(ycsb.WORKLOADS)], local_disk),
+    "deep": Part(expanded(["deep"]), large_store),
+    "cloud": Part(expanded(["cloud"]), cloud_volume),
+}
+ROWS = [row for part in PARTS.values() for row in part.rows]

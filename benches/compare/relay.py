@@ -112,6 +112,12 @@ def measured_round_trip_ms(delay_ms: float) -> float:
     return 1e3 * statistics.median(times)
 
 
+def delay_for(round_trip_ms: float) -> float:
+    """Returns the delay with which a round trip through an idle relay takes this long."""
+    overhead_ms = measured_round_trip_ms(round_trip_ms) - round_trip_ms
+    return max(0, round_trip_ms - overhead_ms)
+
+
 @dataclass(frozen=True)
 class Cluster:
     """Running members, their ports for clients, and the relay between them."""
@@ -132,7 +138,9 @@ def wait_until_healthy(port: int) -> None:
 
 
 @contextlib.contextmanager
-def kvstore_cluster(program: str, folders: Sequence[Path], env: Sequence[str] = ()) -> Iterator[Cluster]:
+def kvstore_cluster(
+    program: str, folders: Sequence[Path], env: Sequence[str] = (), launcher: Sequence[str] = ()
+) -> Iterator[Cluster]:
     """Runs a node with W = R = 2 below each folder. `env` has further settings, each as NAME=VALUE."""
     free = free_ports(2 * len(folders))
     ports, names = free[::2], sorted(free[1::2])
@@ -141,7 +149,15 @@ def kvstore_cluster(program: str, folders: Sequence[Path], env: Sequence[str] = 
         cluster = Cluster([], ports, stack.enter_context(Relay(ports, names).running()))
         for port, name, folder in zip(ports, names, folders):
             flags = f"-port {port} -listen {HOST} -advertise {HOST}:{name} -peers {peers} -dir {port} -cores 1"
-            command = ["env", "CLUSTER_WRITE_QUORUM=2", "CLUSTER_READ_QUORUM=2", *env, program, *flags.split()]
+            command = [
+                "env",
+                "CLUSTER_WRITE_QUORUM=2",
+                "CLUSTER_READ_QUORUM=2",
+                *env,
+                *launcher,
+                program,
+                *flags.split(),
+            ]
             log = folder / f"{port}.log"
             cluster.nodes.append(stack.enter_context(running(command, log)))
             wait_until_listening(cluster.nodes[-1], port, log)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what a request costs in a cluster of three, and the limits of one key, beside etcd.
+"""Measures what a request costs in a cluster of three, and the limits of one key.
 
 benches/README.md describes the method. The exit code is 1 if a measurement has failed.
 """
@@ -12,7 +12,7 @@ import os
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -23,11 +23,11 @@ sys.path.append(str(Path(__file__).parent.parent))
 import kvstore_nodes
 from cloud_volume.volume import COMMON, mounted
 from origin import machine, version_of
-from processes import Failed, exchange, free_ports, output_of, require
-from relay import HOST, Cluster, Relay, kvstore_cluster, measured_round_trip_ms
+from processes import Failed, exchange, output_of
+from relay import HOST, Cluster, delay_for, kvstore_cluster, measured_round_trip_ms
 from results import Results, Run, exit_code, markdown_table, rounded, say
-from servers import ETCD_VALUE, VALUE, EtcdMember, start_etcd
-from settings import positive, program, selected
+from servers import VALUE
+from settings import positive, program
 
 MEMBERS, VOLUME_MIB, TIMEOUT_S = 3, 1024, 60
 LINK_MS = 1
@@ -37,7 +37,7 @@ KEYS = 16
 CLIENTS = 16
 GETS_PER_S = 500
 EXPORT_VALUE_BYTES = 1000
-# Stands for four digits, so that each key below is valid base64, as etcd needs it.
+# Stands for the number of a key.
 NUMBER = "####"
 
 
@@ -55,14 +55,10 @@ def post(target: str, **fields: object) -> Request:
     return Request("POST", target, json.dumps(fields))
 
 
-def etcd_puts(keys: Sequence[str]) -> list[object]:
-    return [{"requestPut": {"key": key, "value": ETCD_VALUE}} for key in keys]
-
-
 KEY, PAIR = f"item{NUMBER}", [f"from{NUMBER}", f"into{NUMBER}"]
 GET, PUT, CONDITIONAL, INCREMENT = "quorum GET", "quorum PUT", "conditional PUT", "`/incr`"
 READ_TWO, WRITE_TWO = "transaction that reads two keys", "transaction that writes two keys"
-KVSTORE = {
+REQUESTS = {
     GET: Request("GET", f"/kv/{KEY}?consistency=quorum"),
     PUT: Request("PUT", f"/kv/{KEY}?consistency=quorum", VALUE),
     CONDITIONAL: Request("PUT", f"/kv/{KEY}?if=present", VALUE),
@@ -71,28 +67,13 @@ KVSTORE = {
     READ_TWO: post("/txn", items=[{"key": key} for key in PAIR]),
     WRITE_TWO: post("/txn", items=[{"key": key, "value": VALUE} for key in PAIR]),
 }
-IS_PRESENT = {"key": KEY, "target": "VERSION", "result": "GREATER", "version": 0}
-ETCD = {
-    GET: post("/v3/kv/range", key=KEY),
-    PUT: post("/v3/kv/put", key=KEY, value=ETCD_VALUE),
-    CONDITIONAL: post("/v3/kv/txn", compare=[IS_PRESENT], success=etcd_puts([KEY])),
-    READ_TWO: post("/v3/kv/txn", success=[{"requestRange": {"key": key}} for key in PAIR]),
-    WRITE_TWO: post("/v3/kv/txn", success=etcd_puts(PAIR)),
-}
-CONTENDED = [INCREMENT, CONDITIONAL]
 # `kvstore bench` puts a new key here for each request.
 RECEIPT = "{{key}}"
 ORDER, SAME_TWO = "a bounded decrement and a receipt", "the same two keys"
 STOCK = {"key": "stock", "by": -1, "min": -(10**15)}
 POPULAR = {
     ORDER: post("/txn", items=[STOCK, {"key": RECEIPT, "value": VALUE, "if": "absent"}]),
-    SAME_TWO: KVSTORE[WRITE_TWO],
-}
-# etcd has no decrement, so it overwrites the stock. A real one would have to be read, compared and retried.
-IS_ABSENT = {"key": RECEIPT, "target": "VERSION", "result": "EQUAL", "version": 0}
-ETCD_POPULAR = {
-    ORDER: post("/v3/kv/txn", compare=[IS_ABSENT], success=etcd_puts(["stoc", RECEIPT])),
-    SAME_TWO: ETCD[WRITE_TWO],
+    SAME_TWO: REQUESTS[WRITE_TWO],
 }
 POPULAR_CLIENTS = [16, 128, 1000]
 # The clients and the accounts of each row.
@@ -109,7 +90,6 @@ ROUND_TRIPS, TIME, RATE, P50, P99 = "Round trips", "Time, ms", "Per second", "p5
 class Settings:
     """The fields are the flags of the same names."""
 
-    systems: list[str]
     bin: str
     old: str
     seconds: int
@@ -118,7 +98,7 @@ class Settings:
 
     @property
     def programs(self) -> dict[str, str]:
-        return {"kvstore": self.bin, "old": self.old, "etcd": "etcd"}
+        return {"kvstore": self.bin, "old": self.old} if self.old else {"kvstore": self.bin}
 
     @property
     def export_row(self) -> str:
@@ -184,21 +164,19 @@ class System:
         self.add(row, ROUND_TRIPS, round((long - short) / (LONG_MS - SHORT_MS), 1))
         self.add(row, TIME, on_link)
 
-    def measure_requests(self, requests: Mapping[str, Request]) -> None:
+    def measure_requests(self) -> None:
         # These create the keys, and let the members adapt to the delay.
         self.cluster.relay.delay(LONG_MS)
-        times_by_key(self.cluster.ports[0], requests[WRITE_TWO])
-        self.request_ms(requests[PUT])
-        for row, request in requests.items():
+        times_by_key(self.cluster.ports[0], REQUESTS[WRITE_TWO])
+        self.request_ms(REQUESTS[PUT])
+        for row, request in REQUESTS.items():
             self.measure_cost(row, partial(self.request_ms, request))
-        for row in CONTENDED:
-            if row in requests:
-                self.measure_rate(row, partial(self.repeat, requests[row]))
+        self.measure_rate(INCREMENT, partial(self.repeat, REQUESTS[INCREMENT]))
 
-    def measure_popular_keys(self, requests: Mapping[str, Request]) -> None:
-        for row, request in requests.items():
+    def measure_popular_keys(self) -> None:
+        for row, request in POPULAR.items():
             for clients in POPULAR_CLIENTS:
-                # These keys are valid base64, and differ between the runs.
+                # These keys differ between the runs.
                 receipts = ["-key-format", f"{clients:04}{{seq:08}}", "-keys", "100000000", "-dist", "sequential"]
                 flags = ["-c", str(clients), *(receipts if RECEIPT in request.body else [])]
                 self.measure_rate(popular_row(row, clients), partial(self.repeat, request, *flags))
@@ -214,7 +192,7 @@ class System:
             self.add(row, RATE, run(failed_percent_max=1).requests_per_s)
 
     def measure_gets(self, row: str) -> None:
-        run = self.repeat(KVSTORE[GET], "-rate", str(GETS_PER_S))
+        run = self.repeat(REQUESTS[GET], "-rate", str(GETS_PER_S))
         self.add(row, P50, run.p50_ms)
         self.add(row, P99, run.p99_ms)
 
@@ -233,33 +211,21 @@ class System:
             gets.result()
 
 
-@contextlib.contextmanager
-def etcd_cluster(folders: Sequence[Path]) -> Iterator[Cluster]:
-    free = free_ports(3 * len(folders))
-    ports, peer_ports, advertised = free[::3], free[1::3], free[2::3]
-    with Relay(peer_ports, advertised).running() as relay, contextlib.ExitStack() as stack:
-        members = list(map(EtcdMember, folders, ports, peer_ports, advertised))
-        yield Cluster(start_etcd(members, stack), ports, relay)
-
-
 def measure_system(settings: Settings, name: str, results: Results, link_delay_ms: float) -> None:
-    require(settings.programs[name])
     say(f"measuring {name}")
     with contextlib.ExitStack() as stack:
         volumes = [stack.enter_context(mounted(VOLUME_MIB)) for _ in range(MEMBERS)]
         for volume in volumes:
             volume.limit(COMMON)
         folders = [volume.path for volume in volumes]
-        cluster = etcd_cluster(folders) if name == "etcd" else kvstore_cluster(settings.programs[name], folders)
+        cluster = kvstore_cluster(settings.programs[name], folders)
         system = System(name, settings, stack.enter_context(cluster), results, link_delay_ms)
         if not settings.only_transactions:
-            system.measure_requests(ETCD if name == "etcd" else KVSTORE)
-            if name != "etcd":
-                system.measure_export()
+            system.measure_requests()
+            system.measure_export()
         system.cluster.relay.delay(link_delay_ms)
-        if name != "etcd":
-            system.measure_transfers()
-        system.measure_popular_keys(ETCD_POPULAR if name == "etcd" else POPULAR)
+        system.measure_transfers()
+        system.measure_popular_keys()
 
 
 def print_table(results: Results, systems: list[str], title: str, rows: list[str], units: list[str]) -> None:
@@ -275,19 +241,18 @@ def print_table(results: Results, systems: list[str], title: str, rows: list[str
 def measure(settings: Settings) -> bool:
     if os.geteuid() != 0:
         raise Failed("mounting the volumes needs root")
-    overhead_ms = measured_round_trip_ms(LINK_MS) - LINK_MS
-    link_delay_ms = max(0, LINK_MS - overhead_ms)
+    link_delay_ms = delay_for(LINK_MS)
     link_ms = measured_round_trip_ms(link_delay_ms)
     results, versions = Results(), []
-    for name in settings.systems:
+    for name in settings.programs:
         with results.measuring(name, ["round trips"]):
             measure_system(settings, name, results, link_delay_ms)
             versions.append(f"{name} {version_of(settings.programs[name])}")
-    table = partial(print_table, results, settings.systems)
+    table = partial(print_table, results, list(settings.programs))
     if not settings.only_transactions:
-        table("Request", [*KVSTORE, settings.export_row], [ROUND_TRIPS, TIME])
+        table("Request", [*REQUESTS, settings.export_row], [ROUND_TRIPS, TIME])
         table(f"{GETS_PER_S} quorum GETs a second", [ALONE, BESIDE_EXPORT], [P50, P99])
-        table(f"{CLIENTS} clients on the same key", CONTENDED, [RATE])
+        table(f"{CLIENTS} clients on the same key", [INCREMENT], [RATE])
     popular = [popular_row(row, clients) for row in POPULAR for clients in POPULAR_CLIENTS]
     table("Transactions", [*popular, *TRANSFERS], [RATE])
     print(f"Measured on {machine('modelled volumes')}, with {', '.join(versions)}.")
@@ -299,16 +264,12 @@ def parse() -> Settings:
     parser = argparse.ArgumentParser(usage="%(prog)s [flags]; -help lists them", add_help=False)
     add = parser.add_argument
     add("-help", "--help", "-h", action="help", help=argparse.SUPPRESS)
-    add("-systems", metavar="NAME,..", help="any of kvstore, old and etcd; all by default")
     add("-bin", metavar="PATH", type=program, default="target/release/kvstore", help="the kvstore to measure")
     add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
     add("-seconds", metavar="3", type=positive, default=3, help="length of a measurement with several clients")
     add("-export-mb", metavar="16", type=positive, default=16, help="MB of values in the export")
     add("-only-transactions", action="store_true", help="measure only the rates of transactions")
-    flags = parser.parse_args()
-    systems = ["kvstore", "old", "etcd"] if flags.old else ["kvstore", "etcd"]
-    flags.systems = selected(parser, "-systems", flags.systems, systems)
-    return Settings(**vars(flags))
+    return Settings(**vars(parser.parse_args()))
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from settings import Settings
 # The headings of a turn's figures. In the results, a figure has a name such as "get64 rate".
 FIGURES = {"rate": "requests/s", "p50": "p50 µs", "p99": "p99 µs", "p999": "p99.9 µs", "cpu": "CPU µs"}
 # The turns with whose CPU time the table compares kvstore's.
-COMPARED = ["bare", "nginx", "valkey", "etcd", "old"]
+COMPARED = ["bare", "nginx", "valkey", "old"]
 
 
 class Servers:

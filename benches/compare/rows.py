@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from clients import ROUND_START, Bench, Client, Fio, Hey, ValkeyBench
-from servers import ETCD_VALUE, KEYS, VALUE, Bare, Disk, Etcd, Kvstore, Nginx, Server, Valkey
+from servers import KEYS, VALUE, Bare, Disk, Kvstore, Nginx, Server, Valkey
 
 Turn = tuple[Server, Client]
 Turns = dict[str, Turn]
@@ -75,8 +75,6 @@ SCAN = Bench("-awake -workload scan", connections=16)
 SAME_SCAN = Bench("-awake", "/scan?start=bench:00050000&limit=100", connections=16, uses_keys=False)
 # A transfer may end as contended.
 TRANSFER = Bench("-workload transfer -keys 10", connections=16, uses_keys=False, failed_percent_max=1)
-ETCD_GET = Bench("-m POST", "/v3/kv/range", json.dumps({"key": "{{key}}"}))
-ETCD_PUT = Bench("-m POST", "/v3/kv/put", json.dumps({"key": "{{key}}", "value": ETCD_VALUE}))
 
 
 def turns(client: Client, **servers: Server) -> Turns:
@@ -87,7 +85,6 @@ def gets(connections: int) -> Turns:
     return {
         **turns(replace(GET, connections=connections), kvstore=NODE, bare=Bare(), nginx=Nginx()),
         "valkey": (Valkey(), ValkeyBench("get", 60_000, connections)),
-        "etcd": (Etcd(), replace(ETCD_GET, connections=connections)),
     }
 
 
@@ -95,12 +92,7 @@ def puts(connections: int) -> Turns:
     return {
         **turns(replace(PUT, connections=connections), kvstore=NODE, bare=Bare(), nginx=Nginx()),
         "valkey": (Valkey(), ValkeyBench("set", 4000 if connections == 1 else 50_000, connections)),
-        "etcd": (Etcd(), replace(ETCD_PUT, connections=connections)),
     }
-
-
-def puts_beside_etcd(connections: int) -> Turns:
-    return {name: turn for name, turn in puts(connections).items() if name in ("kvstore", "etcd")}
 
 
 def encrypted(client: Bench) -> Turns:
@@ -143,12 +135,10 @@ def increments(server: Kvstore, w: int) -> Turns:
 
 def transactions(connections: int) -> Turns:
     keys = ["from{{key}}", "into{{key}}"]
-    ours = {"items": [{"key": key, "value": VALUE} for key in keys]}
-    theirs = {"success": [{"requestPut": {"key": key, "value": ETCD_VALUE}} for key in keys]}
+    body = {"items": [{"key": key, "value": VALUE} for key in keys]}
     return {
-        "kvstore": (CLUSTER, Bench("-m POST", "/txn", json.dumps(ours), connections)),
+        "kvstore": (CLUSTER, Bench("-m POST", "/txn", json.dumps(body), connections)),
         "conditional": (CLUSTER, raw_put("if=any", connections)),
-        "etcd": (Etcd(3), Bench("-m POST", "/v3/kv/txn", json.dumps(theirs), connections)),
     }
 
 
@@ -158,7 +148,7 @@ READS = {
     "get64": Row("GET, 64 connections", gets(64), [Ratio("cpu", "bare", 1.2)]),
     "get3": Row(
         "three nodes, GET r=2, 64 connections",
-        {"kvstore": (CLUSTER, Bench(path="/get?key={{key}}&r=2")), "etcd": (Etcd(3), ETCD_GET)},
+        turns(Bench(path="/get?key={{key}}&r=2"), kvstore=CLUSTER),
         [CpuTime(30)],
     ),
     "get512": Row("GET, 512 connections", gets(512), [Ratio("cpu", "bare", 1.2)]),
@@ -214,7 +204,7 @@ WRITES = {
     "put64": Row("durable PUT, 64 connections", puts(64), [Ratio("cpu", "bare", 1.55), Ratio("rate", "valkey", 1.2)]),
     "put3": Row(
         "three nodes, PUT w=2, 64 connections",
-        {"kvstore": (CLUSTER, replace(PUT, path="/put?w=2")), "etcd": (Etcd(3), ETCD_PUT)},
+        turns(replace(PUT, path="/put?w=2"), kvstore=CLUSTER),
         [CpuTime(40)],
     ),
     "put512": Row("durable PUT, 512 connections", puts(512), [Ratio("cpu", "bare", 1.55), Ratio("rate", "valkey", 1)]),
@@ -225,8 +215,6 @@ WRITES = {
         [Ratio("p50", "fio", 1.3)],
     ),
     "defaultput": Row("durable PUT, default settings on two cores", turns(replace(PUT, threads=2), kvstore=DEFAULTS)),
-    "put64e": Row("durable PUT, 64 connections, beside etcd", puts_beside_etcd(64), [Ratio("rate", "etcd", 15)]),
-    "put1e": Row("durable PUT, 1 connection, beside etcd", puts_beside_etcd(1)),
     "epollput": Row(
         "epoll backend, durable PUT, 64 connections",
         turns(PUT, kvstore=EPOLL, io_uring=IO_URING),
@@ -268,8 +256,8 @@ WRITES = {
     "txn3": Row(
         "three nodes, transaction of two keys, 64 connections",
         transactions(64),
-        [Ratio("rate", "conditional", 0.143), RateOf("etcd")],
+        [Ratio("rate", "conditional", 0.143)],
     ),
-    "txn3one": Row("the same, 1 connection", transactions(1), [Ratio("p50", "conditional", 4.5), RateOf("etcd")]),
+    "txn3one": Row("the same, 1 connection", transactions(1), [Ratio("p50", "conditional", 4.5)]),
     "transfer3": Row("three nodes, transfers between 10 accounts, 16 connections", turns(TRANSFER, kvstore=CLUSTER)),
 }

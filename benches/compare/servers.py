@@ -1,6 +1,5 @@
 """The servers of the rows in rows.py. Each store starts with the same number of keys and size of values."""
 
-import base64
 import json
 import tempfile
 import threading
@@ -29,12 +28,9 @@ from settings import Settings
 KEYS = 100_000
 KEY_FORMAT = "bench:{seq:08}"
 VALUE = "v" * 100
-# The gateway of etcd takes keys and values in base64. Eight digits are valid base64 as they are.
-ETCD_KEY_FORMAT = "{seq:08}"
-ETCD_VALUE = base64.b64encode(VALUE.encode()).decode()
-ETCD_PUTS_PER_TXN = 125
 # A shard looks every 10 s whether it has had a write.
 KEEP_ACTIVE_INTERVAL_S = 5
+KEEP_ACTIVE_TIMEOUT_S = 60
 # This many keys reach both shards of a node with two cores.
 KEEP_ACTIVE_KEYS = 16
 
@@ -68,18 +64,19 @@ def certificate(settings: Settings) -> tuple[Path, Path]:
     return pem, key
 
 
-def keep_active(cluster: kvstore_nodes.Cluster, stack: ExitStack) -> None:
+def keep_active(port: int, stack: ExitStack) -> None:
     """Writes a few keys now and then, until the stack closes.
 
     An idle node flushes its memtable and shrinks its log, so its figures would depend on the time between its turns.
     """
     stopped = threading.Event()
     items = [{"key": f"active{number}", "value": "yes"} for number in range(KEEP_ACTIVE_KEYS)]
+    body = json.dumps({"items": items}).encode()
 
     def write() -> None:
         while not stopped.wait(KEEP_ACTIVE_INTERVAL_S):
             try:
-                cluster.request("POST", "/batch?consistency=all", json.dumps({"items": items}).encode())
+                http_request(port, "POST", "/batch?consistency=all", body, KEEP_ACTIVE_TIMEOUT_S)
             except (Failed, OSError) as error:
                 say(f"warning: a node may become idle: {error}")
 
@@ -121,7 +118,7 @@ class Kvstore:
             cluster.bench(each_key, "/kv/{{key}}")
         else:
             cluster.bench(f"{keys} -workload get -load -n 1 -consistency all")
-            keep_active(cluster, stack)
+            keep_active(cluster.port, stack)
         return Started(cluster.processes, cluster.ports, self.key_format)
 
 
@@ -136,52 +133,6 @@ class Valkey:
         server = stack.enter_context(valkey.server(settings, name))
         server.load(KEYS)
         return Started([server.process], [server.port])
-
-
-@dataclass(frozen=True)
-class EtcdMember:
-    home: Path
-    port: int
-    peer_port: int
-    # The port to which the other members connect.
-    advertised_port: int
-
-
-def start_etcd(members: list[EtcdMember], stack: ExitStack) -> list[Process]:
-    url = "http://127.0.0.1"
-    cluster = ",".join(f"{it.port}={url}:{it.advertised_port}" for it in members)
-    launcher = SERVER_CORE if len(members) == 1 else []
-    processes = []
-    for it in members:
-        command = (
-            f"etcd --name {it.port} --data-dir {it.port} --logger zap --log-level error --initial-cluster {cluster}"
-            f" --listen-client-urls {url}:{it.port} --advertise-client-urls {url}:{it.port}"
-            f" --listen-peer-urls {url}:{it.peer_port} --initial-advertise-peer-urls {url}:{it.advertised_port}"
-        )
-        processes.append(stack.enter_context(running([*launcher, *command.split()], it.home / f"{it.port}.log")))
-    for process, it in zip(processes, members):
-        wait_until_listening(process, it.port, it.home / f"{it.port}.log")
-    return processes
-
-
-@dataclass(frozen=True)
-class Etcd:
-    """A single member runs on the servers' core. The members of a cluster may use all cores."""
-
-    members: int = 1
-
-    def start(self, settings: Settings, stack: ExitStack) -> Started:
-        require("etcd")
-        home = new_folder(settings, stack)
-        free = free_ports(2 * self.members)
-        ports = free[::2]
-        processes = start_etcd([EtcdMember(home, port, peer, peer) for port, peer in zip(ports, free[1::2])], stack)
-        # A member holds the first request back until the cluster has a leader.
-        for first in range(0, KEYS, ETCD_PUTS_PER_TXN):
-            numbers = range(first, first + ETCD_PUTS_PER_TXN)
-            puts = [{"requestPut": {"key": f"{number:08}", "value": ETCD_VALUE}} for number in numbers]
-            http_request(ports[0], "POST", "/v3/kv/txn", json.dumps({"success": puts}).encode(), settings.timeout)
-        return Started(processes, ports, ETCD_KEY_FORMAT)
 
 
 @dataclass(frozen=True)
@@ -228,4 +179,4 @@ class Disk:
         return Started([], [])
 
 
-Server = Kvstore | Valkey | Etcd | Nginx | Bare | Disk
+Server = Kvstore | Valkey | Nginx | Bare | Disk

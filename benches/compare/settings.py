@@ -14,12 +14,13 @@ EXIT_USAGE = 2
 JOBS_MIN = 100
 
 GROUPS = {
+    "cluster": [f"cluster{row}" for row in ("get", "scan", "put", "txn", "cas", "farput", "fartxn", "farcas")],
     "ycsb": ["ycsbload", "ycsba", "ycsbb", "ycsbc", "ycsbp99"],
     "cloud": ["clouduniform", "cloudycsb", "cloudactive", "cloudbackground"],
     "deep": ["deepbytes", "deeprate"],
-    "reads": ["get64", "get16x", "mget1", "scan", "get3", "defaultget"],
-    "writes": ["put64", "put1", "batch", "put3", "if3", "txn3", "txn3one", "defaultput"],
-    "memory": ["reads", "writes", "scaling"],
+    "reads": ["get64", "get16x", "mget1", "scan", "defaultget"],
+    "writes": ["put64", "put1", "batch", "defaultput"],
+    "memory": ["reads", "writes"],
     "queue": ["queue1", "queue3"],
     "newest": ["newest1", "newest3"],
     "large": ["large4k", "large32k", "large64k", "large1m"],
@@ -141,7 +142,7 @@ def new_parser(all_rows: Sequence[str]) -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("-help", "--help", "-h", action="store_true", help=argparse.SUPPRESS)
-    add("-only", metavar="get64,put64", help="rows or groups of rows to run; all but cloud by default")
+    add("-only", metavar="get64,put64", help="rows or groups of rows to run; all but cluster and cloud by default")
     add("-publish", metavar=".", type=existing, help="run the published rows, and write the pages below this folder")
     add("-results", metavar="FILE", type=Path, help="where samples are appended; a new file in target by default")
     add("-bin", metavar="PATH", type=program, default="", help="the kvstore to measure; built by default")
@@ -160,12 +161,10 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
         parser.exit(EXIT_USAGE, parser.format_help())
     if flags.jobs < JOBS_MIN:
         parser.error(f"-jobs must be at least {JOBS_MIN}")
-    if flags.publish and flags.only not in (None, "ycsb", "deep", "memory") and not flags.results:
-        parser.error("-publish with -only needs -results, a file with the samples of the other rows")
     if flags.publish and not os.access(flags.publish / "docs/performance.md", os.W_OK):
         parser.error(f"cannot write {flags.publish}/docs/performance.md")
 
-    rows = published_rows if flags.publish else [row for row in all_rows if row not in GROUPS["cloud"]]
+    rows = published_rows if flags.publish else [row for row in all_rows if row not in expanded(["cluster", "cloud"])]
     if flags.only is not None:
         rows = expanded(flags.only.split(","))
         # The row put1a splits the time of put1 into the shares of client, server and disk.
@@ -173,9 +172,6 @@ def parse(folder: Path, all_rows: list[str], published_rows: list[str]) -> Setti
             rows.append("put1a")
         if any(row in rows for row in GROUPS["ycsb"]):
             rows.append("ycsbload")
-        if flags.publish and "ycsbp99" not in flags.only.split(","):
-            # The group ycsb includes this row, which is not published.
-            rows = [row for row in rows if row != "ycsbp99"]
     for row in rows:
         if row not in all_rows:
             say(f"skipped: there is no row '{row}'")
