@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::bugs::{self, Bug};
 use crate::base::test_size::seeds;
+use crate::http::Method;
 
 #[test]
 fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
@@ -46,6 +47,36 @@ fn a_later_write_wins_over_a_future_version_that_only_its_coordinator_can_show()
         let written = cluster.request(A, &put("k", "later"));
         bugs::inject(None);
         assert_eq!((&*written, &*cluster.request(B, &get("/kv/k"))), ("200 OK", expected));
+    }
+}
+
+/// The peers decline because a table may have a newer row. A reader would see the value under two versions.
+#[test]
+fn a_declined_write_is_not_seen_before_it_has_its_new_version() {
+    for (bug, expected) in [(None, "404"), (Some(Bug::DeclinedRowStored), "200")] {
+        let mut cluster = TestCluster::of(0, TestCluster::new(0).identities, 1);
+        cluster.quorum = 2;
+        cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
+        cluster.world.end_stalls();
+        let cluster = cluster.started();
+        cluster.world.set_skew_ms(ip_of(A), -300);
+        for peer in [B, C] {
+            cluster.world.delay_link(ip_of(peer), ip_of(A), Duration::from_millis(300));
+        }
+        cluster.world.run_for(Duration::from_secs(5));
+        assert_eq!(cluster.request(B, &put("other", "v")), "200 OK");
+        for peer in [B, C] {
+            assert!(cluster.request(peer, &post("/compact", "")).starts_with("20"));
+        }
+        cluster.world.run_for(Duration::from_millis(50));
+
+        bugs::inject(bug);
+        let mut writer = cluster.start_request(A, &put("k", "v"));
+        cluster.world.run_for(Duration::from_millis(100));
+        bugs::inject(None);
+        assert_eq!(&cluster.request(B, &get("/kv/k?r=1"))[..3], expected);
+        assert_eq!(cluster.world.run(&cluster.client, writer.read_response(Method::Post)), "200 OK");
+        assert_eq!(cluster.metric(A, "fast_writes_with_new_version"), 1);
     }
 }
 

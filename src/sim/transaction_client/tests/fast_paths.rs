@@ -30,8 +30,7 @@ fn injected_bugs_in_fast_writes_are_caught() {
     for bug in [Bug::DeclinedVersionKept, Bug::RestartedAfterOneDecline, Bug::OwnCopyLoggedAtOnce] {
         assert_caught_by(bug, |seed| write_one_key(seed, 3, ONE_KEY));
     }
-    // Such a row loses to the newer one, unless the peer has declined because of a promise.
-    assert_caught_by(Bug::DeclinedRowStored, |seed| write_one_key(seed, 3, ONE_KEY_WITH_ROUNDS));
+    
 }
 
 #[test]

@@ -96,6 +96,8 @@ fn a_write_waits_for_one_sync_and_a_transaction_for_six() {
     for _ in 0..5 {
         round_trips(&cluster, &transaction, "200 ");
     }
+    // The syncs that delete their records must not delay the next requests.
+    cluster.world.run_for(Duration::from_secs(10));
     for node in cluster.nodes() {
         cluster.world.disk(ip_of(node)).slow_down(ROUND_TRIP);
     }
