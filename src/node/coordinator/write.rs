@@ -342,6 +342,10 @@ impl Coordinator {
     /// Passes an event to the state machine of a write, and executes the resulting actions.
     pub(super) fn on_write_event(&mut self, core: &mut Core, ticket: u64, event: write::Event) {
         let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
+            // A disk that is further behind than the deadline has a long queue, but does not hang.
+            if let write::Event::Applied(node) = event {
+                self.cas.hung_replicas.on_stored(node, core.now());
+            }
             return;
         };
         let mut steps = self.write_steps.take();

@@ -11,7 +11,6 @@ import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 
 import { Client, Unavailable } from "../../../clients/node/src/index.js";
-import { deferred } from "../../../clients/node/src/waiting.js";
 
 const { NODE, CLIENT_TOKEN: token } = process.env;
 const kv = new Client([NODE], { token });
@@ -177,7 +176,7 @@ test("calls that wait for the budget leave room for others", async (t) => {
   const client = new Client([server.name], { maxCalls: 200 });
   // While the clock stands still, the budget does not grow, and a write that waits for it does so for ever.
   const signal = AbortSignal.timeout(60_000);
-  const ended = deferred();
+  const ended = Promise.withResolvers();
   let count = 0;
   const writes = times(200, () => client.delete("a", { signal }).catch(() => ++count === 100 && ended.resolve()));
   await ended.promise;
@@ -190,7 +189,7 @@ test("calls that wait for the budget leave room for others", async (t) => {
 async function learnDeadline(t, deadlineMs) {
   const clock = { now: 0 };
   t.mock.method(performance, "now", () => clock.now);
-  const released = deferred();
+  const released = Promise.withResolvers();
   const received = [];
   const server = await stub(t, async (response, { headers }) => {
     received.push(headers["idempotency-key"]);

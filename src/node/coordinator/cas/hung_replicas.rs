@@ -29,7 +29,7 @@ impl HungReplicas {
         self.0.get(&node) == Some(&Progress::Hung)
     }
 
-    /// Notes that a replica has stored a proposal.
+    /// Notes that a replica has stored a proposal, or any write that has passed its deadline.
     pub(in crate::node::coordinator) fn on_stored(&mut self, node: NodeId, now: Instant) {
         self.0.insert(node, Progress::StoredAt(now));
     }

@@ -18,12 +18,13 @@ use super::retries::Transaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Command, Needed, Rejection};
-use crate::base::condition::record::{Lock, Record, RecordState};
+use crate::base::condition::record::{Lock, Record, RecordState, record_key};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_READ_BYTES_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
+use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
 use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
@@ -113,13 +114,12 @@ impl<'a> Attempt<'a> {
         locks: Vec<usize>,
     ) -> Attempt<'a> {
         debug_assert!(locks.is_sorted_by(|a, b| a < b), "each item is locked at most once, and the indexes ascend");
-        let began = registers.rt.now();
         Attempt {
-            id: record.next_id(started_ms, began),
+            id: record.next_id(started_ms),
             record,
             registers,
             transaction,
-            began,
+            began: registers.rt.now(),
             locks,
             to_unlock: Vec::new(),
             may_reuse_record: true,
@@ -165,6 +165,12 @@ impl<'a> Attempt<'a> {
         if self.registers.is_held() {
             return Err(Stop::Failed(Failure::Busy));
         }
+        if self.record.is_stale(self.began, self.registers.timeout) {
+            let read = self.registers.read_directly(&record_key(self.id.record), Command::Peek).await;
+            let row = read.map_err(|failure| self.on_begin_failed(failure))?;
+            self.record.newest = self.record.newest.max(row.map_or(Version::ZERO, |row| row.version));
+        }
+        self.record.written_at = Some(self.began);
         let record = Record::new(self.id, RecordState::Pending, self.transaction.locks(&self.locks, &[]));
         let only_deletes = !self.transaction.only_reads() && !self.transaction.items.iter().any(Item::adds_data);
         let write = self.registers.begin(&record, self.record.newest, only_deletes);

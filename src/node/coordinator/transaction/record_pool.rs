@@ -2,9 +2,6 @@
 //!
 //! Writing the next record under a key releases the previous one. A key is therefore reused only if its transaction has
 //! left nothing to do. Otherwise it is dropped, and the finisher deletes its record.
-//!
-//! So is a key that has been unused for `NETWORK_TIMEOUT`. A finisher may have written it meanwhile. Only a promise would
-//! tell its owner, and a replica that has lost its disk has the row without the promise.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,8 +31,8 @@ pub(super) struct RecordSlot {
     replicas: ReplicaSet,
     /// The epoch in which the key was chosen.
     pub epoch: u64,
-    /// When its last attempt began, or when it was chosen.
-    used_at: Instant,
+    /// When the last write of a pending record began, if there was one.
+    pub written_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -46,14 +43,14 @@ pub(super) struct RecordPool {
 }
 
 impl RecordSlot {
-    /// True if the key may be used for another attempt now.
-    pub(super) fn is_fresh(&self, now: Instant, timeout: Duration) -> bool {
-        now.since(self.used_at) < timeout
+    /// True if the key must be read before it is written again, because a finisher may have written it. Only a promise
+    /// would tell its owner otherwise, and a replica that has lost its disk has the row without the promise.
+    pub(super) fn is_stale(&self, now: Instant, timeout: Duration) -> bool {
+        self.written_at.is_some_and(|at| now.since(at) >= timeout)
     }
 
-    /// Returns the id for an attempt that begins now. No other has had it.
-    pub(super) fn next_id(&mut self, started_ms: u64, now: Instant) -> TransactionId {
-        self.used_at = now;
+    /// Returns an id that no attempt has had.
+    pub(super) fn next_id(&mut self, started_ms: u64) -> TransactionId {
         self.attempts += 1;
         TransactionId { started_ms, record: self.number, attempt: self.attempts }
     }
@@ -68,14 +65,10 @@ impl RecordPool {
             self.free.clear();
         }
         let replicas = group.map(|group| core.replicas().signature(group));
-        let now = core.now();
-        while let Some(slot) = self.free.get_mut(&replicas).and_then(Vec::pop) {
-            if slot.is_fresh(now, core.replicas().timeout()) {
-                return slot;
-            }
-        }
-        let number = choose_number(core, replicas, prefers_local);
-        RecordSlot { number, attempts: 0, newest: Version::ZERO, replicas, epoch, used_at: now }
+        self.free.get_mut(&replicas).and_then(Vec::pop).unwrap_or_else(|| {
+            let number = choose_number(core, replicas, prefers_local);
+            RecordSlot { number, attempts: 0, newest: Version::ZERO, replicas, epoch, written_at: None }
+        })
     }
 
     pub(super) fn put_back(&mut self, slot: Option<RecordSlot>) {

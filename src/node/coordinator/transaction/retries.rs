@@ -231,7 +231,7 @@ impl Transaction {
 
     pub(super) async fn new_attempt<'a>(&'a mut self, registers: &'a Registers, locks: Vec<usize>) -> Attempt<'a> {
         let key_group = self.key_group;
-        let record = match self.record.take().filter(|record| record.is_fresh(registers.rt.now(), registers.timeout)) {
+        let record = match self.record.take() {
             Some(record) => record,
             None => {
                 registers

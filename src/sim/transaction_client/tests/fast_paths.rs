@@ -30,7 +30,6 @@ fn injected_bugs_in_fast_writes_are_caught() {
     for bug in [Bug::DeclinedVersionKept, Bug::RestartedAfterOneDecline, Bug::OwnCopyLoggedAtOnce] {
         assert_caught_by(bug, |seed| write_one_key(seed, 3, ONE_KEY));
     }
-    
 }
 
 #[test]
