@@ -437,6 +437,8 @@ pub(crate) const MGET_BYTES_MAX: usize = 16 << 20;
 /// The number of rows that a scan with a delimiter requests from a shard for each key or prefix in that shard's last
 /// page. Reading this many rows costs about as much as a seek.
 pub(crate) const LISTING_ROWS_PER_ENTRY: usize = 16;
+/// The same for a shard of another member, where a seek also takes a round trip.
+pub(crate) const LISTING_ROWS_PER_PEER_ENTRY: usize = 64;
 
 /// The default `limit` of `POST /delete?prefix=`. If more keys remain, the response says so.
 pub(crate) const PREFIX_DELETE_KEYS_DEFAULT: u64 = 100_000;

@@ -54,6 +54,7 @@ export class Race {
   /** Returns the winner, or nothing once an exchange is `Unavailable` or OVERDUE_MS have passed. */
   async wait() {
     if (this.#winner === undefined && this.exchanges.size > 0) {
+      /** @type {PromiseWithResolvers<void>} */
       const { promise, resolve } = Promise.withResolvers();
       this.#wake = resolve;
       const cancelTimeout = startTimeout(OVERDUE_MS, resolve);

@@ -48,6 +48,7 @@ function runAbortCallbacks() {
  * @type {(ms: number, ...signals: (AbortSignal | undefined)[]) => Promise<void>}
  */
 export async function sleep(ms, ...signals) {
+  /** @type {PromiseWithResolvers<void>} */
   const { promise, resolve } = Promise.withResolvers();
   const timer = setTimeout(resolve, ms);
   await Promise.all([promise, ...signals.map((signal) => onAbort(promise, signal, resolve))]);
@@ -142,6 +143,7 @@ export class RequestQueue {
     if (this.tryEnter()) {
       return;
     }
+    /** @type {PromiseWithResolvers<void>} */
     const { promise, resolve, reject } = Promise.withResolvers();
     const giveUp = () => {
       if (this.#waiting.delete(resolve)) {

@@ -15,6 +15,7 @@ const LONGEST_PAUSE_MS = 1000;
 /** @param {Cluster} cluster @param {Query} query @param {AbortSignal} closing @param {WatchOptions} options */
 export async function* watch(cluster, query, closing, { signal, onBreak }) {
   const ending = new AbortController();
+  /** @type {PromiseWithResolvers<void>} */
   const ended = Promise.withResolvers();
   onAbort(ended.promise, closing, () => ending.abort());
   onAbort(ended.promise, signal, () => ending.abort());

@@ -38,7 +38,7 @@ async fn claim(kv: &Client, id: &str) -> Result<Option<Lease>, Error> {
             return Ok(None);
         }
         let version = kv.put(KEY, id).ttl(LEASE).condition(Condition::unchanged(row.as_ref())).await?;
-        Ok(Some(Lease { version, valid_until }).filter(|_| Instant::now() < valid_until))
+        Ok((Instant::now() < valid_until).then_some(Lease { version, valid_until }))
     };
     match claiming.await {
         Err(Error::ConditionFailed { .. }) => Ok(None),

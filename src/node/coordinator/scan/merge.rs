@@ -16,9 +16,7 @@ pub(crate) mod listing;
 use self::listing::Listing;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::{PastView, Selection};
-use crate::base::limits::{
-    JOINED_PAGES_MAX, LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
-};
+use crate::base::limits::{JOINED_PAGES_MAX, PUT_BODY_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
@@ -325,11 +323,11 @@ impl ScanMerge {
             sources.first().filter(|source| source.node.is_none()).map(|source| slices_of(source).clone());
         let local_slices = local_slices.filter(|_| self.query.writer.projection == Projection::Values);
         self.merge.extend(sources.len(), after);
-        let rows_max = match self.query.listing {
-            Some(_) => LISTING_ROWS_PER_ENTRY,
-            None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
-        };
         for source in sources {
+            let rows_max = match self.query.listing {
+                Some(_) => listing::rows_per_entry(&source),
+                None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
+            };
             let is_read_locally =
                 source.node.is_some() && local_slices.as_ref().is_some_and(|local| local.includes(slices_of(&source)));
             self.streams.push(Stream { source, is_abandoned: false, is_read_locally, rows_max });
@@ -381,7 +379,7 @@ impl ScanMerge {
             return Err(InvalidPage);
         }
         if let Some(listing) = &self.query.listing {
-            self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
+            self.streams[at].rows_max = listing.next_page_rows(&self.streams[at].source, &rows, self.now_ms);
         }
         let lacks_size = |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
         if self.query.writer.projection == Projection::Sizes && rows.iter().any(lacks_size) {

@@ -13,11 +13,12 @@
 //! pass over the rest of the range reads the rows that did not fit.
 
 use super::{RowWriter, ScanMerge, ScanProgress, ScanQuery, covers};
-use crate::base::limits::{LISTING_ROWS_PER_ENTRY, SCAN_PAGE_ROWS};
+use crate::base::limits::{LISTING_ROWS_PER_ENTRY, LISTING_ROWS_PER_PEER_ENTRY, SCAN_PAGE_ROWS};
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
 use crate::cluster::live_merge::Step;
+use crate::node::core::sources::ScanSource;
 
 /// The rule by which a listing groups keys.
 #[derive(Debug, PartialEq, Eq)]
@@ -96,7 +97,7 @@ impl Listing {
     /// Returns the length of the page that follows `page` in its source. A source whose page held few entries gets a
     /// short page next, so the rows that are read stay proportional to the answer. Dead rows count as entries, because
     /// no seek passes them.
-    pub(super) fn next_page_rows(&self, page: &Rows, now_ms: u64) -> usize {
+    pub(super) fn next_page_rows(&self, source: &ScanSource, page: &Rows, now_ms: u64) -> usize {
         let mut previous = None;
         let mut entries = 0;
         for row in page.iter() {
@@ -105,7 +106,7 @@ impl Listing {
             entries += usize::from(!is_repeated);
             previous = prefix;
         }
-        (entries.max(1) * LISTING_ROWS_PER_ENTRY).min(SCAN_PAGE_ROWS)
+        (entries.max(1) * rows_per_entry(source)).min(SCAN_PAGE_ROWS)
     }
 
     /// Stops skipping, because the scan starts again at a key outside the skipped prefix.
@@ -150,6 +151,11 @@ impl Listing {
         }
         self.rows_written
     }
+}
+
+/// Returns the number of rows that a source reads in the time of a seek.
+pub(super) fn rows_per_entry(source: &ScanSource) -> usize {
+    if source.node.is_some() { LISTING_ROWS_PER_PEER_ENTRY } else { LISTING_ROWS_PER_ENTRY }
 }
 
 /// Returns the position, exclusive, at which a scan has passed all keys with `prefix`.
