@@ -119,13 +119,21 @@ func (c *cluster) hasHealthyNodeBesides(n *node) bool {
 	return slices.ContainsFunc(c.allNodes(), func(other *node) bool { return other != n && !other.health().isDoubtful() })
 }
 
-// nodeForWrite returns the best node. If that has never answered, it returns the first that answers a probe instead,
+// isAnswering reports whether a node can be given a write without a probe. While any call is overdue, only a recent
+// answer counts: that call may wait for this node, even at another one.
+func (c *cluster) isAnswering(n *node) bool {
+	h := n.health()
+	isOverdue := func(other *node) bool { return other.health().isOverdue }
+	return h.hasAnswered() && (time.Since(h.answeredAt) < overdueAfter || !slices.ContainsFunc(c.allNodes(), isOverdue))
+}
+
+// nodeForWrite returns the best node. If that may be frozen, it returns the first that answers a probe instead,
 // because a write that was sent to a frozen node cannot be repeated.
 func (c *cluster) nodeForWrite(ctx context.Context, l limits, leaveQueues func()) (*node, *Error) {
 	l.outlivesCaller = false
 	for probes := 1; ; probes++ {
 		n := c.bestNode()
-		if n.health().hasAnswered() || !c.hasSeveralNodes() {
+		if c.isAnswering(n) || !c.hasSeveralNodes() {
 			return n, nil
 		}
 		answer, failure := c.race(ctx, n, readyRequest, l, leaveQueues)

@@ -125,7 +125,10 @@ func (r *race) advance() *node {
 	if r.limits.isForLease() {
 		// A single address may be that of a proxy, or only the connection may be broken.
 		next = cmp.Or(next, r.cluster.bestNode())
-	} else if next == nil || r.request.isWrite || r.mustSpare(next) || !r.cluster.hedges.take() {
+	} else if next == nil || r.request.isWrite || r.mustSpare(next) {
+		return nil
+	} else if r.request != readyRequest && !r.cluster.hedges.take() {
+		// Probes need no budget, because writes wait for them, and they cost a node almost nothing.
 		return nil
 	}
 	r.running, r.isHedged = append(r.running, next), true

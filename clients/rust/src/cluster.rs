@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Error;
-use crate::hedge::HedgeBudget;
+use crate::hedge::{HedgeBudget, OVERDUE_AFTER};
 use crate::key_queues::{KeyQueues, Place};
 use crate::node::{Node, NodeOptions, lock};
 use crate::patience::Patience;
@@ -197,20 +197,39 @@ impl Cluster {
     }
 
     async fn exchange(&self, request: &Request, timeout: Duration, release: impl FnMut()) -> Result<Answer, Error> {
-        let mut node = self.best_node();
-        // A write cannot be repeated once the kernel of a frozen node has taken it, so the node must answer first.
-        while request.is_write && node.health().answers == 0 && self.has_several_nodes() {
-            let probe = Request::probe();
-            let reply = self.ask(node, &probe, timeout, || ()).await?;
-            // A node that is not ready now ranks behind the others, which is all that the result is needed for.
-            reply.into_answer(&probe).ok();
-            node = self.best_node();
-        }
+        let node = if request.is_write { self.node_for_write(timeout).await? } else { self.best_node() };
         let reply = self.ask(node, request, timeout, release).await?;
         let node = Arc::clone(&reply.node);
         let result = reply.into_answer(request);
         self.limit_idle_connections(&node);
         result
+    }
+
+    /// A write cannot be repeated once the kernel of a frozen node has taken it, so a doubtful node must answer first.
+    async fn node_for_write(&self, timeout: Duration) -> Result<Arc<Node>, Error> {
+        let count = lock(&self.nodes).len();
+        for _ in 0..count {
+            let node = self.best_node();
+            if count == 1 || self.is_answering(&node) {
+                return Ok(node);
+            }
+            let probe = Request::probe();
+            let reply = self.ask(node, &probe, timeout, || ()).await?;
+            let node = Arc::clone(&reply.node);
+            if reply.into_answer(&probe).is_ok() {
+                return Ok(node);
+            }
+        }
+        // A node that is not ready may still take the write, or can say why it does not.
+        Ok(self.best_node())
+    }
+
+    /// While any call is overdue, only a recent answer counts: that call may wait for this node, even at another one.
+    fn is_answering(&self, node: &Node) -> bool {
+        let Some(answered_at) = node.health().answered_at else {
+            return false;
+        };
+        answered_at.elapsed() < OVERDUE_AFTER || lock(&self.nodes).iter().all(|node| node.health().overdue_calls == 0)
     }
 
     fn has_several_nodes(&self) -> bool {

@@ -9,7 +9,7 @@ use crate::Error;
 #[derive(Default)]
 pub(crate) struct Health {
     pub(crate) answers: u64,
-    answered_at: Option<Instant>,
+    pub(crate) answered_at: Option<Instant>,
     pub(crate) failed_at: Option<Instant>,
     /// When a call has last become overdue.
     pub(crate) overdue_at: Option<Instant>,

@@ -14,7 +14,7 @@ use crate::node::{Node, Reply, lock};
 use crate::request::Request;
 
 /// A call is overdue if no part of its response has come for this time, which includes connecting.
-const OVERDUE_AFTER: Duration = Duration::from_millis(300);
+pub(crate) const OVERDUE_AFTER: Duration = Duration::from_millis(300);
 const HEDGE_BURST: f64 = 100.0;
 const HEDGES_PER_CALL: f64 = 0.02;
 const HEDGES_PER_SECOND: f64 = 1.0;

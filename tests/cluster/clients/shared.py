@@ -697,6 +697,27 @@ def a_node_stays_overdue_after_its_write_has_timed_out(Client, key):
         assert "/put" not in frozen_one(servers).requests
 
 
+def a_write_that_waits_for_a_frozen_member_drives_no_other_to_that_member(Client, key):
+    with ThreadPoolExecutor(1) as pool, stubs(3, ANY_ANSWER) as servers:
+        kv = Client(names(servers), timeout=FOR_EVER, retry_for=FOR_EVER)
+        # The refusals make the client use each node once.
+        for server in servers:
+            server.answers = [RATE_LIMITED]
+        while any(server.answers for server in servers):
+            kv.delete(key)
+        waiting = pool.submit(kv.put, "held", "")
+        servers[0].held.get()
+        (healthy,) = [server for server in servers if "/put" in server.calls]
+        for server in servers:
+            server.is_frozen = server is not healthy
+            server.requests.clear()
+        time.sleep(SURELY_OVERDUE_SECONDS)
+        kv.delete(key)
+        assert healthy.calls == ["/delete"]
+        healthy.release.set()
+        waiting.result()
+
+
 def a_client_that_starts_during_a_freeze_loses_no_call(Client, key):
     def first_calls(number):
         kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
@@ -863,6 +884,7 @@ def silence():
         a_late_answer_reaches_no_other_call,
         writes_that_are_stuck_at_a_frozen_node_hold_up_no_others,
         a_node_stays_overdue_after_its_write_has_timed_out,
+        a_write_that_waits_for_a_frozen_member_drives_no_other_to_that_member,
         a_client_that_starts_during_a_freeze_loses_no_call,
         a_client_of_one_node_sends_no_probe_and_no_hedge,
         hedges_have_a_budget,

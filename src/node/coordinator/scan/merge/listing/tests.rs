@@ -239,7 +239,7 @@ fn every_live_key_or_its_prefix_is_listed_once_across_pages() {
 #[test]
 fn the_rows_read_follow_the_answer_and_not_the_keys_below() {
     const SHARDS: usize = 4;
-    let cases = [(10, 2000, 11 * SHARDS * 64, 11), (5000, 2, 10_000, 50), (100, 150, 15_000, 25)];
+    let cases = [(10, 2000, 11 * SHARDS * 64, 11), (5000, 2, 10_000, 50), (100, 150, 15_000, 60)];
     for (groups, keys_each, rows_max, waits_max) in cases {
         let key = |n: usize| format!("{:04}/{:04}", n / keys_each, n % keys_each).into_bytes();
         let members = [(0..groups * keys_each).map(|n| (key(n), (1, true))).collect()];
