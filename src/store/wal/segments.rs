@@ -344,7 +344,7 @@ impl SegmentPool {
             let failed = done.is_err();
             self.record_result(done);
             if failed {
-                self.wait_before_retry(retry).await;
+                self.pause(retry, |state| std::mem::take(&mut state.retry_now)).await;
                 retry = (retry * 2).min(RETRY_MAX);
                 // A task that wanted a larger segment has been refused by now. The ready segments may suffice for
                 // others.
@@ -388,12 +388,12 @@ impl SegmentPool {
         .await
     }
 
-    /// Waits before the next attempt, but ends early if disk space may have been freed.
-    async fn wait_before_retry(&self, time: Duration) {
+    /// Pauses the background task for `time`, or until `ends_early` is true or the pool is closed.
+    async fn pause(&self, time: Duration, ends_early: impl Fn(&mut PoolState) -> bool) {
         let mut sleep = pin!(self.rt.sleep(time));
         poll_fn(|cx| {
             let mut state = self.state.borrow_mut();
-            if std::mem::take(&mut state.retry_now) || state.closed {
+            if ends_early(&mut state) || state.closed {
                 return Poll::Ready(());
             }
             self.work_available.register(cx);
@@ -455,9 +455,10 @@ impl SegmentPool {
             let zeros = file.zeros(usize::try_from(len).expect("a chunk fits memory"));
             file.write_at(zeros, at).await?;
             at += len;
-            if self.state.borrow().requested_bytes == 0 && self.rt.disk().limit().is_none() {
-                // No task waits for the segment, so leave the disk to other I/O for as long as this write took.
-                self.rt.sleep(self.rt.now().since(started_at).max(TIME_QUANTUM)).await;
+            if self.rt.disk().limit().is_none() {
+                // Until a task waits for the segment, leave the disk to other I/O for as long as this write took.
+                let took = self.rt.now().since(started_at);
+                self.pause(took.max(TIME_QUANTUM), |state| state.requested_bytes > 0).await;
             }
         }
         file.sync().await

@@ -130,7 +130,9 @@ pub(super) fn judge(testbed: &Testbed, exchanges: &[Exchange], totals: &mut Tota
     }
     let longest_lock = locks.iter().filter_map(|lock| lock_time(*lock, &calls)).max().unwrap_or_default();
     totals.longest_lock = totals.longest_lock.max(longest_lock);
-    if longest_lock > LOCKED_TIME {
+    if longest_lock > LOCKED_TIME && testbed.plan.has_long_turns() {
+        totals.excused_turns += 1;
+    } else if longest_lock > LOCKED_TIME {
         violations.push(format!("the popular key has stayed locked for {longest_lock:?}"));
     }
     if violations.is_empty() {

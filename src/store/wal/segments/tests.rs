@@ -48,6 +48,24 @@ fn a_failure_to_recycle_a_segment_does_not_reject_writes() {
 }
 
 #[test]
+fn a_past_stall_of_the_disk_does_not_delay_the_next_segment() {
+    const STALL: Duration = Duration::from_secs(10);
+    for stalled_operations in 1..4 {
+        run(async |rt, disk| {
+            let pool = start(rt, SEGMENT).await.unwrap();
+            pool.take(0).await.unwrap();
+            disk.slow_down(STALL);
+            rt.sleep(stalled_operations * STALL - STALL / 2).await;
+            disk.heal();
+            rt.sleep(STALL * 3 / 5).await;
+            let asked_at = rt.now();
+            pool.take(DISK_PAGE_BYTES as u64).await.unwrap();
+            assert!(rt.now().since(asked_at) < STALL / 10, "after {stalled_operations} operations");
+        });
+    }
+}
+
+#[test]
 fn a_segment_too_large_for_the_disk_is_refused_and_smaller_writes_go_on() {
     run(async |rt, disk| {
         let pool = start(rt, SEGMENT).await.unwrap();
