@@ -26,7 +26,7 @@ use crate::cluster::quorum::{Quorum, ReplicaMask};
 #[derive(Debug)]
 pub(crate) struct FastPath {
     /// The peers that have been asked, and have not replied.
-    awaited: ReplicaMask,
+    unanswered: ReplicaMask,
     /// The peers that could confirm the version, but are slow or silent. Only a hedge asks them.
     spare: ReplicaMask,
     /// The highest version that a declining peer has named.
@@ -37,7 +37,7 @@ impl FastPath {
     /// The masks refer to the targets of the write.
     pub(crate) fn new(asked: ReplicaMask, spare: ReplicaMask) -> FastPath {
         debug_assert!(asked != 0 && asked & spare == 0, "some peer is asked at once");
-        FastPath { awaited: asked, spare, bound: None }
+        FastPath { unanswered: asked, spare, bound: None }
     }
 }
 
@@ -48,7 +48,7 @@ impl Write {
         let mut write = Write::start(targets, quorum, None, out);
         if !write.finished {
             out.truncate(usize::from(bugs::is_active(Bug::OwnCopyLoggedAtOnce)));
-            out.extend(write.targets.nodes(fast_path.awaited).map(Action::SendIfNewest));
+            out.extend(write.targets.nodes(fast_path.unanswered).map(Action::SendIfNewest));
             write.fast_path = Some(fast_path);
         }
         write
@@ -70,27 +70,27 @@ impl Write {
         let Some(fast_path) = &mut self.fast_path else {
             return;
         };
-        let is_awaited = |node| self.targets.bit_of(node) & fast_path.awaited != 0;
+        let is_awaited = |node| self.targets.bit_of(node) & fast_path.unanswered != 0;
         match event {
             Event::Confirmed(node) | Event::Applied(node) if is_awaited(node) => return self.confirm(out),
             Event::Declined(node, bound) if is_awaited(node) => {
-                fast_path.awaited &= !self.targets.bit_of(node);
+                fast_path.unanswered &= !self.targets.bit_of(node);
                 fast_path.bound = fast_path.bound.max(bound);
                 if bugs::is_active(Bug::DeclinedVersionKept) {
                     return self.confirm(out);
                 }
                 if bugs::is_active(Bug::RestartedAfterOneDecline) {
-                    fast_path.awaited = 0;
+                    fast_path.unanswered = 0;
                 }
             }
             Event::Hedge => {
                 let spare = std::mem::take(&mut fast_path.spare);
-                fast_path.awaited |= spare;
+                fast_path.unanswered |= spare;
                 out.extend(self.targets.nodes(spare).map(Action::SendIfNewest));
             }
-            _ => fast_path.awaited &= self.sent,
+            _ => fast_path.unanswered &= self.sent,
         }
-        if fast_path.awaited != 0 {
+        if fast_path.unanswered != 0 {
             return;
         }
         if self.lost == 0 {
@@ -105,7 +105,7 @@ impl Write {
     /// Sends the row to the replicas that have waited for the confirmation of its version.
     fn confirm(&mut self, out: &mut Vec<Action>) {
         if let Some(fast_path) = self.fast_path.take() {
-            out.extend(self.targets.nodes(self.sent & !fast_path.awaited).map(Action::Send));
+            out.extend(self.targets.nodes(self.sent & !fast_path.unanswered).map(Action::Send));
         }
     }
 }

@@ -140,12 +140,6 @@ struct Node {
 /// One entry for each core that has returned.
 type CoreExits = Rc<RefCell<Vec<Result<(), Rc<NodeError>>>>>;
 
-/// Returns the replacement by which a node's handshakes name this protocol version.
-pub(crate) fn version_rewrite(version: u16) -> Rewrite {
-    let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());
-    Rewrite { from, to }
-}
-
 /// Returns the address at which clients reach the node.
 pub(super) fn address(node: u16) -> SocketAddr {
     SocketAddr::new(World::ip(node), PORT)
@@ -214,7 +208,8 @@ impl SimCluster {
         if self.plan.seed % 5 == 2 && node == 2 && !self.plan.secret {
             let is_previous = self.node(node).starts.is_multiple_of(2);
             let version = if is_previous { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
-            self.world.set_rewrite(node, version_rewrite(version));
+            let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());
+            self.world.set_rewrite(node, Rewrite { from, to });
         }
     }
 

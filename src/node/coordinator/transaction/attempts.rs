@@ -359,7 +359,7 @@ impl<'a> Attempt<'a> {
         is_usable.then_some(PendingRecord { id: self.id, version, epoch: self.record.epoch })
     }
 
-    /// Commits by compare-and-set. If that fails although some commit may have been stored, an abort settles the record.
+    /// Commits by compare-and-set. If that fails and a commit may have been stored, an abort settles the record.
     async fn commit_by_round(&mut self, record: OwnedEntry, may_have_committed: bool) -> Result<(), Stop> {
         let registers = self.registers;
         let id = self.id;

@@ -70,8 +70,8 @@ impl Registers {
 
 impl Coordinator {
     /// Writes a pending record. Its owner is the only plain writer of the key, and knows the `newest` version there,
-    /// which saves the version query. A Paxos round that it has missed preempts the write, which the key's proposer then
-    /// repeats.
+    /// which saves the version query. A Paxos round that it has missed preempts the write, which the key's proposer
+    /// then repeats.
     fn write_pending(
         &mut self,
         core: &mut Core,

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::base::checksummed;
-use crate::sim::cluster::version_rewrite;
+use crate::rt::sim::net::Rewrite;
 use crate::wire::hello::PROTOCOL_VERSION_MIN;
 
 const ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
@@ -14,7 +14,8 @@ fn version_field(version: u16) -> String {
 
 /// Restarts a node, whose handshakes have this protocol version from now on.
 fn boot_as(cluster: &TestCluster, node: u16, version: u16) {
-    cluster.world.set_rewrite(ip_of(node), version_rewrite(version));
+    let [from, to] = [PROTOCOL_VERSION, version].map(|version| version_field(version).into_bytes());
+    cluster.world.set_rewrite(ip_of(node), Rewrite { from, to });
     cluster.boot(node);
     cluster.world.run_for(SETTLE_TIME);
 }
