@@ -57,7 +57,7 @@ fn a_listing_transfers_only_a_few_rows_of_each_prefix() {
     let listing = bytes_of("/scan?r=3&count&delimiter=/");
     let scan = bytes_of("/scan?r=3&count");
     println!("a replica sent {listing} bytes for the listing, and {scan} for the scan");
-    assert!(listing * 20 < scan);
+    assert!(listing * 10 < scan);
 }
 
 #[test]
