@@ -20,6 +20,8 @@ fn value(key: u64) -> String {
 fn start(nodes: &mut Nodes, at: usize) {
     let mut program = in_mount_namespace(&nodes.cwd(at), &format!("{MOUNT} && exec \"$0\" \"$@\""));
     program.env("KVSTORE_PEERS", peer_list(&nodes.ports[..3])).env("KVSTORE_JOIN", "true");
+    // With few tokens, some ports make a member hand over too little to have room again.
+    program.env("CLUSTER_VIRTUAL_NODES", "128");
     // At this rate, the failed puts during a change would be enough to fill the new member.
     program.env("NETWORK_TIMEOUT", "30s").env("MOVE_RATE", "1MB");
     nodes.launch(at, program, &["-cores", "1", "-consistency", "quorum"]).expect("the node starts");
