@@ -94,10 +94,10 @@ CORE_COUNTS = [1, 2, 8]
 
 # What -check compares with. Lower a count after a gain, and record all again for a new compiler.
 RECORDED_COUNTS = {
-    WORKLOADS[0]: 2586,
-    replace(CORE_WORKLOADS[0], name="GET, 64 pipelined, 8 cores", cores=8): 3940,
+    WORKLOADS[0]: 2594,
+    replace(CORE_WORKLOADS[0], name="GET, 64 pipelined, 8 cores", cores=8): 3918,
 }
-RECORDED_BUILD = "rustc 1.95.0 on x86_64"
+RECORDED_BUILD = "rustc 1.100.1 on x86_64"
 # The rise that fails the check, for one core and for several.
 RISE_MAX = 0.05
 RISE_MAX_OF_CORES = 0.10
