@@ -5,7 +5,7 @@
 //! 1. `Coordinator::write_key` is the entry point for a client's write of one key. Batches enter at the next step.
 //! 2. `Coordinator::route_write` routes rows to the core that owns their shard, which coordinates the write whether or
 //!    not this node is a replica. In a cluster, a single key of this core skips that step.
-//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority,
+//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version. A write to a majority,
 //!    of all replicas or of those in this node's zone, first asks that majority for the newest version
 //!    (`quorum_query`), or has a peer confirm its version together with the row (`fast_write`).
 //! 4. On a standalone node, `WriteRequest::write_standalone` appends the rows to the write-ahead log, and the write

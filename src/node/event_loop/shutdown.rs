@@ -31,7 +31,7 @@ pub(super) struct Shutdown {
     accept_until: Option<Instant>,
     /// True once the core has stopped accepting connections, and closes the idle ones.
     pub closing: bool,
-    /// When the connections are closed that were new at the start of that phase.
+    /// When the connections are closed that were new or just used at the start of that phase.
     close_new_at: Option<Instant>,
     /// True if the core refuses new requests from peers, which store hints instead.
     pub refuses_peers: bool,

@@ -87,6 +87,8 @@ struct Stream {
     is_read_locally: bool,
     /// The most rows that the next page is asked for.
     rows_max: usize,
+    /// The rows that the last page had for each entry of the response. Only in a listing are they more than one.
+    rows_per_entry: u64,
 }
 
 /// The merge of one scan.
@@ -102,7 +104,7 @@ pub(crate) struct ScanMerge {
     merge: LiveMerge,
     rows_left: u64,
     rows_written: u64,
-    /// The length of the response so far, if the scan has a limit.
+    /// The length of the response so far, if the scan has a limit and is no listing.
     bytes_written: usize,
     /// The bytes of rows that are worth fetching in one round trip. Each source of a peer is asked for its share.
     pub(super) wanted_bytes: usize,
@@ -325,12 +327,12 @@ impl ScanMerge {
         self.merge.extend(sources.len(), after);
         for source in sources {
             let rows_max = match self.query.listing {
-                Some(_) => listing::rows_per_entry(&source),
+                Some(_) => listing::rows_per_seek(&source),
                 None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
             };
             let is_read_locally =
                 source.node.is_some() && local_slices.as_ref().is_some_and(|local| local.includes(slices_of(&source)));
-            self.streams.push(Stream { source, is_abandoned: false, is_read_locally, rows_max });
+            self.streams.push(Stream { source, is_abandoned: false, is_read_locally, rows_max, rows_per_entry: 1 });
         }
     }
 
@@ -342,7 +344,8 @@ impl ScanMerge {
         let source_count = self.streams.len() as f64;
         let probability = (f64::from(self.replicas_per_key) / source_count).min(1.0);
         let rows = if leaves_out_values { self.rows_that_fit() } else { self.rows_left };
-        let share = rows.saturating_add(self.merge.dead_keys()) as f64 * probability;
+        let share =
+            rows.saturating_mul(stream.rows_per_entry).saturating_add(self.merge.dead_keys()) as f64 * probability;
         let guess = share + 3.0 * (share * (1.0 - probability)).sqrt() + 1.0;
         let bytes = if stream.source.node.is_some() { self.wanted_bytes as f64 * probability } else { 0.0 };
         let pages = (bytes as usize).div_ceil(SCAN_PAGE_BYTES).clamp(1, JOINED_PAGES_MAX);
@@ -379,7 +382,7 @@ impl ScanMerge {
             return Err(InvalidPage);
         }
         if let Some(listing) = &self.query.listing {
-            self.streams[at].rows_max = listing.next_page_rows(&self.streams[at].source, &rows, self.now_ms);
+            listing.size_next_page(&mut self.streams[at], &rows, self.now_ms);
         }
         let lacks_size = |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
         if self.query.writer.projection == Projection::Sizes && rows.iter().any(lacks_size) {

@@ -354,7 +354,7 @@ impl<'a> Attempt<'a> {
     fn record_for_fast_commit(&self) -> Option<PendingRecord> {
         let version = self.record.newest;
         let is_recent = self.registers.rt.now().since(self.began) < self.registers.timeout;
-        // That bug shows only in a commit whose ballot is above its version.
+        // `RecordReadAtTime` shows only if the record's row is newer than the commit version, as after a round.
         let is_usable = is_recent && version.reserved_for_commit().is_some() && !bugs::is_active(Bug::RecordReadAtTime);
         is_usable.then_some(PendingRecord { id: self.id, version, epoch: self.record.epoch })
     }

@@ -86,7 +86,7 @@ impl Coordinator {
             let needed = Required::majority(core.replicas().replication_factor());
             return self.route_write(core, shard, needed, &mut [Row { key: &key, entry: record.as_entry() }], reply_to);
         }
-        // The commit has metadata, so a version next to it must say the same of its row.
+        // The metadata flag is part of a version, so this row needs metadata for the commit's version to be adjacent.
         let version = core.shards.next_version_above(newest).of_pending_record();
         // By `base`, a preempted write learns that an abort has built on it, and is not repeated over that.
         let first = record.as_entry().metadata().0.lineage.map_or(version, |lineage| lineage.first);

@@ -12,7 +12,7 @@
 //! The JSON form has all prefixes before the first row, so the rows wait in a buffer. If that buffer fills up, a second
 //! pass over the rest of the range reads the rows that did not fit.
 
-use super::{RowWriter, ScanMerge, ScanProgress, ScanQuery, covers};
+use super::{RowWriter, ScanMerge, ScanProgress, ScanQuery, Stream, covers};
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, LISTING_ROWS_PER_PEER_ENTRY, SCAN_PAGE_ROWS};
 use crate::base::record::Row;
 use crate::base::rows::Rows;
@@ -94,10 +94,10 @@ impl Listing {
         self.overflow.is_some()
     }
 
-    /// Returns the length of the page that follows `page` in its source. A source whose page held few entries gets a
-    /// short page next, so the rows that are read stay proportional to the answer. Dead rows count as entries, because
-    /// no seek passes them.
-    pub(super) fn next_page_rows(&self, source: &ScanSource, page: &Rows, now_ms: u64) -> usize {
+    /// Sets the length of the page that follows `page` in its stream. A source whose page held few entries gets a short
+    /// page next, so the rows that are read stay proportional to the answer. Dead rows count as entries, because no
+    /// seek passes them.
+    pub(super) fn size_next_page(&self, stream: &mut Stream, page: &Rows, now_ms: u64) {
         let mut previous = None;
         let mut entries = 0;
         for row in page.iter() {
@@ -106,7 +106,9 @@ impl Listing {
             entries += usize::from(!is_repeated);
             previous = prefix;
         }
-        (entries.max(1) * rows_per_entry(source)).min(SCAN_PAGE_ROWS)
+        let entries = entries.max(1);
+        stream.rows_max = (entries * rows_per_seek(&stream.source)).min(SCAN_PAGE_ROWS);
+        stream.rows_per_entry = (page.len() / entries).max(1) as u64;
     }
 
     /// Stops skipping, because the scan starts again at a key outside the skipped prefix.
@@ -154,7 +156,7 @@ impl Listing {
 }
 
 /// Returns the number of rows that a source reads in the time of a seek.
-pub(super) fn rows_per_entry(source: &ScanSource) -> usize {
+pub(super) fn rows_per_seek(source: &ScanSource) -> usize {
     if source.node.is_some() { LISTING_ROWS_PER_PEER_ENTRY } else { LISTING_ROWS_PER_ENTRY }
 }
 

@@ -253,3 +253,12 @@ fn the_rows_read_follow_the_answer_and_not_the_keys_below() {
         }
     }
 }
+
+#[test]
+fn a_limit_on_the_entries_does_not_shorten_the_pages() {
+    let key = |n: usize| format!("{:04}/{:04}", n / 37, n % 37).into_bytes();
+    let members = [(0..100 * 37).map(|n| (key(n), (1, true))).collect()];
+    let mut replicas = Replicas::new(&members, 1, 0);
+    assert_eq!(replicas.list(Query { limit: Some(50), ..query("", Direction::Forward) })[0].len(), 100);
+    assert!(replicas.waits <= 30, "{}", replicas.waits);
+}
