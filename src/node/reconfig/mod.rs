@@ -381,8 +381,16 @@ impl Reconfig {
 
     /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in
     /// progress.
-    pub(crate) fn request_change(&self, shards: &Shards, reply_to: ReplyTo, change: Option<ChangeRequest>) {
+    pub(crate) fn request_change(
+        &self,
+        shards: &Shards,
+        members: &Membership,
+        reply_to: ReplyTo,
+        change: Option<ChangeRequest>,
+    ) {
         if let Some(epoch_state) = self.epoch_state.clone() {
+            // The node may have begun to serve since the last poll.
+            epoch_state.peer_summary.replace(peer_summary(members));
             shards.reply_later(reply_to, async move {
                 Reply::Changed(Box::new(match change {
                     Some(change) => epoch_state.execute_change(change).await,

@@ -77,7 +77,9 @@ impl Router {
                 core.reply(reply_to, Reply::Done);
             }
             CoreRequest::Change(change) => {
-                reconfig.request_change(&core.shards, reply_to, change.map(|change| *change))
+                if let Some(members) = core.members() {
+                    reconfig.request_change(&core.shards, members, reply_to, change.map(|change| *change));
+                }
             }
             CoreRequest::CheckEpoch(number) => reconfig.check_epoch(&core.shards, reply_to, number),
             CoreRequest::EpochRpc(theirs, rpc) => reconfig.answer_rpc(&core.shards, reply_to, theirs, rpc),

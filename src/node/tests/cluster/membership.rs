@@ -371,6 +371,20 @@ fn a_new_member_fails_no_request_because_another_has_stored_the_epoch_late() {
 }
 
 #[test]
+fn a_new_cluster_takes_a_change_as_soon_as_it_takes_a_write() {
+    let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
+    let mut cluster = TestCluster::of(0, ["a:1", "b:1", "c:1", "d:1"].map(member).into(), SHARDS);
+    cluster.members = 3;
+    [D, A, B].into_iter().for_each(|node| cluster.boot(node));
+    cluster.launch(C);
+    while cluster.request(A, &put("k", "v")) != "200 OK" {
+        cluster.world.run_for(Duration::from_millis(1));
+    }
+    let response = cluster.request(A, &post("/cluster", r#"{"add":["d:1"],"dry_run":true}"#));
+    assert!(!response.contains("ask another member"), "{response}");
+}
+
+#[test]
 fn an_added_member_evens_out_the_ring_as_its_dry_run_has_shown() {
     let cluster = three_members(1);
     let dry_run = json(&cluster.request(B, &post("/cluster", r#"{"add":["d:1"],"dry_run":true}"#)));
